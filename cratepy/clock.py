@@ -49,6 +49,7 @@ class SystemClock:
         return self._random.random()
 
     def new_id(self) -> str:
+        """Return a random version 4 UUID as a string."""
         # uuid.uuid4() takes 7 µs and a call of urandom 2 µs, and every statement needs an id. Appending and popping are
         # atomic, so no two threads get the same digits.
         try:
@@ -81,6 +82,7 @@ class FakeClock:
         return self._random.random()
 
     def new_id(self) -> str:
+        """Return a version 4 UUID drawn from this clock's pseudo-random generator."""
         return str(uuid.UUID(int=self._random.getrandbits(128), version=4))
 
     def advance(self, seconds: float) -> None:

@@ -253,6 +253,7 @@ def _validate_coordination(given: Mapping[str, float]) -> None:
 
 
 def _parse_text(name: str, value: Any) -> str:
+    """Return the value as a string. Raise ConfigError if it is None or empty."""
     if value is None or str(value) == "":
         raise ConfigError(f"setting [{name}] must not be empty")
     return str(value)
@@ -267,6 +268,7 @@ def _parse_boolean(name: str, value: Any) -> bool:
 
 
 def _parse_networks(name: str, value: Any) -> tuple[str, ...]:
+    """Parse a list of IP networks into their canonical CIDR strings."""
     try:
         return tuple(str(ip_network(network, strict=False)) for network in _parse_list(name, value))
     except ValueError as error:
@@ -318,6 +320,7 @@ def _parse_size(name: str, value: Any) -> int:
 
 
 def _parse_memory_limit(name: str, value: Any) -> int:
+    """Parse a node memory limit in bytes. Raise ConfigError if it is positive but below the minimum."""
     size = _parse_size(name, value)
     if 0 < size < limits.NODE_MEMORY_BYTES_MIN:
         raise ConfigError(
@@ -327,6 +330,7 @@ def _parse_memory_limit(name: str, value: Any) -> int:
 
 
 def _parse_body_limit(name: str, value: Any) -> int:
+    """Parse the size limit of a request body in bytes, which must be positive and below 2 GiB."""
     size = _parse_size(name, value)
     if not 0 < size < 2**31:
         raise ConfigError(f"setting [{name}] must be from 1b to 2gb, got [{value}]")
@@ -353,6 +357,7 @@ def _parse_seed_providers(name: str, value: Any) -> tuple[str, ...]:
 
 
 def _parse_transport_mode(name: str, value: Any) -> str:
+    """Parse the transport's TLS mode: ``on``, ``off`` or ``legacy``."""
     text = "on" if value is True else "off" if value is False else str(value).lower()
     if text not in ("on", "off", "legacy"):
         raise ConfigError(f"setting [{name}] must be on, off or legacy, got [{value}]")
@@ -360,6 +365,7 @@ def _parse_transport_mode(name: str, value: Any) -> str:
 
 
 def _parse_no_master_block(name: str, value: Any) -> str:
+    """Parse which operations are blocked while there is no master: ``write`` or ``all``."""
     if value not in ("write", "all"):
         raise ConfigError(f"setting [{name}] must be write or all, got [{value}]")
     return str(value)
@@ -378,6 +384,7 @@ def _parse_url(name: str, value: Any) -> str:
 
 
 def _parse_ratio(name: str, value: Any) -> float:
+    """Parse a number from 0 to 1."""
     if not re.fullmatch(r"[0-9]+(\.[0-9]+)?(e-[0-9]+)?", str(value)) or float(value) > 1:
         raise ConfigError(f"setting [{name}] must be a number from 0 to 1, got [{value}]")
     return float(value)
@@ -396,6 +403,7 @@ def _parse_node_count(name: str, value: Any) -> int | None:
 
 
 def _parse_duration_or_zero(name: str, value: Any) -> float:
+    """Parse a duration in seconds, allowing zero."""
     return 0.0 if re.fullmatch(r"0+\s*[a-z]*", str(value).strip().lower()) else _parse_duration(name, value)
 
 
@@ -439,6 +447,7 @@ class NodeSetting:
 def _declare(
     name: str, target: str, parse: Callable[[str, Any], Any], default: str | None, description: str
 ) -> NodeSetting:
+    """Declare a node setting whose parsed value is stored in the configuration field ``target``."""
     return NodeSetting(Setting(SettingScope.NODE, name, _TYPES[parse], default, description), target, parse)
 
 

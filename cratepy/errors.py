@@ -77,6 +77,8 @@ class StatementTooLong(SQLParseError):
 
 
 class StatementTooComplex(SQLParseError):
+    """A statement or value is nested too deeply or exceeds another limit on complexity."""
+
     sqlstate = "54001"
 
 
@@ -87,6 +89,8 @@ class RequestError(CrateError):
 
 
 class AnalyzerUnknown(CrateError):
+    """The named text analyzer does not exist."""
+
     code, sqlstate, label = 4001, "42704", "AnalyzerUnknownException"
 
 
@@ -95,6 +99,8 @@ class InvalidRelationName(CrateError):
 
 
 class ColumnValidation(CrateError):
+    """A column's definition, or an assignment to the column, is not allowed."""
+
     code, sqlstate, label = 4003, "22000", "ColumnValidationException"
 
 
@@ -161,6 +167,8 @@ class AmbiguousAlias(CrateError):
 
 
 class OperationOnInaccessibleRelation(CrateError):
+    """The relation does not support or currently allow the operation."""
+
     code, sqlstate, label = 4007, "42809", "OperationOnInaccessibleRelationException"
 
 
@@ -169,10 +177,14 @@ class InvalidColumnName(CrateError):
 
 
 class DependentObjects(CrateError):
+    """An object cannot be dropped because other objects depend on it."""
+
     code, sqlstate, label = 40013, "2BP01", "DependentObjectsExists"
 
 
 class VersioningValidation(CrateError):
+    """A statement uses ``_version``, ``_seq_no`` or ``_primary_term`` in an unsupported way."""
+
     code, sqlstate, label = 4003, "0A000", "VersioningValidationException"
 
 
@@ -180,6 +192,8 @@ class VersioningValidation(CrateError):
 
 
 class Unauthorized(CrateError):
+    """The client could not be authenticated."""
+
     code, sqlstate, label = 4010, "28000", "UnauthorizedException"
 
 
@@ -251,6 +265,8 @@ class UserFunctionUnknown(CrateError):
 
 
 class ResourceUnknown(CrateError):
+    """An object without a more specific error, such as a blob or foreign server, does not exist."""
+
     code, sqlstate, label = 4040, "42704", "ResourceNotFoundException"
 
 
@@ -304,6 +320,8 @@ class DuplicateKey(CrateError):
 
 
 class VersionConflict(CrateError):
+    """A concurrent change to a row or to cluster metadata conflicts with this operation."""
+
     code, sqlstate, label = 4092, "40001", "VersionConflictException"
 
 
@@ -349,6 +367,8 @@ class BodyTooLarge(CrateError):
 
 
 class TooManyRequests(CrateError):
+    """A limit on connections, running statements, waiting writes or a session's objects was reached."""
+
     code, sqlstate, label = 4290, "53300", "EsRejectedExecutionException"
 
 
@@ -372,6 +392,8 @@ class ViewCycle(SQLParseError):
 
 
 class ObjectInUse(SQLParseError):
+    """An object cannot be dropped because another object uses it."""
+
     sqlstate = "2BP01"
 
 
@@ -434,6 +456,8 @@ class RestoreFailed(CrateError):
 
 
 class RestoredSnapshotUnknown(RestoreFailed):
+    """The snapshot to restore does not exist."""
+
     sqlstate = "42704"
 
 
@@ -444,6 +468,8 @@ class RowOverflow(CrateError):
 
 
 class RowDivisionByZero(RowOverflow):
+    """A division by zero occurred while processing rows, as opposed to in a constant."""
+
     sqlstate = "22012"
 
 
@@ -547,14 +573,20 @@ class ProtocolViolation(CrateError):
 
 
 class InvalidStatementName(CrateError):
+    """No prepared statement has the given name."""
+
     code, sqlstate, label = 4000, "26000", "IllegalArgumentException"
 
 
 class DuplicateStatement(CrateError):
+    """A prepared statement with the given name already exists."""
+
     code, sqlstate, label = 4000, "42P05", "IllegalArgumentException"
 
 
 class InvalidCursorName(CrateError):
+    """No portal has the given name."""
+
     code, sqlstate, label = 4000, "34000", "IllegalArgumentException"
 
 

@@ -61,5 +61,6 @@ class LoopThread:
         self._loop.call_soon_threadsafe(function)
 
     def close(self) -> None:
+        """Stop the event loop and wait for its thread to end."""
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()

@@ -174,6 +174,7 @@ def _read_limit(path: Path) -> float:
 
 
 def _memory_limit(group: Path) -> float:
+    """Return the lowest memory limit, in bytes, that is set in a cgroup's directory."""
     return min(_read_limit(group / name) for name in ("memory.max", "memory.high", "memory.limit_in_bytes"))
 
 

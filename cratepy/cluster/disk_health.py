@@ -66,11 +66,13 @@ class HealthMonitor:
         self.problem: str | None = None
 
     async def run(self) -> None:
+        """Probe the disk at intervals until cancelled."""
         while True:
             await self._probe_once()
             await trio.sleep(self._interval_s)
 
     async def _probe_once(self) -> None:
+        """Run one test write and record whether it failed or was too slow. Resource exhaustion is not a failure."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._report_timeout)
             problem = None
@@ -83,10 +85,12 @@ class HealthMonitor:
             nursery.cancel_scope.cancel()
 
     async def _report_timeout(self) -> None:
+        """Mark the disk as unhealthy after the probe's timeout, unless cancelled first."""
         await trio.sleep(self._timeout_s)
         self._set_problem(f"a write to {self._directory} takes longer than {self._timeout_s:g} s")
 
     def _set_problem(self, problem: str | None) -> None:
+        """Record the disk's problem and notify the listener if it changed. None means healthy."""
         if problem != self.problem:
             self.problem = problem
             self._on_change(problem)

@@ -176,6 +176,7 @@ class Driver:
         self._advance()
 
     def _on_packet(self, source: str, packet: Packet) -> None:
+        """Post a received packet to the coordinator, or hold it until this node is connected to the sender."""
         arrived = QueuedPacket(source, packet)
         if isinstance(packet, Join | JoinRequest):
             if self._is_duplicate_of_live_node(packet.node):
@@ -208,17 +209,20 @@ class Driver:
         )
 
     def _on_connect(self, node_id: str) -> None:
+        """Report a new connection to the coordinator, then post the packets that were held for it."""
         self.post(Connected(node_id))
         for held in self._held.pop(node_id, ()):
             self.post(held)
 
     def _on_disconnect(self, node_id: str) -> None:
+        """Stop counting the node for the lease, drop its held packets and notify the coordinator."""
         self.lease.forget_node(node_id)
         self._renew_lease()
         self._held.pop(node_id, None)
         self.post(Disconnected(node_id))
 
     def _on_goodbye(self, source: str, _: Goodbye) -> None:
+        """Pass a node's goodbye to the coordinator as a `Leave` message."""
         self.post(Received(source, Leave()))
 
     # --- the loop ----------------------------------------------------------------------------------------------------
@@ -286,6 +290,7 @@ class Driver:
         return self._timers[0][0] if self._timers else math.inf
 
     def _set_alarm(self) -> None:
+        """Move the driver's alarm to the time at which it must next wake up."""
         if self._alarm.deadline != (wake_at := self._wake_at):
             self._alarm.deadline = wake_at
 
@@ -305,6 +310,7 @@ class Driver:
                 return received
 
     def _perform(self, effect: Effect) -> None:
+        """Carry out one effect that the coordinator requested."""
         match effect:
             case Persist(term, state):
                 self._save(term, state)
@@ -377,6 +383,7 @@ class Driver:
     # --- messages ----------------------------------------------------------------------------------------------------
 
     def _send(self, target: str, message: Message) -> None:
+        """Send a coordination message, recording or adding its lease timing. A failed send may post `Disconnected`."""
         match message:
             case LeaderCheck() | FollowerCheck() | StartJoin() | Publish() | Published():
                 self.lease.record_check(target, self._monotonic())
@@ -442,6 +449,7 @@ class Driver:
         self._renew_lease()
 
     def _renew_lease(self) -> None:
+        """Recompute this node's lease from the master and voting configurations, and wake the tasks waiting on it."""
         coordination = self._core.coordination_state.accepted.coordination
         leader_id = self._core.leader_id if self._is_current else None
         self.lease.renew(leader_id, (coordination.committed_config, coordination.accepted_config))

@@ -43,6 +43,7 @@ class IsolationMonitor:
 
     @property
     def is_cut_off(self) -> bool:
+        """Return True if this node has been without a lease for too long, has no master and cannot reach a quorum."""
         if self._without_lease_s < limits.NO_MASTER_PATIENCE_S or self._has_master():
             return False
         transport = self._transport

@@ -72,6 +72,7 @@ class KnownMaster:
         self._changed = trio.Event()
 
     def set(self, node_id: str | None, term: int) -> None:
+        """Record the master and term, and wake the tasks waiting for a change. None means that no master is known."""
         self.id, self.term = node_id, term
         self._changed.set()
         self._changed = trio.Event()
@@ -303,6 +304,7 @@ class MasterRequests:
         return state.master_id
 
     async def _ask_to_step_down(self, master: str, successor: str | None) -> None:
+        """Ask the master to step down in favour of ``successor``, if given. A missing reply is only logged."""
         request = StepDownRequest(successor)
         if master == self._node_id:
             self._on_step_down(master, request)

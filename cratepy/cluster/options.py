@@ -31,6 +31,7 @@ class SeedOptions:
 
     @property
     def is_empty(self) -> bool:
+        """Return True if neither seed hosts nor seed providers are configured."""
         return not (self.hosts or self.providers)
 
 

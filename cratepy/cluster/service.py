@@ -260,6 +260,7 @@ class ClusterService:
                 nursery.cancel_scope.cancel()
 
     def _node_info(self) -> NodeInfo:
+        """Build the description of this node that the other nodes see."""
         options = self._options
         return NodeInfo(
             id=self.node_id,
@@ -372,6 +373,7 @@ class ClusterService:
             listener(tables, version)
 
     def _on_mode(self, change: ModeChanged) -> None:
+        """Record the new master, or its absence, and run discovery only while there is none."""
         assert self._discovery is not None
         if change.leader_id != self._master.id:
             logger.info("master is %s in term %d", change.leader_id or "not known", change.term)
@@ -457,6 +459,7 @@ class ClusterService:
         return await self._requests.step_down(successor)
 
     def _on_health(self, problem: str | None) -> None:
+        """Report this node's health to the coordinator. None means healthy."""
         self._post(HealthChanged(problem))
 
     @property

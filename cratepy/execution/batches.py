@@ -157,6 +157,7 @@ def batch_of_rows(rows: Sequence[Sequence[Any]], columns: tuple[OutputColumn, ..
 
 
 def _is_view(data_type: pa.DataType) -> bool:
+    """Return True for Arrow's string view and binary view types."""
     return pa.types.is_string_view(data_type) or pa.types.is_binary_view(data_type)
 
 

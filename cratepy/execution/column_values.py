@@ -216,10 +216,12 @@ def _check_integer(low: int, high: int, value: Any) -> int:
 
 
 def _convert_date(value: Any) -> int:
+    """Round a timestamp in ticks down to the start of its day, and check that it is a valid date."""
     return checked_date(_check_integer(*INTEGER_RANGES[TypeKind.DATE], value) // TICKS_PER_DAY * TICKS_PER_DAY)
 
 
 def _convert_double(value: Any) -> float:
+    """Convert an int or float to a float. Raise ValueError for any other type."""
     if type(value) is float:
         return value
     if type(value) is not int:
@@ -228,21 +230,25 @@ def _convert_double(value: Any) -> float:
 
 
 def _convert_real(value: Any) -> float:
+    """Round an int or float to single precision."""
     single: float = _SINGLE.unpack(_SINGLE.pack(_convert_double(value)))[0]
     return single
 
 
 def _check_boolean(value: Any) -> bool:
+    """Return the value if it is a bool, and raise ValueError otherwise."""
     if type(value) is not bool:
         raise ValueError
     return value
 
 
 def _convert_decimal(data_type: DataType, value: Any) -> Any:
+    """Return a numeric value as it reads back from a column of this type."""
     return from_arrow(to_arrow([value], data_type, for_storage=True), data_type)[0]
 
 
 def _convert_array(each: ValueConverter, value: Any) -> list[Any]:
+    """Convert each non-NULL element with ``each``. Raise ValueError if the value is not a list."""
     if type(value) is not list:
         raise ValueError
     return [None if item is None else each(item) for item in value]

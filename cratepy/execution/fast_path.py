@@ -117,6 +117,7 @@ class FastPath:
         return self._cluster.has_master and self._jobs.has_capacity and is_open(AccessPath.EVENT_LOOP, context.settings)
 
     def _start_job(self, plan: Plan, context: StatementContext) -> Job:
+        """Register a job without a timeout for the plan."""
         return self._jobs.start(context, classification=classify_plan(plan), timeout_s=None)
 
     async def _read_in_task(self, waiting: PendingJob, compiled: CompiledStatement, context: StatementContext) -> None:

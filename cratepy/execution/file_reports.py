@@ -24,6 +24,7 @@ class FileReport:
             self._first_skipped = set(sorted({*self._first_skipped, *first_rows})[: limits.FILE_WARNINGS_MAX])
 
     def add_note(self, note: str) -> None:
+        """Add a warning, truncated to the length limit. Duplicates and warnings beyond the count limit are dropped."""
         with self._lock:
             if len(self._notes) < limits.FILE_WARNINGS_MAX:
                 self._notes[note[: limits.FILE_WARNING_CHARACTERS_MAX]] = None

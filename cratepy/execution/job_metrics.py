@@ -25,6 +25,7 @@ class DurationHistogram:
         self.failed = self.rows = 0
 
     def add(self, seconds: float, has_failed: bool = False, rows: int = 0) -> None:
+        """Record one finished statement's duration, whether it failed, and its row count."""
         self.counts[bisect.bisect_left(DURATION_BOUNDS, seconds)] += 1
         self.total_s += seconds
         self.failed += has_failed

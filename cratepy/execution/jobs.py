@@ -175,6 +175,7 @@ class Operation:
         self.bytes_spilled = 0
 
     def record_spill(self, size_bytes: int) -> None:
+        """Add to the number of bytes that this operation has spilled to disk."""
         self.bytes_spilled += size_bytes
 
     def record_memory_use(self, used_bytes: int) -> None:
@@ -182,6 +183,7 @@ class Operation:
         self.used_bytes = max(self.used_bytes, used_bytes)
 
     def snapshot(self) -> OperationEntry:
+        """Return this operation's entry with its current memory use."""
         return dataclasses.replace(self.entry, used_bytes=self.used_bytes)
 
 
@@ -213,6 +215,7 @@ class _JobsLog:
 
 
 def _log_entry(ended: _Ended) -> JobLogEntry:
+    """Build the ``sys.jobs_log`` entry from the compact record of a finished job."""
     job_id, username, statement, session_id, classification, ended_ms, error, took_s, rowcount = ended
     job = JobEntry(
         id=job_id,
@@ -309,6 +312,7 @@ class JobRegistry:
         )
 
     def job(self, job_id: str) -> Job | None:
+        """Return the running job with this id, or None if there is none."""
         return self._jobs.get(job_id)
 
     def cancel(self, job_id: str, reason: CrateError | None) -> bool:
@@ -387,15 +391,19 @@ class JobRegistry:
             )
 
     def jobs(self) -> tuple[JobEntry, ...]:
+        """Return the entries of the jobs that are running on this node."""
         return tuple(job.entry for job in self._jobs.copy().values())
 
     def jobs_log(self) -> tuple[JobLogEntry, ...]:
+        """Return the retained entries of finished jobs."""
         return self._jobs_log.entries()
 
     def operations(self) -> tuple[OperationEntry, ...]:
+        """Return the entries of the running node operations, with their current memory use."""
         return tuple(operation.snapshot() for operation in self._operations.copy().values())
 
     def operations_log(self) -> tuple[OperationLogEntry, ...]:
+        """Return the retained entries of finished node operations."""
         return tuple(self._operations_log.copy())
 
 
@@ -412,6 +420,7 @@ def _operation_error(cause: BaseException, stopped_by: Callable[[], CrateError |
 
 
 def _duration_text(seconds: float) -> str:
+    """Format a duration in seconds if it is a positive integer, and otherwise in milliseconds."""
     if seconds >= 1 and seconds == int(seconds):
         return f"{int(seconds)}s"
     return f"{round(seconds * 1000)}ms"

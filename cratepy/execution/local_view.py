@@ -65,6 +65,8 @@ class OperationEntry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OperationLogEntry:
+    """A finished node operation. ``error`` is None if it succeeded."""
+
     operation: OperationEntry
     ended_ms: int
     error: str | None

@@ -44,6 +44,7 @@ class PendingJob:
         job.add(self)
 
     def cancel(self) -> None:
+        """Complete the job with the error that says why it was stopped."""
         self.complete(self.job.stopped_error())
 
     def complete(self, answer: Answer | CrateError) -> None:

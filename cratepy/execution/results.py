@@ -124,4 +124,5 @@ class Result:
             await source.aclose()
 
     def _count(self, batch: pa.RecordBatch) -> None:
+        """Add the batch's rows to ``rowcount``."""
         self.rowcount = max(self.rowcount, 0) + batch.num_rows

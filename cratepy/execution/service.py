@@ -422,11 +422,13 @@ class ExecutionService:
         )
 
     def _dangling_tables(self) -> list[str]:
+        """Return the uuids of the tables that have a directory on this node but are not in the cluster state."""
         on_disk = self._store.table_uuids_on_disk()
         state = self._cluster.state  # read after the directory listing, so it is at least as new
         return [uuid for uuid in on_disk if uuid not in state.tables]
 
     def progress(self, job_id: str) -> JobProgress | None:
+        """Return the progress of a COPY job on this node, or None if the job reports none."""
         copy = self._local_copy.progress(job_id)
         if copy is None:
             return None
@@ -452,6 +454,7 @@ class ExecutionService:
         return await self.rerouting.run_with_retries(job, compiled, context, run)
 
     async def _dispatch(self, job: Job, plan: Plan, compiled: CompiledStatement, context: StatementContext) -> Result:
+        """Start a query plan, or execute any other plan within the job's cancel scope."""
         if isinstance(plan, QueryPlan):
             return await self._queries.query(
                 job,
@@ -489,12 +492,15 @@ class ExecutionService:
 
     @staticmethod
     def _value_of(expression: Expression, context: StatementContext) -> Any:
+        """Evaluate an expression that references no columns."""
         return evaluate_expression(expression, {}, context)
 
     def _node_name(self, node_id: str) -> str:
+        """Return the node's name, or its id if it is not in the cluster."""
         node = self._cluster.state.nodes.get(node_id)
         return node.name if node is not None else node_id
 
 
 def _reads_tables(plan: QueryPlan) -> bool:
+    """Return True if the plan scans shards, looks up rows by key or reads a table's row count."""
     return any(phase.shards for phase in plan.phases) or direct_leaf(plan) is not None

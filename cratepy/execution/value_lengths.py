@@ -96,6 +96,7 @@ def enforce_length(array: pa.Array, column: ColumnDefinition, errors: dict[int, 
 
 
 def _is_keyword(column: ColumnDefinition) -> bool:
+    """Return True if the column has a plain (not full-text) index and a column store."""
     return column.index == "plain" and column.has_columnstore
 
 
@@ -146,6 +147,7 @@ def _fit_character(array: pa.Array, length: int, errors: dict[int, CrateError]) 
 
 
 def _check_bytes(array: pa.Array, name: str, errors: dict[int, CrateError]) -> None:
+    """Add an error to ``errors``, by row position, for each string that is too long to be indexed."""
     if array.get_total_buffer_size() <= limits.TEXT_BYTES_MAX:
         return  # so no single value can be too long
     longest = pc.max(pc.binary_length(array)).as_py()

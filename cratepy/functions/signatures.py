@@ -157,6 +157,7 @@ def signatures(*texts: str, is_strict: bool = False) -> tuple[Signature, ...]:
 
 @functools.cache
 def _parse_signature(text: str, is_strict: bool) -> Signature:
+    """Parse a signature written as ``type, type... -> result``, where ``...`` marks a variadic parameter."""
     left, _, right = text.partition("->")
     parts = [part.strip() for part in left.split(",") if part.strip()]
     variadic = sum(part.endswith("...") for part in parts)
@@ -165,6 +166,7 @@ def _parse_signature(text: str, is_strict: bool) -> Signature:
 
 
 def _parse_type(text: str) -> DeclaredType:
+    """Parse a type name or a one-letter type variable, followed by one ``[]`` for each array dimension."""
     name = text.rstrip("[]")
     if len(name) == 1 and name.isupper():
         return TypeVariable(name, text.count("["))
@@ -213,6 +215,7 @@ def _specificity(binding: Binding, arguments: Sequence[DataType]) -> tuple[int, 
 
 
 def _precedence(data_type: DataType) -> int:
+    """Return the type's precedence. That of an array includes the precedence of its element type."""
     if data_type.kind == TypeKind.ARRAY:
         assert data_type.element is not None
         return DEFINITIONS[TypeKind.ARRAY].precedence + _precedence(data_type.element)

@@ -53,11 +53,13 @@ def check_text_length(name: str, characters: int) -> None:
 
 
 def _predict_repeat(text: str, count: int) -> int:
+    """Estimate the result bytes of ``repeat``, and raise if the string would be too long."""
     check_text_length("repeat", len(text) * count)
     return value_bytes(text) * count
 
 
 def _predict_replace(text: str, old: str, new: str) -> int:
+    """Estimate the result bytes of ``replace``, and raise if the replacements would be too long."""
     if not old or value_bytes(new) <= len(old):
         return value_bytes(text)
     count = text.count(old)
@@ -81,11 +83,13 @@ def _predict_filled_up(given: Any, length: int) -> int:
 
 
 def _predict_concat_ws(separator: str | None, *texts: str | None) -> int:
+    """Estimate the result bytes of ``concat_ws``."""
     present = [text for text in texts if text is not None]
     return sum(map(value_bytes, present)) + value_bytes(separator) * (len(present) - 1)
 
 
 def _predict_array_to_string(array: list[Any] | None, separator: str | None, null: str | None = None) -> int:
+    """Estimate the result bytes of ``array_to_string``."""
     if not array or separator is None:
         return 0
     nulls = array.count(None)
@@ -94,6 +98,7 @@ def _predict_array_to_string(array: list[Any] | None, separator: str | None, nul
 
 
 def _predict_string_to_array(text: str | None, delimiter: str | None, _null: str | None = None) -> int:
+    """Estimate the result bytes of ``string_to_array``."""
     if not text:
         return 0
     parts = len(text) if delimiter is None else text.count(delimiter) + 1 if delimiter else 1

@@ -45,17 +45,20 @@ def ordinality_of(call: Call) -> Call:
 
 
 def _unnest_columns(arguments: tuple[DataType, ...], _result: DataType) -> Columns:
+    """Return the names and types of the output columns of ``unnest``, one for each array argument."""
     if len(arguments) == 1:
         return (("unnest", innermost(arguments[0])),)
     return tuple((f"col{index}", innermost(argument)) for index, argument in enumerate(arguments, 1))
 
 
 def _unnest(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
+    """Return the flattened arrays side by side as rows, padding the shorter ones with NULL."""
     columns = [flatten_array(value, array_depth(kind)) for value, kind in zip(values, types, strict=True)]
     return itertools.zip_longest(*columns)
 
 
 def _generate_series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
+    """Yield the integers or timestamps from start to stop inclusive, or nothing if an argument is NULL."""
     if any(value is None for value in values):
         return
     start, stop = values[0], values[1]
@@ -78,6 +81,7 @@ def _generate_series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iter
 
 
 def _timestamp_series(start: int, stop: int, step: list[int]) -> Iterator[Row]:
+    """Yield the timestamps from ``start`` to ``stop`` inclusive. ``step`` is an interval: months, days, ticks."""
     direction = step[0] * TICKS_PER_DAY * 28 + step[1] * TICKS_PER_DAY + step[2]
     if direction == 0:
         raise SQLParseError("step argument of generate_series must not be zero")
@@ -89,6 +93,7 @@ def _timestamp_series(start: int, stop: int, step: list[int]) -> Iterator[Row]:
 
 
 def _generate_subscripts(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
+    """Yield the valid subscripts of one dimension of an array, optionally in reverse."""
     array, dimension = values[0], values[1]
     is_reverse = len(values) > 2 and values[2]
     for _ in range((dimension or 0) - 1):
@@ -107,6 +112,7 @@ def _expand_array(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterat
 
 
 def _regexp_matches_rows(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator[Row]:
+    """Return one row with the captured groups of each match, or no rows if an argument is NULL."""
     if any(value is None for value in values):
         return iter(())
     return ((groups,) for groups in regexp_matches(*values))

@@ -36,6 +36,7 @@ def is_constant(expression: Expression) -> bool:
 
 
 def _calls_any(expression: Expression, functions: frozenset[str], *, or_user_function: bool) -> bool:
+    """Return True if the expression calls one of ``functions`` or, with ``or_user_function``, any UDF."""
     return any(
         type(node) is Call
         and (node.function in functions or (or_user_function and node.function.startswith(USER_FUNCTION)))

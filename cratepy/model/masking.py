@@ -67,6 +67,8 @@ _Span = tuple[int, int, str]
 
 
 class _Token(NamedTuple):
+    """A token of the SQL text and its offsets in that text."""
+
     kind: str
     #: In lower case and without quotes; ``start`` and ``end`` include them.
     text: str

@@ -86,6 +86,7 @@ def _may_reach(address: IPv4Address | IPv6Address, named_by: Authority) -> bool:
 
 
 def _look_up(host: str) -> list[IPv4Address | IPv6Address]:
+    """Resolve a host to its IP addresses, unwrapping IPv4-mapped ones. Raise RemoteFailed if that fails."""
     try:
         found = [ip_address(entry[4][0]) for entry in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
     except (OSError, ValueError) as error:

@@ -25,6 +25,8 @@ _SSL_MODES: Final = ("disable", *_OPTIONAL_TLS, "require", "verify-ca", "verify-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatabaseAddress:
+    """The address, credentials and TLS mode for connecting to another database."""
+
     host: str
     port: int
     database: str
@@ -39,6 +41,7 @@ class _HostnameSslContext(ssl.SSLContext):
     host: str
 
     def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *_: Any, **__: Any) -> ssl.SSLObject:
+        """Start client TLS for this context's host name, ignoring the name that the caller passes."""
         return super().wrap_bio(incoming, outgoing, server_hostname=self.host)
 
 

@@ -101,4 +101,5 @@ def _open_tunnel(proxy: str, host: str, port: int, *, timeout_s: float) -> socke
 
 
 def _basic_auth_header(parts: SplitResult) -> str:
+    """Return the value of a Basic Authorization header for the credentials in a URL."""
     return "Basic " + base64.b64encode(unquote(f"{parts.username}:{parts.password or ''}").encode()).decode()

@@ -39,6 +39,7 @@ class StoreProxy:
         threading.Thread(target=self._accept, name="store-proxy", daemon=True).start()
 
     def close(self) -> None:
+        """Stop accepting connections. Connections that are already open continue."""
         with contextlib.suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)  # This wakes the accepting thread, which closes the socket.
 
@@ -50,12 +51,14 @@ class StoreProxy:
         return self._failure
 
     def _accept(self) -> None:
+        """Accept connections until the proxy is closed, and serve each on its own thread while slots are free."""
         with self._listener, contextlib.suppress(OSError):
             while self._slots.acquire():
                 client, _ = self._listener.accept()
                 threading.Thread(target=self._serve, args=(client,), name="store-proxy", daemon=True).start()
 
     def _serve(self, client: socket.socket) -> None:
+        """Proxy one client connection, then close it and release its slot."""
         # On an error the library sees a broken connection, and retries or reports it.
         try:
             with client, contextlib.suppress(OSError, ValueError):
@@ -65,6 +68,7 @@ class StoreProxy:
             self._slots.release()
 
     def _forward(self, client: socket.socket) -> None:
+        """Relay a request or CONNECT tunnel to its destination, or reply 403 or 502 if it is denied or unreachable."""
         head, body = receive_head(client)
         method, target, _ = head.decode("latin-1").split(" ", 2)
         is_tunnel = method == "CONNECT"

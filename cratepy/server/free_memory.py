@@ -40,5 +40,6 @@ async def release_memory_periodically(engine: Engine) -> None:
 
 
 def _trim(engine: Engine) -> None:
+    """Release the engine's unused memory and return the allocator's free memory to the operating system."""
     engine.release_unused()
     release_free_memory()

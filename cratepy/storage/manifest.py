@@ -94,6 +94,7 @@ _decoder: Final = msgspec.msgpack.Decoder(Manifest)
 
 
 def encode_payload(manifest: Manifest) -> bytes:
+    """Encode the manifest as MessagePack, without the file header."""
     return msgspec.msgpack.encode(manifest)
 
 
@@ -132,6 +133,7 @@ def read_manifest(files: FileSystem, directory: Path) -> Manifest:
 
 
 def decode_manifest(data: bytes, path: str) -> Manifest:
+    """Decode a manifest file's bytes. Raise ShardFailed, naming ``path``, if it is damaged or too new."""
     if len(data) < _HEADER.size:
         raise ShardFailed(f"{path} is damaged: {len(data)} bytes are shorter than its header")
     magic, format_number, length, checksum = _HEADER.unpack_from(data)
@@ -149,5 +151,6 @@ def decode_manifest(data: bytes, path: str) -> Manifest:
 
 
 def _checksum(format_number: int, payload: bytes) -> int:
+    """Return the CRC-32C of the format number, the payload's length and the payload."""
     checksum: int = google_crc32c.extend(google_crc32c.value(struct.pack("<IQ", format_number, len(payload))), payload)
     return checksum

@@ -158,6 +158,10 @@ class _BackgroundRefresher:
         is_frozen.wait()
 
     def _refresh(self, is_frozen: threading.Event) -> None:
+        """Refresh and start the newest segment's write-back.
+
+        Set ``is_frozen`` when the buffer is frozen, or at the end.
+        """
         try:
             self._maintainer.refresh_if_possible(on_frozen=is_frozen.set)
             # Start write-back of the new segment now, so that the flush at the end of the replay has less to wait for.
@@ -168,6 +172,7 @@ class _BackgroundRefresher:
 
 
 def _first_manifest(core: ShardCore, primary_term: int) -> Manifest:
+    """Return the manifest of a new, empty shard copy."""
     return Manifest(
         table_uuid=core.layout.definition.uuid,
         shard=core.shard,

@@ -128,6 +128,7 @@ def _read_creation_record(files: FileSystem, directory: Path) -> Manifest | None
 def open_segments(
     files: FileSystem, directory: Path, manifest: Manifest, cache: ColumnCache
 ) -> tuple[LiveSegment, ...]:
+    """Open the segments that the manifest lists, each with its deleted rows."""
     opened = []
     for entry in manifest.segments:
         deletes = segments.read_deletes(files, directory, entry)

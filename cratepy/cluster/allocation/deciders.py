@@ -37,6 +37,7 @@ class _Filter:
     scope: str
 
     def refuses(self, node: NodeInfo) -> bool:
+        """Return True if this allocation filter rules out the node."""
         field = _NODE_FIELDS.get(self.attribute)
         value = getattr(node, field) if field is not None else node.attributes.get(self.attribute, "")
         is_met = any(fnmatch.fnmatchcase(value, pattern) for pattern in self.patterns)

@@ -81,10 +81,12 @@ def _is_on_full_disk(state: ClusterState, table: TableState) -> bool:
 
 
 def _is_blocked(table: TableState) -> bool:
+    """Return True if the table has the write block for a full disk."""
     return table.definition.settings.get(FULL_DISK_BLOCK) is True
 
 
 def _nodes_of(table: TableState) -> set[str]:
+    """Return the ids of the nodes to which the table's shard copies are assigned."""
     return {copy.node_id for routing in table.routing for copy in routing.copies if copy.node_id is not None}
 
 

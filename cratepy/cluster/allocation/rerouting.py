@@ -100,6 +100,7 @@ def find_node(state: ClusterState, name: str) -> NodeInfo:
 
 
 def _format_node(node: NodeInfo) -> str:
+    """Format a node as ``{name}{id}`` for messages."""
     return f"{{{node.name}}}{{{node.id}}}"
 
 

@@ -134,6 +134,7 @@ class Coordinator:
         return self._outbox.take()
 
     def _handle(self, event: Event) -> None:
+        """Dispatch one event to its handler, which adds the resulting effects to the outbox."""
         match event:
             case Received(source, message):
                 assert source != self.me.id
@@ -212,6 +213,7 @@ class Coordinator:
                 assert_never(message)
 
     def _on_timer(self, name: str) -> None:
+        """Handle an expired timer. A timer for one node is named ``kind:node_id``."""
         kind, _, node_id = name.partition(":")
         if self._leadership is not None:
             match kind:
@@ -267,6 +269,7 @@ class Coordinator:
     # --- modes -------------------------------------------------------------------------------------------------------
 
     def _become_candidate(self, reason: str) -> None:
+        """Give up the current master or mastership, cancel all timers and schedule an election."""
         if self._leadership is not None:
             self._leadership.abandon()
             self._leadership = None
@@ -280,6 +283,7 @@ class Coordinator:
         self._schedule_election()
 
     def _become_follower(self, leader_id: str) -> None:
+        """Follow ``leader_id`` and start the leader checks, unless this node already follows it."""
         if self.mode is Mode.FOLLOWER and self.leader_id == leader_id:
             return
         if self._leadership is not None:
@@ -293,6 +297,7 @@ class Coordinator:
         self._outbox.set_timer("leader_check", self._settings.leader_check_interval_s)
 
     def _become_leader(self) -> None:
+        """Become the master after winning an election, and queue the first task of the new term."""
         self._set_mode(Mode.LEADER)
         self.leader_id, self._pre_votes = self.me.id, None
         self._outbox.cancel_all_timers()
@@ -334,6 +339,7 @@ class Coordinator:
         return vote
 
     def _on_disconnected(self, node_id: str) -> None:
+        """Become a candidate if the disconnected node was the master; as the master, remove that node."""
         self._connected.pop(node_id, None)
         if self.mode is Mode.FOLLOWER and node_id == self.leader_id:
             self._lost_leader = node_id
@@ -344,6 +350,7 @@ class Coordinator:
     # --- elections ---------------------------------------------------------------------------------------------------
 
     def _schedule_election(self) -> None:
+        """Set the election timer to a random delay whose upper limit grows with each attempt."""
         settings = self._settings
         longest = settings.election_initial_timeout_s + self._attempt * settings.election_back_off_s
         delay_s = self._random() * min(longest, settings.election_max_timeout_s)
@@ -363,6 +370,7 @@ class Coordinator:
         self._count_pre_vote(self.me.id)
 
     def _on_pre_vote(self, source: str, message: PreVote) -> None:
+        """Answer a pre-vote with this node's term, last accepted state, known master and willingness to vote."""
         self._see_term(message.term)
         last_term, last_version = self.coordination_state.accepted_at
         leader_id = self.leader_id if self.leader_id != source else None
@@ -373,6 +381,7 @@ class Coordinator:
         )
 
     def _on_pre_vote_answer(self, source: str, message: PreVoteAnswer) -> None:
+        """Ask to join the master that the answer names, or count the pre-vote if the sender's state is not newer."""
         self._see_term(message.term)
         if self.mode is not Mode.CANDIDATE or message.leader_id == self.me.id:
             return
@@ -397,6 +406,7 @@ class Coordinator:
         self._outbox.send(leader_id, JoinRequest(self.coordination_state.term, self.me, uuid, vote))
 
     def _count_pre_vote(self, source: str) -> None:
+        """Record a pre-vote, and start an election if there is a quorum and this node may become master."""
         assert self._pre_votes is not None
         self._pre_votes.add(source)
         if (
@@ -408,6 +418,7 @@ class Coordinator:
             self._start_election()
 
     def _start_election(self) -> None:
+        """Vote for this node in a new term and ask for the others' votes, if it is in a voting configuration."""
         coordination = self.coordination_state.accepted.coordination
         if self.me.id not in coordination.accepted_config and self.me.id not in coordination.committed_config:
             if self._leadership is not None:
@@ -444,6 +455,7 @@ class Coordinator:
         self._defer_to_successor()
 
     def _can_take_over(self, node_id: str) -> bool:
+        """Return True if the node is a connected, master-eligible member, so that it can succeed this master."""
         node = self.coordination_state.accepted.nodes.get(node_id)
         return node is not None and node.is_master_eligible and node_id in self._connected
 
@@ -453,6 +465,7 @@ class Coordinator:
         self._schedule_election()
 
     def _on_start_join(self, source: str, message: StartJoin) -> None:
+        """Vote for the sender, or for the successor that it names, if the message starts a newer term."""
         candidate = message.successor or source
         vote = self._ensure_term_at_least(candidate, message.term)
         if vote is None:
@@ -492,6 +505,7 @@ class Coordinator:
         self._outbox.set_timer("election", settings.election_initial_timeout_s / 2 + self._random() * longest)
 
     def _on_health(self, problem: str | None) -> None:
+        """Record a change of this node's health, and step down if it is an unhealthy master. None means healthy."""
         if problem == self._problem:
             return
         self._problem = problem
@@ -504,6 +518,7 @@ class Coordinator:
             self._step_down = StepDown()
 
     def _on_join(self, source: str, vote: Vote, node: NodeInfo) -> None:
+        """Count a vote and become master on a quorum. If already master, add the voter to the cluster."""
         self._see_term(vote.term)
         if self._leadership is not None:
             if vote.term == self.coordination_state.term:
@@ -516,6 +531,7 @@ class Coordinator:
             self._become_leader()
 
     def _on_join_request(self, source: str, message: JoinRequest) -> None:
+        """As the master, queue a node's join, or refuse it if the node's data belongs to another cluster."""
         self._see_term(message.term)
         if self._leadership is None:
             return
@@ -531,6 +547,7 @@ class Coordinator:
     # --- publications of the master ----------------------------------------------------------------------------------
 
     def _on_publish(self, source: str, state: ClusterState) -> None:
+        """Accept and persist a published state and follow its sender, or reply with a rejection."""
         term, version = state.coordination.term, state.version
         self._ensure_term_at_least(source, term)
         try:
@@ -565,6 +582,7 @@ class Coordinator:
                 self._max_term = max(self._max_term, self.coordination_state.term + 1)
 
     def _on_commit(self, source: str, term: int, version: int) -> None:
+        """Commit and apply the accepted state, and acknowledge that to the master."""
         if self.coordination_state.commit(term=term, version=version):
             self._outbox.add(Persist(self.coordination_state.term, self.coordination_state.accepted))
         self._outbox.add(Apply(self.coordination_state.accepted))
@@ -573,12 +591,14 @@ class Coordinator:
     # --- checks ------------------------------------------------------------------------------------------------------
 
     def _check_leader(self) -> None:
+        """As a follower, send a liveness check to the master and start its timeout."""
         if self.mode is Mode.FOLLOWER:
             assert self.leader_id is not None
             self._outbox.send(self.leader_id, LeaderCheck(self.coordination_state.term))
             self._outbox.set_timer("leader_timeout", self._settings.leader_check_timeout_s)
 
     def _on_leader_answer(self, source: str, is_ok: bool) -> None:
+        """Schedule the next leader check, or become a candidate if the master rejected this one."""
         if self.mode is not Mode.FOLLOWER or source != self.leader_id or not self._outbox.is_pending("leader_timeout"):
             return
         self._outbox.cancel_timer("leader_timeout")
@@ -589,6 +609,7 @@ class Coordinator:
             self._become_candidate("the master does not know this node as a member")
 
     def _on_leader_check_failed(self) -> None:
+        """Retry a leader check that timed out, or become a candidate when the retries are used up."""
         self._check_failures += 1
         if self._check_failures >= self._settings.leader_check_retries:
             self._lost_leader = self.leader_id
@@ -597,6 +618,7 @@ class Coordinator:
             self._check_leader()
 
     def _on_follower_check(self, source: str, term: int) -> None:
+        """Answer a master's liveness check. A healthy candidate with no state of that term starts to follow it."""
         self._ensure_term_at_least(source, term)
         is_ok = term == self.coordination_state.term and self._problem is None
         if is_ok and self.mode is not Mode.FOLLOWER:

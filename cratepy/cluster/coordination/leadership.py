@@ -69,17 +69,23 @@ class BecomeLeader:
 
 @dataclass(frozen=True, slots=True)
 class NodeJoin:
+    """A master task that adds a node to the cluster."""
+
     node: NodeInfo
 
 
 @dataclass(frozen=True, slots=True)
 class NodeLeave:
+    """A master task that removes a node from the cluster."""
+
     node_id: str
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class CommandTask:
+    """A master task that applies a submitted change. ``ticket`` matches the answer to the submission."""
+
     ticket: int
     change: Change
 
@@ -100,6 +106,7 @@ class Publication:
 
     @property
     def at(self) -> tuple[int, int]:
+        """Return the term and version of the state being published."""
         return self.state.coordination.term, self.state.version
 
 
@@ -142,6 +149,7 @@ class Leadership:
 
     @property
     def pending(self) -> int:
+        """Return the number of queued master tasks."""
         return len(self._queue)
 
     def is_active_member(self, node_id: str) -> bool:
@@ -264,10 +272,12 @@ class Leadership:
         return frozenset(self._lagging.keys() | {node_id for node_id, count in self._failures.items() if count})
 
     def _may_shrink(self, state: ClusterState) -> bool:
+        """Return True if the voting configuration may shrink automatically."""
         setting = state.setting("cluster.auto_shrink_voting_configuration")
         return self._settings.auto_shrink if setting is None else setting is True
 
     def _wanted_config(self, state: ClusterState, current: tuple[str, ...]) -> tuple[str, ...]:
+        """Return the ids of the nodes that should form the voting configuration of ``state``."""
         voters = self._kernel.join_votes
         live = [node.id for node in state.nodes.values() if node.is_master_eligible and node.id in voters]
         return choose_voting_config(
@@ -290,6 +300,7 @@ class Leadership:
     # --- publication -------------------------------------------------------------------------------------------------
 
     def _publish(self, base: ClusterState, state: ClusterState, answers: list[tuple[int, CrateError | None]]) -> None:
+        """Start publishing ``state`` as the version after ``base``. ``answers`` are delivered when that ends."""
         coordination = state.coordination
         state = replace(
             state,
@@ -342,6 +353,7 @@ class Leadership:
             self._outbox.send(source, Commit(answer.term, answer.version))
 
     def _on_accepted(self, source: str, publication: Publication) -> None:
+        """Count a node's acceptance and commit on a quorum. If already committed, send that node the commit."""
         term, version = publication.at
         publication.accepted.add(source)
         if publication.is_committed:
@@ -352,6 +364,7 @@ class Leadership:
         self._check_progress()
 
     def _commit(self, publication: Publication) -> None:
+        """Send the commit to the nodes that accepted the state, and apply the state on this node."""
         term, version = publication.at
         publication.is_committed = True
         self._committed = publication.at
@@ -409,6 +422,7 @@ class Leadership:
             self._finish_publication()
 
     def _fail_publication(self, why: str) -> None:
+        """Abandon the publication, report its changes' outcomes as unknown, and make this master step down."""
         assert self.publication is not None
         self._outbox.add(Report(f"publication of state {self.publication.state.version} failed: {why}"))
         self._report_unknown_outcomes(self.publication.answers)
@@ -416,6 +430,7 @@ class Leadership:
         self.has_failed = True
 
     def _finish_publication(self) -> None:
+        """End a committed publication: answer its changes and start lag timers for nodes that have not applied it."""
         publication, self.publication = self.publication, None
         assert publication is not None
         self._outbox.cancel_timer("apply_grace")
@@ -466,11 +481,13 @@ class Leadership:
         self._outbox.add(Report(f"node {node.name} ({node.id}) may not join: {reason}"))
 
     def on_follower_check_due(self, node_id: str) -> None:
+        """Send a liveness check to a follower that is still monitored, and start its timeout."""
         if node_id in self._failures:
             self._outbox.send(node_id, FollowerCheck(self._kernel.term))
             self._outbox.set_timer(f"follower_timeout:{node_id}", self._settings.follower_check_timeout_s)
 
     def on_follower_answer(self, source: str, answer: FollowerCheckAnswer) -> None:
+        """Schedule a follower's next liveness check, and reset or increase its count of failures."""
         if source not in self._failures or not self._outbox.is_pending(f"follower_timeout:{source}"):
             return
         self._outbox.cancel_timer(f"follower_timeout:{source}")
@@ -481,10 +498,12 @@ class Leadership:
             self._on_check_failed(source, retry_after_s=self._settings.follower_check_interval_s)
 
     def on_follower_timeout(self, node_id: str) -> None:
+        """Count an unanswered follower check as a failure, with no delay before the retry."""
         if node_id in self._failures:
             self._on_check_failed(node_id, retry_after_s=0.0)
 
     def _on_check_failed(self, node_id: str, *, retry_after_s: float) -> None:
+        """Count a failed follower check and schedule the next. Remove the node when the retries are used up."""
         self._failures[node_id] += 1
         if self._failures[node_id] < self._settings.follower_check_retries:
             self._outbox.set_timer(f"follower_check:{node_id}", retry_after_s)

@@ -63,6 +63,8 @@ class JoinRequest(msgspec.Struct, frozen=True, tag_field="$", tag="join_request"
 
 
 class JoinRefused(msgspec.Struct, frozen=True, tag_field="$", tag="join_refused"):
+    """The master's message that a node may not join the cluster."""
+
     reason: str
 
 
@@ -107,6 +109,8 @@ class Commit(msgspec.Struct, frozen=True, tag_field="$", tag="commit"):
 
 
 class Applied(msgspec.Struct, frozen=True, tag_field="$", tag="applied"):
+    """A follower's acknowledgement that it has applied a committed state."""
+
     term: int
     version: int
 
@@ -134,6 +138,8 @@ class FollowerCheck(msgspec.Struct, frozen=True, tag_field="$", tag="follower_ch
 
 
 class FollowerCheckAnswer(msgspec.Struct, frozen=True, tag_field="$", tag="follower_check_answer"):
+    """The reply to a master's liveness check. ``is_ok`` is True if the node is healthy and follows in that term."""
+
     term: int
     is_ok: bool
 
@@ -167,12 +173,16 @@ Message = (
 
 @dataclass(frozen=True, slots=True)
 class Received:
+    """The event that a message arrived from the node ``source``."""
+
     source: str
     message: Message
 
 
 @dataclass(frozen=True, slots=True)
 class TimerFired:
+    """The event that a timer expired. ``generation`` tells it apart from an earlier timer of the same name."""
+
     name: str
     generation: int
 
@@ -201,6 +211,8 @@ class Submitted:
 
 @dataclass(frozen=True, slots=True)
 class Connected:
+    """The event that the connection to a node was established."""
+
     node_id: str
 
 
@@ -250,12 +262,16 @@ class Persist:
 
 @dataclass(frozen=True, slots=True)
 class Send:
+    """The effect of sending a message to the node ``target``."""
+
     target: str
     message: Message
 
 
 @dataclass(frozen=True, slots=True)
 class SetTimer:
+    """The effect of scheduling a `TimerFired` event with this name and generation."""
+
     name: str
     delay_s: float
     generation: int

@@ -24,6 +24,7 @@ class Outbox:
         self._effects.append(Send(target, message))
 
     def set_timer(self, name: str, delay_s: float) -> None:
+        """Schedule the named timer, superseding any pending timer of that name."""
         self._generation += 1
         self._timers[name] = self._generation
         self._effects.append(SetTimer(name, delay_s, self._generation))
@@ -35,6 +36,7 @@ class Outbox:
         self._timers.clear()
 
     def is_pending(self, name: str) -> bool:
+        """Return True if the named timer is set and has been neither consumed nor cancelled."""
         return name in self._timers
 
     def consume_timer(self, name: str, generation: int) -> bool:
@@ -45,5 +47,6 @@ class Outbox:
         return True
 
     def take(self) -> list[Effect]:
+        """Remove and return the collected effects, in order."""
         effects, self._effects = self._effects, []
         return effects

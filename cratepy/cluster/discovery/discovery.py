@@ -222,6 +222,7 @@ class Discovery:
         self._transport.keep_peers({node.id: (node.host, node.transport_port) for node in nodes.values()})
 
     def _on_peers_request(self, source: str, request: PeersRequest) -> PeersReply:
+        """Add the sender unless it belongs to another cluster, and reply with the connected nodes and the master."""
         mine = self._cluster_uuid()
         if request.node.id == source and not (mine and request.cluster_uuid and mine != request.cluster_uuid):
             self.add_node(request.node)
@@ -252,6 +253,7 @@ class Discovery:
         self._failures.pop(address, None)
 
     def _is_wanted(self, address: Address) -> bool:
+        """Return True if the address is a seed address or the transport address of a known node."""
         return address in self._seed_addresses or any(
             address == (node.host, node.transport_port) for node in self.known.values()
         )

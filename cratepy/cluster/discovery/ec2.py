@@ -66,6 +66,7 @@ def list_instance_addresses(settings: Mapping[str, Any]) -> Sequence[Address]:
 
 
 def _build_filters(settings: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Build the EC2 API filters for running or pending instances in the configured zones with the given tags."""
     filters: list[dict[str, Any]] = [{"Name": "instance-state-name", "Values": ["running", "pending"]}]
     zones = list(_split_names(settings.get("availability_zones", "")))
     if zones:

@@ -136,6 +136,7 @@ class Seeds:
         return addresses
 
     async def _from_file(self) -> Sequence[Address]:
+        """Read the seed addresses from the hosts file. Raise SeedError if it cannot be read."""
         path = (self._options.config_path or Path("config")) / HOSTS_FILE
 
         def read() -> str:
@@ -150,6 +151,7 @@ class Seeds:
         return self._parse_addresses(str(path), [line for line in lines if line])
 
     async def _from_srv(self) -> Sequence[Address]:
+        """Look up the seed addresses in DNS SRV records."""
         from cratepy.cluster.discovery.srv import resolve_srv  # dnspython is needed only for this provider
 
         return await resolve_srv(self._options.srv_query, self._options.srv_resolver)

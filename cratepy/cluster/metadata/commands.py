@@ -241,6 +241,7 @@ def _drop_view(state: ClusterState, command: DropView) -> ClusterState:
 
 
 def _without_views(state: ClusterState, dropped: Collection[str]) -> ClusterState:
+    """Return the state without the named views and the privileges on them."""
     return replace(
         state,
         views={key: view for key, view in state.views.items() if key not in dropped},
@@ -265,6 +266,7 @@ def _drop_schema(state: ClusterState, command: DropSchema) -> ClusterState:
 
 
 def _drop_one_schema(state: ClusterState, name: str, command: DropSchema) -> ClusterState:
+    """Return the state without the schema and, with CASCADE, its tables, views, sequences and other objects."""
     if name in _RESERVED_SCHEMAS:
         raise SQLParseError(f"Cannot drop reserved schema '{name}'")
     tables = {uuid for uuid, table in state.tables.items() if table.definition.name.schema == name}
@@ -287,6 +289,7 @@ def _drop_one_schema(state: ClusterState, name: str, command: DropSchema) -> Clu
 
 
 def _create_analyzer(state: ClusterState, command: CreateAnalyzer) -> ClusterState:
+    """Return the state with the text analyzer added, replacing any of the same name."""
     analyzer = command.analyzer
     if state.analyzers.get(analyzer.name) == analyzer:
         return state
@@ -300,6 +303,7 @@ def _drop_analyzer(state: ClusterState, command: DropAnalyzer) -> ClusterState:
 
 
 def _set_cluster_settings(state: ClusterState, command: SetClusterSettings) -> ClusterState:
+    """Return the state with persistent or transient settings changed. A value of None resets a setting."""
     if command.is_persistent:
         persistent = table_commands.merge_settings(state.settings_persistent, command.settings)
         return state if persistent == state.settings_persistent else replace(state, settings_persistent=persistent)

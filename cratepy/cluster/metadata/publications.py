@@ -37,6 +37,7 @@ def change_publications(state: ClusterState, command: PublicationCommand) -> Clu
 
 
 def _alter_publication(publication: Publication | None, command: AlterPublication) -> Publication:
+    """Return the publication with tables added, dropped or set. Raise PublicationUnknown if it is None."""
     if publication is None:
         raise PublicationUnknown(f"Publication '{command.name}' unknown")
     if publication.tables is None:

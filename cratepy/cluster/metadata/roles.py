@@ -87,6 +87,7 @@ def _drop_role(roles: Roles, command: DropRole) -> Roles:
 
 
 def _change_privileges(roles: Roles, command: ChangePrivileges) -> Roles:
+    """Return the roles after a GRANT, DENY or REVOKE of privileges."""
     changed = dict(roles)
     for name in command.roles:
         _refuse_superuser(name, "privileges")
@@ -104,6 +105,7 @@ def _change_privileges(roles: Roles, command: ChangePrivileges) -> Roles:
 
 
 def _grant_roles(roles: Roles, command: GrantRoles) -> Roles:
+    """Return the roles after granting or revoking role memberships."""
     changed = dict(roles)
     for granted in command.granted:
         if granted == SUPERUSER or _get_role(roles, granted).is_user:
@@ -148,11 +150,13 @@ def _map_privileges(roles: Roles, change: Change) -> Roles:
 
 
 def _with_privileges(role: Role, privileges: Iterable[Privilege]) -> Role:
+    """Return the role with exactly these privileges, sorted by key."""
     kept = tuple(sorted(privileges, key=lambda privilege: privilege.key))
     return role if kept == role.privileges else replace(role, privileges=kept)
 
 
 def _get_role(roles: Roles, name: str) -> Role:
+    """Return the named role, or raise RoleUnknown."""
     role = roles.get(name)
     if role is None:
         raise _unknown_role_error(name)
@@ -164,6 +168,7 @@ def _unknown_role_error(name: str) -> RoleUnknown:
 
 
 def _refuse_superuser(name: str, what: str) -> None:
+    """Raise UnsupportedFeature if ``name`` is the superuser. ``what`` names the attempted change in the error."""
     if name == SUPERUSER:
         raise UnsupportedFeature(f"Cannot alter {what} for superuser '{SUPERUSER}'")
 

@@ -38,6 +38,7 @@ def change_sequences(state: ClusterState, command: SequenceCommand) -> ClusterSt
 
 
 def _with_counter(state: ClusterState, key: str, counter: Counter) -> ClusterState:
+    """Return the state with a sequence's counter set. Raise RelationUnknown if the sequence was dropped."""
     if key not in state.counters and all(known.key != key for known in state.all_sequences()):
         raise RelationUnknown("The sequence was dropped at the same time")
     return replace(state, counters={**state.counters, key: counter})

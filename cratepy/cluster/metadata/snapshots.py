@@ -62,6 +62,7 @@ def get_repository(state: ClusterState, name: str) -> Repository:
 
 
 def _put_repository(state: ClusterState, command: PutRepository) -> ClusterState:
+    """Add or replace a repository. Raise VersionConflict if the one to replace was changed concurrently."""
     name = command.repository.name
     known = state.repositories.get(name)
     if command.replaced is None:
@@ -91,6 +92,7 @@ def _check_unused(state: ClusterState, name: str) -> None:
 
 
 def _begin_snapshot(state: ClusterState, snapshot: RunningSnapshot, whole_tables: tuple[str, ...]) -> ClusterState:
+    """Return the state with a running snapshot added, unless its id is already known."""
     if snapshot.id in state.snapshots:
         return state
     if get_repository(state, snapshot.repository).is_read_only:
@@ -125,6 +127,7 @@ def running_snapshot(state: ClusterState, repository: str, name: str) -> Running
 
 
 def _end_snapshot(state: ClusterState, command: EndSnapshot) -> ClusterState:
+    """Return the state with the snapshot's outcome recorded, or without the snapshot if it was aborted."""
     snapshot = state.snapshots.get(command.id)
     if snapshot is None:
         return state

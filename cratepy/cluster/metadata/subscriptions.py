@@ -81,6 +81,7 @@ def change_subscriptions(state: ClusterState, command: SubscriptionCommand, avoi
 
 
 def _with_subscription(state: ClusterState, subscription: Subscription) -> ClusterState:
+    """Return the state with the subscription added or replaced."""
     if state.subscriptions.get(subscription.name) == subscription:
         return state
     return replace(state, subscriptions={**state.subscriptions, subscription.name: subscription})
@@ -129,6 +130,7 @@ def _find_mirrors(state: ClusterState, subscription: str) -> dict[str, TableDefi
 
 
 def _by_source(mirrors: Iterable[TableDefinition]) -> dict[str, TableDefinition]:
+    """Index mirror tables by the uuid of the table that each one copies."""
     return {mirror.mirror_of.uuid: mirror for mirror in mirrors if mirror.mirror_of is not None}
 
 

@@ -66,6 +66,7 @@ Numbered = TypeVar("Numbered", ColumnDefinition, IndexDefinition)
 
 
 def create_table(state: ClusterState, command: CreateTable, avoided: Collection[str]) -> ClusterState:
+    """Return the state with the new table, its oids assigned and its shards allocated."""
     definition = command.definition
     if definition.uuid in state.tables:
         return state
@@ -258,6 +259,7 @@ def _merge_types(column: ColumnDefinition, keys: Keys, known: DataType, new: Dat
 
 
 def _with_definition(state: ClusterState, definition: TableDefinition) -> ClusterState:
+    """Return the state with one table's definition replaced."""
     return with_definitions(state, (definition,))
 
 
@@ -276,6 +278,7 @@ def with_definitions(state: ClusterState, definitions: Iterable[TableDefinition]
 
 
 def _partitions(state: ClusterState, table: TableState) -> list[TableDefinition]:
+    """Return the definitions of the table's partitions."""
     uuids = partitions_of(state, table.definition.uuid).by_oid.values()
     return [state.tables[uuid].definition for uuid in uuids]
 
@@ -305,6 +308,7 @@ def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
 
 
 def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterState:
+    """Return the state with the settings changed on one partition, or on a table and usually its partitions."""
     table = state.table(command.name)
     if table is None:
         raise RelationUnknown(f"Relation '{command.name}' unknown")
@@ -324,6 +328,7 @@ def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterS
 
 
 def _with_settings(definition: TableDefinition, given: dict[str, SettingValue]) -> TableDefinition:
+    """Return the definition with the given table settings applied. A value of None resets a setting."""
     settings = dict(given)
     if "number_of_replicas" in settings:
         replicas = settings.pop("number_of_replicas")
@@ -347,6 +352,7 @@ def merge_settings(settings: dict[str, SettingValue], changes: dict[str, Setting
 
 
 def rename_table(state: ClusterState, command: RenameTable) -> ClusterState:
+    """Return the state with a table or view renamed, including in the privileges on it."""
     table, view = state.table(command.name), state.views.get(str(command.name))
     if table is None and view is None:
         raise RelationUnknown(f"Relation '{command.name}' unknown")
@@ -375,6 +381,7 @@ def _rename_definitions(state: ClusterState, table: TableState, name: RelationNa
 
 
 def swap_tables(state: ClusterState, command: SwapTables) -> ClusterState:
+    """Exchange the names of two tables. With ``drops_source``, drop the one that ends up with the source's name."""
     found = []
     for name in (command.source, command.target):
         table = state.table(name)
@@ -410,6 +417,7 @@ def _check_primaries(table: TableState) -> None:
 
 
 def relation_exists(state: ClusterState, name: RelationName) -> bool:
+    """Return True if a table, view, sequence or foreign table has this name."""
     return (
         str(name) in state.views
         or state.table(name) is not None

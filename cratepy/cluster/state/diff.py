@@ -192,11 +192,13 @@ def _overlap_length(old: tuple[T, ...], new: tuple[T, ...]) -> int:
 
 
 def _table_diff(old: TableState, new: TableState) -> TableDiff:
+    """Return the changed definition and shard routings between two versions of a table."""
     routing = tuple(b for a, b in zip(old.routing, new.routing, strict=True) if a is not b and a != b)
     return TableDiff(_if_changed(old.definition, new.definition), routing)
 
 
 def _patch_tables(old: dict[str, TableState], change: StateDiff) -> dict[str, TableState]:
+    """Return the tables with the diff applied, leaving ``old`` unmodified."""
     if not (change.new_tables or change.changed_tables or change.removed_tables):
         return old
     # Always copy: the old state stays visible on this node until the new one is committed.
@@ -232,6 +234,7 @@ def _if_changed(old: T, new: T) -> T | None:
 
 
 def _patch_dict(old: dict[str, T], changed: dict[str, T], removed: tuple[str, ...]) -> dict[str, T]:
+    """Return ``old`` with entries removed and changed, without modifying it."""
     if not changed and not removed:
         return old
     gone = set(removed)

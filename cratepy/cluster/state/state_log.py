@@ -202,6 +202,7 @@ class StateLog:
         self._is_usable = True
 
     def _append(self, record: bytes) -> None:
+        """Append a record and sync it. Raise StateLogFull if the disk is full."""
         if len(record) > self.reserved_bytes:
             self._reserve(len(record))
         try:
@@ -296,6 +297,7 @@ def _frame_record(body: bytes, offset: int) -> bytes:
 
 
 def _checksum(body: bytes, offset: int) -> int:
+    """Return the CRC-32C of a record's file offset and body."""
     value: int = google_crc32c.extend(google_crc32c.value(offset.to_bytes(8, "big")), body)
     return value
 

@@ -243,6 +243,7 @@ def _derive_recovered_uuid(before: Coordination, voters: tuple[str, ...], ids: S
 
 
 def _digest(text: str) -> str:
+    """Return the SHA-256 hash of the text in URL-safe base64."""
     return base64.urlsafe_b64encode(hashlib.sha256(text.encode()).digest()).decode()
 
 

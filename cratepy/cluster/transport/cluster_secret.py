@@ -162,6 +162,7 @@ class LegacyNodeTracker:
 
     @property
     def age_s(self) -> float:
+        """Return the seconds since a legacy node was last seen, or infinity if none was."""
         return self._clock.monotonic() - self._last_at
 
     @property

@@ -189,6 +189,7 @@ class OutgoingConnection:
         return answer
 
     async def _wait_until_drained(self) -> None:
+        """Wait until the send queue is no longer congested. Raise PeerUnavailable if the connection breaks."""
         try:
             await self.wire.wait_drained()
         except WireBroken as error:
@@ -278,6 +279,7 @@ class OutgoingConnection:
             self._streams.clear()
 
     def _on_frame(self, frame: Frame) -> None:
+        """Handle a reply, stream control, ping or pong frame from the accepting node."""
         self._unanswered_pings = 0
         match frame.kind:
             case Kind.REPLY | Kind.ERROR:
@@ -350,6 +352,7 @@ class IncomingConnection:
             self._streams.clear()
 
     async def _serve(self, nursery: trio.Nursery) -> None:
+        """Read and dispatch frames until the connection ends, pausing on congestion or too many running handlers."""
         try:
             while True:
                 for frame in await self.wire.read():
@@ -369,6 +372,7 @@ class IncomingConnection:
             return
 
     def _on_request(self, frame: Frame, nursery: trio.Nursery) -> None:
+        """Decode a request or notice and call its handler. Reply now, or when its coroutine or future completes."""
         name, timeout_ms, payload = decode_request(frame.body)
         is_notice = frame.kind is Kind.NOTICE
         number = frame.number
@@ -414,6 +418,7 @@ class IncomingConnection:
     async def _run_handler(
         self, number: int, name: str, handler: Awaitable[Any], scope: trio.CancelScope, timeout_s: float
     ) -> None:
+        """Await a handler under a deadline and send its reply or error. A timeout of 0 means the default."""
         try:
             with scope:
                 scope.deadline = trio.current_time() + (timeout_s or limits.REQUEST_TIMEOUT_S)
@@ -426,10 +431,12 @@ class IncomingConnection:
             self._release_handler(number)
 
     def _reply(self, number: int, answer: Any) -> None:
+        """Send the reply to request ``number``. Notices have negative numbers and get no reply."""
         if number > 0:
             self._send_quietly(Kind.REPLY, number, b"" if answer is None else _encode(answer))
 
     def _reply_error(self, number: int, error: BaseException, action: str = "") -> None:
+        """Send an error as the reply, unless the request was a notice. Report an unexpected exception as a bug."""
         if isinstance(error, ExceptionGroup):
             error = first_cause(error)
         if not isinstance(error, (CrateError, Condition)):
@@ -446,6 +453,7 @@ class IncomingConnection:
             return
 
     def _on_frame(self, frame: Frame) -> None:
+        """Handle a cancellation, stream, ping or pong frame from the opening node."""
         number = frame.number
         match frame.kind:
             case Kind.CANCEL:
@@ -476,6 +484,7 @@ class IncomingConnection:
                 raise FrameError(f"unexpected {frame.kind.name} frame from the node that opened the connection")
 
     def _open_stream(self, number: int, key: str) -> None:
+        """Attach an incoming stream to the receiver for ``key``, or tell the sender that the stream is closed."""
         receiver = None
         if len(self._streams) < limits.TRANSPORT_STREAMS_MAX:
             receiver = self._registry.open(key, now=self._now())

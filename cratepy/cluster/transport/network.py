@@ -51,7 +51,8 @@ class Listener(Protocol):
     """A listening port that accepts connections."""
 
     @property
-    def port(self) -> int: ...
+    def port(self) -> int:
+        """Return the port on which this listener accepts connections."""
 
     async def accept(self) -> ByteStream:
         """Wait for the next connection and return it. Connections that fail to be accepted are skipped."""
@@ -86,6 +87,7 @@ class TcpStream:
         self.wait_writable = partial(trio.lowlevel.wait_writable, sock)
 
     def detect_silence(self, timeout_s: float) -> None:
+        """Enable TCP keepalive, and make the connection fail when data stays unacknowledged for ``timeout_s``."""
         if _is_tcp(self._socket):
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(timeout_s * 1000))
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -114,6 +116,7 @@ class TcpNetwork:
     """The `Network` that uses the operating system's TCP sockets."""
 
     def listen(self, host: str, ports: Sequence[int]) -> TcpListener:
+        """Listen on the first free port of ``ports``. Raise OSError if all are taken."""
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         for port in ports:
             listener = socket.socket(family, socket.SOCK_STREAM)

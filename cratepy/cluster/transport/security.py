@@ -141,6 +141,7 @@ class SecureChannel:
         return self._outgoing.read()
 
     def encrypt(self, buffers: Iterable[memoryview]) -> bytes:
+        """Encrypt the buffers and return all TLS bytes that are ready to be sent."""
         for buffer in buffers:
             if len(buffer):
                 self._tls.write(buffer)

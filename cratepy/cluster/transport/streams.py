@@ -64,6 +64,7 @@ class StreamSender:
 
     @property
     def is_finished(self) -> bool:
+        """Return True if the sender has ended the stream."""
         return self._is_finished
 
     def on_credit(self, count: int) -> None:
@@ -80,6 +81,7 @@ class StreamSender:
         self._fail(PeerUnavailable(node_id, sent=True))
 
     def _fail(self, failure: Exception) -> None:
+        """Record the stream's first failure and wake a sender that is waiting for credit."""
         if self._failure is None:
             self._failure = failure
             self._has_credit.set()

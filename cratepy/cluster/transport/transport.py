@@ -206,12 +206,14 @@ class Transport:
         )
 
     def _decoder(self, reply_type: type) -> msgspec.msgpack.Decoder[Any]:
+        """Return the cached MessagePack decoder for a reply type."""
         decoder = self._decoders.get(reply_type)
         if decoder is None:
             decoder = self._decoders[reply_type] = msgspec.msgpack.Decoder(reply_type)
         return decoder
 
     async def _request_local(self, name: str, request: msgspec.Struct, timeout_s: float) -> Any:
+        """Call this node's own handler for a request without serializing it. Raise RequestTimeout if it is late."""
         handler = self._actions[name].handler
         with trio.move_on_after(timeout_s):
             try:
@@ -438,6 +440,7 @@ class Transport:
             callback(node_id)
 
     async def _try_open(self, peer: _Peer) -> OutgoingConnection | None:
+        """Connect to a peer, or return None if it is unreachable or refuses the handshake."""
         try:
             connection = await self._open(peer.address, target_id=peer.node_id)
         except OSError:
@@ -506,10 +509,12 @@ class Transport:
         return welcome
 
     async def _accept(self, listener: Listener, nursery: trio.Nursery) -> None:
+        """Accept connections until cancelled, and serve each in its own task."""
         while True:
             nursery.start_soon(self._serve_incoming, Wire(await listener.accept()))
 
     async def _serve_incoming(self, wire: Wire) -> None:
+        """Perform the TLS and protocol handshakes on an accepted connection, then serve it until it closes."""
         hello: Hello | None = None
         with trio.move_on_after(limits.TRANSPORT_HANDSHAKE_TIMEOUT_S) as scope:
             forget = self._unauthenticated.add(scope, at_most=limits.TRANSPORT_STRANGERS_MAX)

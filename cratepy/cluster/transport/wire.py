@@ -112,6 +112,7 @@ class Wire:
 
     @property
     def is_congested(self) -> bool:
+        """Return True if more bytes are queued for sending than the limit allows."""
         return self._queued_bytes > limits.TRANSPORT_QUEUED_BYTES_MAX
 
     async def wait_drained(self) -> None:
@@ -136,6 +137,7 @@ class Wire:
                     return
 
     def _flush_once(self) -> None:
+        """Write queued buffers once, requeue what was not written, and wake the waiters if congestion has ended."""
         batch = [self._queue[i] for i in range(min(len(self._queue), _WRITE_BUFFERS_MAX))]
         rest = self._write(batch)
         for _ in batch:

@@ -43,6 +43,8 @@ class RemoveDangling(msgspec.Struct, frozen=True):
 
 
 class Removed(msgspec.Struct, frozen=True):
+    """The reply to `RemoveDangling`: the number of dangling tables that the node removed."""
+
     tables: int
 
 
@@ -67,6 +69,7 @@ class AlterClusterExecutor:
         self.stop_node: Callable[[], None] = _cannot_stop
 
     def register(self) -> None:
+        """Register the transport handlers for stopping this node and removing its dangling tables."""
         self._cluster.transport.register(STOP_ACTION, StopNode, self._on_stop)
         self._cluster.transport.register(GC_ACTION, RemoveDangling, self._on_remove_dangling)
 
@@ -116,6 +119,7 @@ class AlterClusterExecutor:
         return Removed(await self._remove_dangling_here())
 
     async def _decommission(self, node: NodeInfo) -> None:
+        """Retire and drain the node unless it is the only one, then stop it. Undo the retirement if draining fails."""
         state = self._cluster.state
         is_forced = state.setting("cluster.graceful_stop.force") is True
         problem = _stuck_shards_message(node, get_drain_status(state, node.id))
@@ -152,6 +156,7 @@ class AlterClusterExecutor:
         await self._unretire(node)
 
     async def _unretire(self, node: NodeInfo) -> None:
+        """Return a retired node to normal service."""
         retired = self._cluster.state.coordination.retired
         await self._cluster.submit(RetireNodes(tuple(known for known in retired if known != node.id)))
 
@@ -178,6 +183,7 @@ class AlterClusterExecutor:
             )
 
     def _on_stop(self, source: str, _: StopNode) -> None:
+        """Stop this node at the request of the node that decommissioned it."""
         logger.info("decommissioned by node %s", source)
         self.stop_node()
 
@@ -194,4 +200,5 @@ def _stuck_shards_message(node: NodeInfo, left: DrainStatus) -> str | None:
 
 
 def _cannot_stop() -> None:
+    """Raise BadRequest, for a process that a statement cannot stop."""
     raise BadRequest("this process cannot be stopped by a statement")

@@ -64,6 +64,7 @@ def can_run_on_arrays(relation: Relation, inputs: Sequence[FragmentInput], conte
 
 
 def _is_supported(relation: Relation) -> bool:
+    """Return True if the array executor supports every operator of the tree."""
     match relation:
         case Scan() | ExchangeInput():
             return isinstance(relation, ExchangeInput) or relation.filter is None
@@ -81,6 +82,7 @@ def _is_supported(relation: Relation) -> bool:
 
 
 def _is_plain_aggregate(aggregate: Expression) -> bool:
+    """Return True if the aggregate is a count, min, max, sum or avg of a supported type, without modifiers."""
     match aggregate:
         case Aggregate(function, arguments, is_distinct=False, filter=None, order_by=()) if len(arguments) < 2:
             kinds = (*(argument.type.kind for argument in arguments), aggregate.type.kind)
@@ -157,6 +159,7 @@ def _evaluate(expression: Expression, batch: pa.RecordBatch, source: Relation, c
 
 
 def _take(batch: pa.RecordBatch, rows: np.ndarray) -> pa.RecordBatch:
+    """Return the batch's rows at the given positions."""
     return batch_of(batch.schema, [take_rows(column, rows) for column in batch.columns], len(rows))
 
 

@@ -54,6 +54,7 @@ def constant_row(relation: Relation, context: StatementContext) -> tuple[Any, ..
 
 
 def _is_row_of_constants(relation: Project) -> bool:
+    """Return True if the projection has no FROM and selects only literals and parameters."""
     values = relation.child
     return (
         type(values) is Values
@@ -64,6 +65,7 @@ def _is_row_of_constants(relation: Project) -> bool:
 
 
 def _is_constant(expression: Expression) -> bool:
+    """Return True if the expression is a literal or parameter, possibly inside casts."""
     while isinstance(expression, Cast):
         expression = expression.argument
     return isinstance(expression, Literal | Parameter)

@@ -180,6 +180,7 @@ def _needs_engine(expression: Expression) -> bool:
 
 
 def _is_sortable(keys: Sequence[SortKey]) -> bool:
+    """Return True if every sort key is a column of a type that this executor can sort."""
     return all(isinstance(key.expression, Column) and key.expression.type.kind in _SORTED_KINDS for key in keys)
 
 
@@ -236,6 +237,7 @@ def _execute(relation: Relation, given: Input, context: StatementContext) -> Row
 
 
 def _rows_of(given: Input) -> Rows:
+    """Return an input as rows of SQL values, converting its batches if necessary."""
     if isinstance(given, RowInput):
         return given.rows
     return [row for batches in given.partitions for batch in batches for row in rows_of_batch(batch, given.columns)]

@@ -153,6 +153,7 @@ def _is_lossless_array_cast(cast: Cast) -> bool:
 
 
 def _length(argument: Expression, context: StatementContext) -> int:
+    """Evaluate an array argument without its casts and return its length, or 0 for NULL."""
     while isinstance(argument, Cast):
         argument = argument.argument
     return len(evaluate_expression(argument, NO_COLUMNS, context) or ())

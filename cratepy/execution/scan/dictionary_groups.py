@@ -69,9 +69,11 @@ class _CodedRows:
         return self.rows.row_count
 
     def memory_bytes(self) -> int:
+        """Return the memory needed for the rows and their 4-byte group codes."""
         return self.rows.memory_bytes() + 4 * len(self.keys) * self.row_count
 
     def read(self) -> pa.RecordBatch:
+        """Read the rows, with an added column of group codes for each dictionary key."""
         tables = (
             (key.dictionary.remap(key.groups, self.block_index), key.dictionary.codes[self.block_index])
             for key in self.keys

@@ -177,6 +177,7 @@ class KeyReads:
     async def _read(
         self, prepared: _PreparedLookup, keys: _Keys, context: StatementContext, *, for_change: bool
     ) -> list[Row]:
+        """Fetch the rows with these keys, once each, and apply the lookup's remaining operators."""
         found = await self._reader.read(
             prepared.definition, keys.ids, keys.shards, prepared.sources, for_change=for_change
         )
@@ -205,6 +206,7 @@ class KeyReads:
 
     @staticmethod
     def _single_id(prepared: _PreparedLookup, context: StatementContext) -> str | None:
+        """Return the row id of a single-key lookup, or None unless its one key value is an integer or string."""
         if not prepared.is_single:
             return None
         (value,) = evaluate_constants(prepared.key_expressions, context)
@@ -290,6 +292,7 @@ def _routing_by_id(prepared: _PreparedLookup, keys: list[list[Any]]) -> dict[str
 
 
 def _prepare_lookup(plan: QueryPlan, leaf: KeyRead, definition: TableDefinition) -> _PreparedLookup:
+    """Precompute the routing, columns and key expressions of a key lookup, independent of parameter values."""
     routing_position = None
     clustered = definition.clustered_by
     if not leaf.is_by_id and clustered in definition.primary_key and len(definition.primary_key) > 1:

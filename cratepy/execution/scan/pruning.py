@@ -138,6 +138,7 @@ def _to_ranges(source: str, interval: _Interval) -> list[ColumnRange]:
 
 
 def _has_statistics(source: str) -> bool:
+    """Return True if blocks keep statistics for this column: a user column or one of certain system columns."""
     return not source.startswith("_") or source in _SYSTEM
 
 

@@ -122,6 +122,7 @@ class TableCounts:
         return total + sum(counts)
 
     async def _on_count(self, _source: str, request: ShardsOf) -> Counted:
+        """Sum the row counts of the requested shards on this node, and list those that it cannot serve."""
         total = 0
         missing = []
         for table_uuid, shard in request.shards:

@@ -35,6 +35,7 @@ def allocations(view: SystemView) -> Iterator[Row]:
 def _row(
     state: ClusterState, definition: TableDefinition, routing: ShardRouting, copy: ShardCopy, place: Placement
 ) -> Row:
+    """Build the ``sys.allocations`` row of one shard copy."""
     explanation, decisions = (
         _explain_assigned(state, routing, copy, place)
         if copy.node_id

@@ -59,6 +59,7 @@ def cluster_checks(state: ClusterState) -> tuple[Check, ...]:
 
 
 def _check_partition_count(state: ClusterState) -> Check:
+    """Check that no table has more than the recommended number of partitions."""
     counts = Counter(
         table.definition.partition.table_uuid
         for table in state.tables.values()
@@ -72,6 +73,7 @@ def _check_partition_count(state: ClusterState) -> Check:
 
 
 def _voters(state: ClusterState) -> tuple[str, ...]:
+    """Return the node ids in the committed voting configuration."""
     return state.coordination.committed_config
 
 
@@ -156,6 +158,7 @@ def redundancy_checks(state: ClusterState, visible: ClusterState, missing: Seque
 
 
 def _check_missing_nodes(missing: Sequence[MissingNode]) -> Check:
+    """Build the check that fails if any node is missing from the cluster."""
     text = "All nodes should be in the cluster, unless they were decommissioned."
     if missing:
         text += f" Missing: {_list_names([_describe_missing(node) for node in missing])}."
@@ -163,12 +166,14 @@ def _check_missing_nodes(missing: Sequence[MissingNode]) -> Check:
 
 
 def _describe_missing(node: MissingNode) -> str:
+    """Return a missing node's name and since when it is missing, or just its id if those are unknown."""
     if node.info is None or node.since_ms is None:
         return node.id
     return f"{node.info.name} since {datetime.fromtimestamp(node.since_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 def _check_fault_tolerance(state: ClusterState, missing: Sequence[MissingNode]) -> Check:
+    """Check that a cluster of several nodes can survive the loss of any one node."""
     tolerated = tolerated_node_failures(state)
     text = (
         "A cluster of several nodes should keep a majority of its voting nodes and a copy of every shard when any one "
@@ -178,16 +183,19 @@ def _check_fault_tolerance(state: ClusterState, missing: Sequence[MissingNode]) 
 
 
 def _check_tables(check_id: int, rule: str, failing: Sequence[TableDefinition]) -> Check:
+    """Build a check with the description ``rule`` that fails, and names the tables, if ``failing`` has any."""
     names = sorted({str(table.name) for table in failing})
     return Check(check_id, MEDIUM, f"{rule} Affected tables: {_list_names(names)}." if names else rule, not names)
 
 
 def _list_names(names: Sequence[str]) -> str:
+    """Join names with commas, abbreviating a long list with "and N more"."""
     omitted = len(names) - limits.CHECK_NAMES_MAX
     return ", ".join(names[: limits.CHECK_NAMES_MAX]) + (f" and {omitted} more" if omitted > 0 else "")
 
 
 def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``sys.checks``."""
     redundancy = redundancy_checks(view.whole_state, view.state, view.local.missing_nodes())
     for check in (*cluster_checks(view.state), *redundancy):
         yield {
@@ -222,6 +230,7 @@ def node_checks(
 
 
 def _check_watermarks(state: ClusterState, *, total: int, free: int) -> Iterator[Check]:
+    """Yield one check for each disk watermark. ``total`` and ``free`` are in bytes."""
     texts = (
         (5, "high", ("The high disk watermark is exceeded on the node. The cluster will attempt to relocate shards to "
         "another node.")),
@@ -241,6 +250,7 @@ def _check_watermarks(state: ClusterState, *, total: int, free: int) -> Iterator
 
 
 def _check_shard_count(state: ClusterState, node_id: str) -> Check:
+    """Check that the node's number of shard copies is not close to ``cluster.max_shards_per_node``."""
     allowed = int(state.setting("cluster.max_shards_per_node") or limits.SHARDS_PER_NODE_MAX)
     copies = sum(
         copy.node_id == node_id
@@ -257,6 +267,7 @@ def _check_shard_count(state: ClusterState, node_id: str) -> Check:
 
 
 def _check_disk_health(problem: str | None) -> Check:
+    """Build the check of the disk probe, which passes if ``problem`` is None."""
     text = (
         "The node's disk should take small durable writes promptly; until it does, the node takes no part in elections."
     )
@@ -264,6 +275,7 @@ def _check_disk_health(problem: str | None) -> Check:
 
 
 def _check_dangling(count: int) -> Check:
+    """Build the check that fails if ``count`` directories of nonexistent tables are left on the node."""
     text = (
         f"Directories of tables that do not exist take space on the node: {count}. "
         "`ALTER CLUSTER GC DANGLING ARTIFACTS` deletes those of tables that this cluster has dropped."
@@ -281,6 +293,7 @@ def _check_state_reserve(reserved: int) -> Check:
 
 
 def _node_check_rows(view: SystemView) -> Iterable[Row]:
+    """Return this node's rows of ``sys.node_checks``."""
     local = view.local
     usage = psutil.disk_usage(local.data_path)
     checks = node_checks(

@@ -38,6 +38,7 @@ def _row(known: CatalogObject) -> Row:
 
 
 def _object_rows(kind: type[Any], view: SystemView) -> Iterator[Row]:
+    """Return one row for each catalog object of the class ``kind``."""
     return map(_row, view.state.objects_of_kind(kind))
 
 

@@ -88,10 +88,12 @@ def flatten_columns(
 
 
 def _schemata(view: SystemView) -> Iterable[Row]:
+    """Return the rows of ``information_schema.schemata``."""
     return ({"catalog_name": CATALOG_NAME, "schema_name": name} for name in schema_names(view.state))
 
 
 def _tables(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``information_schema.tables``: user tables, views, foreign tables and system tables."""
     for definition in user_tables(view.state):
         yield {
             "table_catalog": CATALOG_NAME,
@@ -119,6 +121,7 @@ def _tables(view: SystemView) -> Iterator[Row]:
 
 
 def _clustered_by(definition: TableDefinition) -> str:
+    """Return the name of the table's routing column, explicit or implied."""
     if definition.clustered_by is not None:
         return definition.clustered_by
     key = definition.primary_key
@@ -126,6 +129,7 @@ def _clustered_by(definition: TableDefinition) -> str:
 
 
 def _table_partitions(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``information_schema.table_partitions``."""
     for own in entries_with_shards(view.state):
         if own.partition is None:
             continue
@@ -195,6 +199,7 @@ def visible_columns(definition: TableDefinition) -> tuple[tuple[str, DataType], 
 
 
 def _columns(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``information_schema.columns``, including sub-columns."""
     for definition in user_tables(view.state):
         by_name = {column.name: column for column in definition.columns}
         flat = flatten_columns(visible_columns(definition), wraps=False)
@@ -232,6 +237,10 @@ def _column_row(
     column: ColumnDefinition | None,
     definition: TableDefinition | None,
 ) -> Row:
+    """Build one row of ``information_schema.columns``.
+
+    ``column`` is None except for a user table's top-level column.
+    """
     is_nullable = (column is None or column.is_nullable) and not (
         definition and (printed in definition.primary_key or printed in definition.required_parts)
     )
@@ -283,6 +292,7 @@ def type_name(data_type: DataType) -> str:
 
 
 def _views(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``information_schema.views``."""
     for found in sorted(view.state.views.values(), key=lambda found: found.name):
         yield {
             "table_catalog": CATALOG_NAME,
@@ -296,6 +306,7 @@ def _views(view: SystemView) -> Iterator[Row]:
 
 
 def _table_constraints(view: SystemView) -> Iterator[Row]:
+    """Yield a row for each primary key, check and NOT NULL constraint of the user tables."""
     for definition in user_tables(view.state):
         base = {
             "constraint_catalog": CATALOG_NAME,
@@ -317,6 +328,7 @@ def _table_constraints(view: SystemView) -> Iterator[Row]:
 
 
 def _key_column_usage(view: SystemView) -> Iterator[Row]:
+    """Yield a row for each primary key column of the user tables."""
     for definition in user_tables(view.state):
         for position, column in enumerate(definition.primary_key, start=1):
             yield {

@@ -47,6 +47,7 @@ class LoadHistory:
         self._samples.append({**sample, "ended": ended_ms, "memory_bytes": psutil.Process().memory_info().rss})
 
     def _read_totals(self) -> dict[str, float]:
+        """Return the current monotonic time and the cumulative CPU time, statement counts and durations."""
         totals = {
             "seconds": self._clock.monotonic(),
             "cpu_seconds": machine.processor_seconds()[1],

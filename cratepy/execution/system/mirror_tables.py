@@ -16,6 +16,7 @@ from cratepy.model.cluster.publications import Publication, Subscription
 
 
 def _resizes(view: SystemView) -> Iterator[Row]:
+    """Yield a row for each running or failed resize, with its state and progress."""
     for definition in entries_with_shards(view.state):
         resize = definition.resize
         if resize is None:
@@ -48,6 +49,7 @@ def _published_tables(view: SystemView) -> Iterator[tuple[Publication, TableDefi
 
 
 def _publications(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``pg_publication``."""
     for publication in view.state.publications.values():
         yield {
             "oid": replication_oid("publication", publication.name),
@@ -60,6 +62,7 @@ def _publications(view: SystemView) -> Iterator[Row]:
 
 
 def _publication_tables(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``pg_publication_tables``."""
     for publication, table in _published_tables(view):
         yield {
             "pubname": publication.name,
@@ -70,6 +73,7 @@ def _publication_tables(view: SystemView) -> Iterator[Row]:
 
 
 def _publication_relations(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``pg_publication_rel``, which omits publications FOR ALL TABLES."""
     for publication, table in _published_tables(view):
         if publication.tables is not None:
             yield {
@@ -85,6 +89,7 @@ def _own_subscriptions(view: SystemView) -> list[Subscription]:
 
 
 def _subscriptions(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``pg_subscription``, with the credentials masked."""
     for subscription in _own_subscriptions(view):
         yield {
             "oid": replication_oid("subscription", subscription.name),

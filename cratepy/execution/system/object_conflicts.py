@@ -10,6 +10,7 @@ from cratepy.model.catalog.full_text import subcolumn_path
 
 
 def _object_conflicts(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``sys.object_conflicts``: this node's counts by table, sub-column path and reason."""
     node = view.local.node
     rows: dict[tuple[str, str, str], dict[str, Any]] = {}
     for entry in view.local.conflicts():

@@ -105,6 +105,7 @@ def _pg_class(view: SystemView) -> Iterator[Row]:
 
 
 def _class_row(oid: int, name: RelationName, kind: str, columns: int, *, has_index: bool) -> dict[str, Any]:
+    """Build a ``pg_class`` row. ``kind`` is the ``relkind`` letter and ``columns`` the number of columns."""
     return {
         "oid": oid,
         "relname": name.name,
@@ -187,6 +188,7 @@ def _attribute_row(
     is_generated: bool,
     identity: str = "",
 ) -> Row:
+    """Build the ``pg_attribute`` row of column ``number`` of the relation ``oid``."""
     is_array = data_type.kind == TypeKind.ARRAY
     return {
         "attrelid": oid,
@@ -279,6 +281,7 @@ def _pg_index(view: SystemView) -> Iterator[Row]:
 
 
 def _column_numbers(definition: TableDefinition, names: Iterable[str]) -> list[int]:
+    """Return the 1-based column numbers for the names. A sub-column has the number of its top-level column."""
     numbers = {column.name: number for number, column in enumerate(definition.columns, start=1)}
     # A sub-column has the number of its top-level column.
     return [numbers[name if name in numbers else split_path(name)[0]] for name in names]
@@ -312,6 +315,10 @@ def _constraint_row(
     keys: list[int] | None = None,
     text: str | None = None,
 ) -> Row:
+    """Build a ``pg_constraint`` row.
+
+    ``kind`` is "p" for a primary key with ``keys``, or "c" for a check with ``text``.
+    """
     return {
         "oid": constraint_oid(definition.oid, name),
         "conname": name,

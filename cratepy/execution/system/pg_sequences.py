@@ -47,6 +47,7 @@ def _pg_sequences(view: SystemView) -> Iterator[Row]:
 
 
 def _pg_depend(view: SystemView) -> Iterator[Row]:
+    """Yield a ``pg_depend`` row that ties each serial or identity column to its sequence."""
     of_relations = dict.fromkeys(("classid", "refclassid"), PG_CATALOG_OIDS["pg_class"])
     for table in user_tables(view.state):
         for number, column in enumerate(table.columns, 1):

@@ -51,14 +51,17 @@ def restrict_to_user(user: str, local: LocalView) -> LocalView:
 
 
 def _all_roles(view: SystemView) -> list[Role]:
+    """Return the built-in superuser and all stored users and roles."""
     return [_SUPERUSER, *view.state.roles.values()]
 
 
 def _granted_roles(role: Role) -> list[Row]:
+    """Return the name and grantor of each role granted directly to ``role``."""
     return [{"role": granted.name, "grantor": granted.grantor} for granted in role.granted]
 
 
 def _users(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``sys.users``, with passwords masked."""
     for role in _all_roles(view):
         if role.is_user:
             yield {
@@ -72,12 +75,14 @@ def _users(view: SystemView) -> Iterator[Row]:
 
 
 def _roles(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``sys.roles``, which excludes users."""
     for role in view.state.roles.values():
         if not role.is_user:
             yield {"name": role.name, "granted_roles": _granted_roles(role)}
 
 
 def _privileges(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``sys.privileges``, except those about objects that the user may not see."""
     access = Access(view.state.roles, view.context.user)
     for role in view.state.roles.values():
         for privilege in role.privileges:

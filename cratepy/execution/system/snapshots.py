@@ -25,6 +25,7 @@ _TIMES: Final = {"m": 60_000, "s": 1_000, "ms": 1}
 
 
 def _repositories(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``sys.repositories``."""
     for repository in view.state.repositories.values():
         known = REPOSITORY_TYPES[repository.type]
         settings = {name: _setting_text(known[name], value) for name, value in repository.shown_settings.items()}
@@ -42,6 +43,7 @@ def _setting_text(setting: RepositorySetting, value: object) -> str:
 
 
 def _snapshots(view: SystemView) -> Iterator[Row]:
+    """Yield the ``sys.snapshots`` rows of the stored, running and failed snapshots that the user may see."""
     access = Access(view.state.roles, view.context.user)
     found = set[str]()
     for repository in view.state.repositories:
@@ -118,6 +120,7 @@ def _running_snapshot_row(view: SystemView, snapshot: RunningSnapshot) -> Row:
 
 
 def _relation(name: RelationName) -> dict[str, Any]:
+    """Return the ``table_schema`` and ``table_name`` fields for a relation."""
     return {"table_schema": name.schema, "table_name": name.name}
 
 
@@ -130,6 +133,7 @@ def _index_name(part: SnapshotPart) -> str:
 
 
 def _restores(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``sys.snapshot_restore``."""
     for restore in view.state.restores.values():
         tables = [view.state.tables[uuid] for uuid in restore.entries if uuid in view.state.tables]
         yield {
@@ -151,6 +155,7 @@ def _restores(view: SystemView) -> Iterator[Row]:
 
 
 def _shard_state(routing: ShardRouting) -> str:
+    """Return the restore state of a shard: INIT, STARTED or SUCCESS."""
     if routing.in_sync:
         return "SUCCESS"
     return "INIT" if routing.opening is None else "STARTED"

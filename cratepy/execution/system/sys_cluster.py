@@ -22,6 +22,7 @@ _DEFAULTS: Final = {setting.name: setting.default_value for setting in CLUSTER_S
 
 
 def _cluster(view: SystemView) -> Iterable[Row]:
+    """Return the single row of ``sys.cluster``."""
     state = view.state
     return (
         {
@@ -70,6 +71,7 @@ def nest_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _health(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``sys.health``, one for each unpartitioned table and each partition."""
     for definition in entries_with_shards(view.state):
         health = table_health(view.state, definition.uuid)
         yield {
@@ -84,6 +86,7 @@ def _health(view: SystemView) -> Iterator[Row]:
 
 
 def _cluster_health(view: SystemView) -> Iterable[Row]:
+    """Return the single row of ``sys.cluster_health``. It has the worst table health, or RED without a master."""
     healths = [table_health(view.state, definition.uuid) for definition in entries_with_shards(view.state)]
     worst = max((health.color for health in healths), key=lambda color: SEVERITY[color], default="GREEN")
     description = ""
@@ -107,6 +110,7 @@ def _cluster_health(view: SystemView) -> Iterable[Row]:
 
 
 def _missing_nodes(view: SystemView) -> Iterator[Row]:
+    """Yield a row for each node that is missing from the cluster."""
     for node in view.local.missing_nodes():
         info = node.info
         details = {} if info is None else {"name": info.name, "rest_url": f"{info.host}:{info.http_port}"}

@@ -28,11 +28,13 @@ PERCENTILES: Final = (25, 50, 75, 90, 95, 99)
 
 
 def _node_reference(local: LocalView) -> dict[str, Any]:
+    """Return this node's id and name, for the ``node`` column of a sys table."""
     node = local.node
     return {"id": local.node_id, "name": node.name if node is not None else ""}
 
 
 def _nodes(view: SystemView) -> Iterator[Row]:
+    """Yield this node's ``sys.nodes`` row. If it is queried alone and has no master, add the last known nodes."""
     local, now = view.local, view.context.now_ms
     node = local.node
     if node is None:
@@ -116,11 +118,13 @@ def _node_info_row(view: SystemView, node: NodeInfo) -> Row:
 
 
 def _cpu() -> dict[str, Any]:
+    """Return the machine's used, user and system CPU percentages since the previous call."""
     times = psutil.cpu_times_percent(interval=None)
     return {"used": round(100 - times.idle), "user": round(times.user), "system": round(times.system)}
 
 
 def _file_systems(local: LocalView) -> dict[str, Any]:
+    """Return the ``fs`` object of ``sys.nodes``: the data disk's usage and the machine's I/O counters."""
     usage = psutil.disk_usage(local.data_path)
     device = _device(local.data_path)
     counters = psutil.disk_io_counters()
@@ -143,6 +147,7 @@ def _device(path: str) -> str:
 
 
 def _connections(local: LocalView) -> dict[str, Any]:
+    """Return the number of open sessions for each protocol."""
     counts: dict[str, int] = {}
     for session in local.sessions():
         counts[session.protocol] = counts.get(session.protocol, 0) + 1
@@ -191,6 +196,7 @@ def _peer_recovery_info(progress: RecoveryProgress, copy: ShardCopy) -> dict[str
 
 
 def _shard_row(view: SystemView, uuid: str, routing: ShardRouting, copy: ShardCopy) -> dict[str, Any]:
+    """Build a shard copy's ``sys.shards`` row from the cluster state alone, with zero rows and size."""
     definition = view.state.tables[uuid].definition
     target = next((c for c in routing.copies if copy.allocation_id and c.replaces == copy.allocation_id), None)
     is_moving = target is not None or copy.state == "leaving"
@@ -268,6 +274,7 @@ def _shard_metrics(shard: Shard) -> dict[str, Any]:
 
 
 def _segments(view: SystemView) -> Iterator[Row]:
+    """Yield the ``sys.segments`` rows of this node's shard copies."""
     for shard in view.local.shards():
         table = view.state.tables.get(shard.table_uuid)
         if table is None:
@@ -297,6 +304,7 @@ def _segments(view: SystemView) -> Iterator[Row]:
 
 
 def _jobs(view: SystemView) -> Iterator[Row]:
+    """Yield this node's rows of ``sys.jobs``."""
     for job in view.local.jobs():
         yield {
             "id": job.id,
@@ -310,6 +318,7 @@ def _jobs(view: SystemView) -> Iterator[Row]:
 
 
 def _progress(local: LocalView, job_id: str) -> dict[str, Any] | None:
+    """Return the ``progress`` object of ``sys.jobs``, or None if the job reports no progress."""
     progress = local.progress(job_id)
     if progress is None:
         return None
@@ -339,6 +348,7 @@ def _jobs_log(view: SystemView) -> Iterator[Row]:
 
 
 def _jobs_metrics(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``sys.jobs_metrics`` from this node's jobs log. Durations are in milliseconds."""
     groups: dict[str, list[JobLogEntry]] = {}
     for entry in view.local.jobs_log():
         groups.setdefault(entry.job.classification, []).append(entry)
@@ -364,6 +374,7 @@ def _jobs_metrics(view: SystemView) -> Iterator[Row]:
 
 
 def _operations(view: SystemView) -> Iterator[Row]:
+    """Yield this node's rows of ``sys.operations``."""
     for operation in view.local.operations():
         yield {
             "id": operation.id,
@@ -390,6 +401,7 @@ def _operations_log(view: SystemView) -> Iterator[Row]:
 
 
 def _sessions(view: SystemView) -> Iterable[Row]:
+    """Yield this node's rows of ``sys.sessions``."""
     node = view.local.node
     for session in view.local.sessions():
         yield {

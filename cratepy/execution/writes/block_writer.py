@@ -64,6 +64,7 @@ class BlockOutcome:
 
     @property
     def written(self) -> int:
+        """Return the number of rows that neither failed nor were skipped."""
         return self.count - len(self.errors) - len(self.skipped)
 
 
@@ -160,6 +161,10 @@ class BlockWriter:
         starts_write: bool,
         only_if_new: bool = False,
     ) -> tuple[RowBlock, StartedWrite | None]:
+        """Complete the rows of a write, allocating sequence values and evolving the schema as needed.
+
+        Also return the write if it was already started, or else None.
+        """
         definition = definition_of(self._cluster, program.table_uuid, program.table)
         is_small = count <= limits.WRITE_INLINE_ROWS and count * len(program.targets) <= limits.BULK_INLINE_VALUES
         numbers: dict[str, list[int]] = {}
@@ -387,6 +392,7 @@ def _make_row_writes(
     ids: Sequence[str],
     shards: np.ndarray[Any, np.dtype[np.int64]],
 ) -> RowWrites:
+    """Package completed rows, ids and shards as inserts, or as overwrites if the program overwrites."""
     return RowWrites(
         definition=block.layout.definition,
         kind="index" if program.overwrites else "insert",

@@ -103,6 +103,7 @@ class InsertExecutor:
         return self._router.write_row_nowait(layout.definition, shard_key, "insert", *row, outcome_of)
 
     async def _insert_values(self, plan: InsertPlan, context: StatementContext) -> Result:
+        """Execute INSERT … VALUES. Write nothing if a row is invalid, and raise the first error if a write fails."""
         columns, count = await compute_inline_or_in_thread(
             context, _evaluate_values_list, plan, self._layout(plan), context
         )
@@ -126,11 +127,13 @@ class InsertExecutor:
         return Result(rowcount=outcome.written)
 
     def _layout(self, plan: InsertPlan) -> TableLayout:
+        """Return the layout for the current definition of the plan's table."""
         return self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
 
     def _returning(
         self, plan: InsertPlan, pieces: Sequence[WrittenRows], layout: TableLayout, context: StatementContext
     ) -> Result:
+        """Evaluate the RETURNING clause over the written rows."""
         return returning_result(plan.returning, pieces, layout, self._engine, context)
 
     # --- INSERT … SELECT ---------------------------------------------------------------------------------------------

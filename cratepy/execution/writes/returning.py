@@ -65,6 +65,7 @@ def returning_result(
 def _evaluate_returning(
     items: tuple[Item, ...], piece: WrittenRows, layout: TableLayout, engine: Engine, context: StatementContext
 ) -> pa.RecordBatch:
+    """Evaluate the RETURNING items over one group of written rows. Raise the first failing row's error."""
     columns = dict(piece.columns)
     for key, column in referenced_columns(items).items():
         if column.name in SYSTEM_COLUMNS and key not in layout.by_oid and key not in columns:
@@ -77,6 +78,7 @@ def _evaluate_returning(
 
 
 def _system_values(name: str, piece: WrittenRows, layout: TableLayout) -> list[Any]:
+    """Return a system column's value for each written row, or None where it is not known."""
     match name:
         case "_id" | "_uid":
             return list(piece.ids)

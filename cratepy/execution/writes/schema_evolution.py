@@ -142,6 +142,7 @@ class SchemaEvolution:
 
 
 def _stores_large_integer(copy: Shard, source: str) -> bool:
+    """Ask a shard copy whether the column holds a large integer. Return False if the copy failed or moved."""
     try:
         return copy.stores_large_integer(source)
     except (CrateError, StaleRouting):

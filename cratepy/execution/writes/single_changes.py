@@ -121,6 +121,7 @@ class SingleRowChanges:
         )
 
     def _id(self, plan: UpdatePlan | DeletePlan, context: StatementContext) -> str | None:
+        """Return the id of the row to change, or None unless the plan looks up one integer or string key."""
         return self._key_reads.single_id(plan.find, context)
 
 
@@ -150,4 +151,5 @@ def is_by_one_key(plan: UpdatePlan | DeletePlan) -> bool:
 
 
 def _compile_row_update(plan: UpdatePlan, layout: TableLayout) -> RowChange | None:
+    """Compile an UPDATE by one key into a change of a single row, or return None if it does not qualify."""
     return compile_row_change(update_changes(plan), layout) if is_by_one_key(plan) else None

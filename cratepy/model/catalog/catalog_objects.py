@@ -42,6 +42,7 @@ class UserType(_NamedObject, frozen=True, kw_only=True, tag="type"):
 
     @property
     def types(self) -> tuple[DataType, ...]:
+        """Return the data types that this object refers to: just the type that it defines."""
         return (self.type,)
 
 
@@ -65,10 +66,12 @@ class UserFunction(_NamedObject, frozen=True, kw_only=True, tag="function"):
 
     @property
     def key(self) -> str:
+        """Return the function's key among the catalog objects, which distinguishes its overloads."""
         return f"function {self.sql_name}{self.specific_name.removeprefix(self.name.name)}"
 
     @property
     def types(self) -> tuple[DataType, ...]:
+        """Return the parameter types and the result type."""
         return (*self.parameters, self.result)
 
 
@@ -88,20 +91,25 @@ class UserMapping(_NamedObject, frozen=True, kw_only=True, tag="user mapping"):
 
     @property
     def key(self) -> str:
+        """Return the mapping's key among the catalog objects, made of the server and user names."""
         return f"user mapping {quoted_name(self.server, self.name.name)}"
 
 
 class ForeignTable(_NamedObject, frozen=True, kw_only=True, tag="foreign table"):
+    """A table whose rows are read from a foreign server."""
+
     server: str
     columns: tuple[Field, ...]
     options: dict[str, str]
 
     @property
     def oid(self) -> int:
+        """Return an oid derived from a hash of the table's catalog key."""
         return 0x6000_0000 | (zlib.crc32(self.key.encode()) & 0x1FFF_FFFF)
 
     @property
     def types(self) -> tuple[DataType, ...]:
+        """Return the types of the columns."""
         return tuple(column.type for column in self.columns)
 
 

@@ -28,6 +28,7 @@ class HashRange(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     @staticmethod
     def of_shard(shard: int, *, shards: int, routing_shards: int) -> HashRange:
+        """Return the range of routing hash values that belongs to one of ``shards`` shards."""
         width = routing_shards // shards
         return HashRange(routing_shards, shard * width, (shard + 1) * width)
 
@@ -91,6 +92,7 @@ class Resize(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=
 
     @property
     def is_sealed(self) -> bool:
+        """Return True if writes and reads by key must wait so that the mirror can apply the last changes."""
         return self.step % 2 == 1 and not self.failure
 
 

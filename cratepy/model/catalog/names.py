@@ -78,6 +78,7 @@ def check_key_name(name: str, *, has_older_nodes: bool = False) -> None:
 
 
 def _check_length(name: str) -> None:
+    """Raise InvalidColumnName if the name has more UTF-8 bytes than an identifier may have."""
     if len(name) > IDENTIFIER_BYTES_MAX // 4 and len(name.encode()) > IDENTIFIER_BYTES_MAX:
         raise InvalidColumnName(f'"{name}" is longer than {IDENTIFIER_BYTES_MAX} bytes')
 

@@ -39,6 +39,7 @@ class Securable(msgspec.Struct, frozen=True, gc=False, array_like=True, order=Tr
 
     @property
     def kind(self) -> str:
+        """Return the class of the object: CLUSTER, SCHEMA, TABLE or VIEW."""
         if self.relation:
             return "VIEW" if self.is_view else "TABLE"
         return "SCHEMA" if self.schema else "CLUSTER"
@@ -64,6 +65,8 @@ class Privilege(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class GrantedRole(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A membership in the role ``name``, and the user who granted it."""
+
     name: str
     grantor: str
 

@@ -173,6 +173,7 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
 
     @property
     def running_resize(self) -> Resize | None:
+        """Return the resize in progress, or None if there is none or it has failed."""
         return None if self.resize is None or self.resize.failure else self.resize
 
     @property
@@ -201,6 +202,7 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
         )
 
     def column(self, name: str) -> ColumnDefinition | None:
+        """Return the top-level column with this name, or None if there is none."""
         for column in self.columns:
             if column.name == name:
                 return column
@@ -229,6 +231,7 @@ def total_columns(columns: tuple[ColumnDefinition, ...]) -> int:
 
 
 def _count_subcolumns(data_type: DataType) -> int:
+    """Count the sub-columns of a type at all depths, including those inside arrays."""
     while data_type.element is not None:
         data_type = data_type.element
     return sum(1 + _count_subcolumns(part.type) for part in data_type.fields)

@@ -16,6 +16,8 @@ from cratepy.model.catalog.schema import ColumnDefinition, SequenceOptions, Tabl
 
 
 class SequenceDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """A sequence's name and options. ``owner`` is None unless it belongs to a serial or identity column."""
+
     name: RelationName
     oid: int
     options: SequenceOptions
@@ -36,6 +38,7 @@ class SequenceDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, om
 
     @property
     def sql_name(self) -> str:
+        """Return the schema-qualified name, quoted for SQL."""
         return f"{quote_identifier(self.name.schema)}.{quote_identifier(self.name.name)}"
 
     @property

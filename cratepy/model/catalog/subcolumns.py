@@ -45,6 +45,7 @@ class Subcolumn(msgspec.Struct, frozen=True):
 
     @property
     def source(self) -> str:
+        """Return the name by which scans read this sub-column: its base column and subscript path."""
         return subcolumn_path(self.base, *self.path)
 
 
@@ -110,6 +111,7 @@ class KeyColumn(msgspec.Struct, frozen=True, rename={"subcolumn": "leaf"}):
 
     @property
     def source(self) -> str:
+        """Return the name by which scans read this key column: ``c<oid>``, or the path of its sub-column."""
         return f"c{self.oid}" if self.subcolumn is None else self.subcolumn.source
 
 

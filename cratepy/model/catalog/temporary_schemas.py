@@ -16,6 +16,7 @@ _NAME: Final = re.compile(r"pg_temp_[0-9a-f]{16}_[0-9]+_[0-9a-f]{16}")
 
 
 def _digest(text: str) -> str:
+    """Return the first 16 hex digits of the text's SHA-256 hash."""
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
@@ -30,6 +31,7 @@ def temporary_schema(ephemeral_id: str, session_id: int, user: str) -> str:
 
 
 def is_temporary(schema: str) -> bool:
+    """Return True if this is the name of a schema for temporary tables."""
     return schema.startswith(PG_TEMP) and _NAME.fullmatch(schema) is not None
 
 

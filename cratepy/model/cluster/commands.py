@@ -202,6 +202,8 @@ class ShardsStarted(msgspec.Struct, frozen=True, tag_field="$", tag="shards_star
 
 
 class ShardFailed(msgspec.Struct, frozen=True, tag_field="$", tag="shard_failed", kw_only=True):
+    """A report to the master that the shard copy with this allocation id has failed."""
+
     table_uuid: str
     shard: int
     allocation_id: str
@@ -341,6 +343,8 @@ class DropRepository(msgspec.Struct, frozen=True, tag_field="$", tag="drop_repos
 
 
 class BeginSnapshot(msgspec.Struct, frozen=True, tag_field="$", tag="begin_snapshot"):
+    """A command that records a new running snapshot in the cluster state."""
+
     snapshot: RunningSnapshot
     #: The uuids of the tables for which the snapshot includes every partition that the master knows.
     whole_tables: tuple[str, ...] = ()
@@ -419,6 +423,8 @@ class AdvanceResize(msgspec.Struct, frozen=True, tag_field="$", tag="advance_res
 
 
 class MirrorReport(msgspec.Struct, frozen=True, array_like=True):
+    """A report of the checkpoint that one shard of a mirror has reached in copying its source."""
+
     table_uuid: str
     shard: int
     primary_term: int
@@ -455,6 +461,8 @@ class CreateSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="create
 
 
 class EnableSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="enable_subscription", kw_only=True):
+    """A command that enables or disables a subscription."""
+
     name: str
     is_enabled: bool
 

@@ -136,6 +136,7 @@ def parse_publisher_address(text: str) -> PublisherAddress:
 
 
 def _parse_host_and_port(text: str) -> tuple[str, int]:
+    """Parse ``host`` or ``host:port``, using the default port if absent. Raise SubscriptionRefused if malformed."""
     refusal = SubscriptionRefused("A host of the connection string is not of the form host or host:port")
     try:
         parts = urlsplit(f"//{text}")

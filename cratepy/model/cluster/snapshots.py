@@ -39,6 +39,7 @@ class RunningSnapshot(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
     @property
     def is_running(self) -> bool:
+        """Return True if the snapshot is in progress, or was aborted and has not ended yet."""
         return self.state in ("IN_PROGRESS", "ABORTED")
 
 

@@ -21,6 +21,7 @@ class TableHealth:
 
     @property
     def color(self) -> str:
+        """Return RED if a primary is missing, YELLOW if only replicas are missing, and otherwise GREEN."""
         if self.missing_primaries:
             return "RED"
         return "YELLOW" if self.missing_replicas else "GREEN"

@@ -40,6 +40,7 @@ def filter_visible(state: ClusterState, access: Access) -> ClusterState:
 
 
 def _filter_objects(state: ClusterState, access: Access) -> dict[str, CatalogObject]:
+    """Return the catalog objects that the user may see, and the user-defined types that those use."""
     # Servers and user mappings belong to no schema.
     visible = {
         key: known

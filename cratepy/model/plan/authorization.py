@@ -215,6 +215,7 @@ def refuse_denied_name(access: Access, name: RelationName) -> None:
 
 
 def _authorize_new_table(table: TableDefinition, state: ClusterState, access: Access) -> None:
+    """Require DDL on the table's schema, and DML on the sequences that its defaults use."""
     access.require("DDL", table.name.schema)
     # LIKE copies defaults, and each insert into the new table would advance their sequences.
     defaults = {column.default_sql for column in table.columns if column.default_sql}
@@ -237,6 +238,7 @@ def _authorize_swap(command: commands.SwapTables, access: Access) -> None:
 
 
 def _authorize_drop_schema(schema: str, state: ClusterState, access: Access, *, cascade: bool) -> None:
+    """Require DDL on the schema and, with CASCADE, on the relations and sequences in it."""
     access.require("DDL", schema)
     if not cascade:
         return  # The master drops the schema only if it is empty.
@@ -256,6 +258,10 @@ def _find_sequences(state: ClusterState, keys: Collection[str]) -> list[Sequence
 def _authorize_drop_sequences(
     sequences: Collection[SequenceDefinition], state: ClusterState, access: Access, *, cascade: bool
 ) -> None:
+    """Require DDL on the sequences and, with CASCADE, on the tables whose defaults use them.
+
+    Without CASCADE, raise ObjectInUse if a table hidden from the user has such a default.
+    """
     for sequence in sequences:
         access.require("DDL", *sequence.privilege_target)
     tables = [table.name for table in find_tables_with_default(state, sequences)]
@@ -266,6 +272,7 @@ def _authorize_drop_sequences(
 
 
 def _authorize_new_objects(objects: Collection[CatalogObject], access: Access) -> None:
+    """Require the privileges to create each catalog object, including PYTHON for a Python function."""
     for known in objects:
         _authorize_object(known, access)
         if isinstance(known, UserFunction) and known.language == "python":
@@ -273,12 +280,14 @@ def _authorize_new_objects(objects: Collection[CatalogObject], access: Access) -
 
 
 def _authorize_drop_objects(objects: Collection[CatalogObject], state: ClusterState, access: Access) -> None:
+    """Require the privileges to drop each catalog object, and refuse if a hidden object depends on one."""
     for known in objects:
         _authorize_object(known, access)
     _refuse_hidden_dependents(objects, state, access)
 
 
 def _authorize_object(known: CatalogObject, access: Access) -> None:
+    """Require DDL on the schema for a type or function, and AL for a foreign table, server or user mapping."""
     match known:
         case UserType() | UserFunction():
             _require_on_all(access, "DDL", (RelationName(known.name.schema, ""),))
@@ -302,6 +311,7 @@ def _refuse_hidden_dependents(objects: Iterable[CatalogObject], state: ClusterSt
 
 
 def _authorize_restore(command: commands.BeginRestore, state: ClusterState, access: Access) -> None:
+    """Require the privileges for the tables, views, objects, roles and settings that a restore brings in."""
     access.require("DDL")
     if command.roles or command.settings:
         access.require("AL")
@@ -314,6 +324,7 @@ def _authorize_restore(command: commands.BeginRestore, state: ClusterState, acce
 
 
 def _authorize_published_tables(oids: Collection[int], state: ClusterState, access: Access) -> None:
+    """Require AL, and the privileges of a publication's owner on each table with one of these oids."""
     access.require("AL")
     names = [table.definition.name for table in state.tables.values() if table.definition.oid in oids]
     for permission in OWNER_PERMISSIONS:

@@ -84,6 +84,8 @@ class Cast(msgspec.Struct, frozen=True, tag_field="$", tag="cast"):
 
 
 class Branch(msgspec.Struct, frozen=True):
+    """One WHEN … THEN branch of a CASE expression."""
+
     condition: Expression
     value: Expression
 

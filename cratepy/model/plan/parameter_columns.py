@@ -42,6 +42,7 @@ class ParameterColumns(Sequence[tuple[Any, ...]]):
 
     @property
     def rows(self) -> list[tuple[Any, ...]]:
+        """Return the parameters as one tuple for each row. The result is cached."""
         if self._rows is None:
             lists = [values_of_column(column) for column in self.columns]
             self._rows = list(zip(*lists, strict=True)) if lists else [()] * self._count

@@ -107,6 +107,7 @@ class SubPlan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_materialized(self) -> bool:
+        """Return True if the subquery's rows are stored for later scans, instead of reduced to one value."""
         return self.kind in (MATERIALIZED, MATERIALIZED_FOR_STEPS)
 
 
@@ -415,10 +416,14 @@ class RestoreSnapshotPlan(msgspec.Struct, frozen=True, tag_field="$", tag="resto
 
 
 class RefreshPlan(msgspec.Struct, frozen=True, tag_field="$", tag="refresh", kw_only=True):
+    """The plan of REFRESH TABLE, which makes recent writes visible to scans."""
+
     tables: tuple[str, ...]
 
 
 class OptimizePlan(msgspec.Struct, frozen=True, tag_field="$", tag="optimize", kw_only=True):
+    """The plan of OPTIMIZE TABLE, which merges segments."""
+
     tables: tuple[str, ...]
     options: dict[str, SettingValue]
 
@@ -557,6 +562,8 @@ class ConstraintPlan(msgspec.Struct, frozen=True, tag_field="$", tag="constraint
 
 
 class PreparePlan(msgspec.Struct, frozen=True, tag_field="$", tag="prepare", kw_only=True):
+    """The plan of PREPARE: the statement's name, parameter types and SQL text."""
+
     name: str
     types: tuple[DataType, ...]
     text: str
@@ -565,6 +572,8 @@ class PreparePlan(msgspec.Struct, frozen=True, tag_field="$", tag="prepare", kw_
 
 
 class ExecutePlan(msgspec.Struct, frozen=True, tag_field="$", tag="execute", kw_only=True):
+    """The plan of EXECUTE, which runs the named prepared statement with these arguments."""
+
     name: str
     arguments: tuple[Expression, ...]
 

@@ -448,4 +448,5 @@ def output_columns(relation: Relation) -> tuple[OutputColumn, ...]:
 
 
 def _item_column(item: Item) -> OutputColumn:
+    """Return the output column that a select item produces."""
     return OutputColumn(item.id, item.name, item.expression.type)

@@ -374,6 +374,7 @@ def map_all_expressions(relation: Relation, change: ExpressionMap) -> Relation:
 
 
 def _map_match(match: TextMatch, change: ExpressionMap) -> TextMatch:
+    """Return the full-text match with ``change`` applied to its query text, late options and late boosts."""
     text = change(match.text)
     if match.late_options or match.late_boosts:
         options = tuple((name, change(value)) for name, value in match.late_options)
@@ -383,6 +384,7 @@ def _map_match(match: TextMatch, change: ExpressionMap) -> TextMatch:
 
 
 def _map_scan(scan: Scan, change: ExpressionMap) -> Relation:
+    """Return the scan with ``change`` applied to its filter, full-text matches and top-k count."""
     matches: list[TextMatch] = [_map_match(match, change) for match in scan.matches]
     same = _are_same(matches, scan.matches)
     best = scan.best
@@ -419,6 +421,7 @@ def map_items(items: tuple[Item, ...], change: ExpressionMap) -> tuple[Item, ...
 
 
 def _map_item(item: Item, change: ExpressionMap) -> Item:
+    """Return the item with ``change`` applied to its expression, or the same item if nothing changed."""
     expression = change(item.expression)
     return item if expression is item.expression else Item(item.id, item.name, expression)
 
@@ -445,6 +448,7 @@ def expressions_of(relation: Relation) -> list[Expression]:
 
 
 def output_ids(relation: Relation) -> frozenset[int]:
+    """Return the ids of the relation's output columns, charging the work to the compile budget."""
     columns = output_columns(relation)
     spend(len(columns))
     return frozenset(column.id for column in columns)
@@ -503,6 +507,7 @@ def referenced_column_ids(relation: Relation) -> frozenset[int]:
 
 
 def _all_expressions(relation: Relation) -> Iterator[Expression]:
+    """Yield the expressions of every operator in the tree."""
     return (expression for operator in operators(relation) for expression in expressions_of(operator))
 
 

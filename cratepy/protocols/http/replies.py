@@ -109,6 +109,7 @@ def bulk_body(
 
 
 def error_body(error: CrateError, trace: str | None = None) -> bytes:
+    """Encode an error as a JSON reply body, with ``error_trace`` if a trace is given."""
     body: dict[str, Any] = {"error": {"message": error.labelled, "code": error.code}}
     if trace is not None:
         body["error_trace"] = trace
@@ -116,10 +117,12 @@ def error_body(error: CrateError, trace: str | None = None) -> bytes:
 
 
 def _duration(milliseconds: float) -> str:
+    """Format a duration in milliseconds, rounded to six decimal places."""
     return double_text(round(milliseconds, 6))
 
 
 def _dump(value: Any) -> bytes:
+    """Encode a value as JSON, escaping characters above U+FFFF and replacing lone surrogates."""
     try:
         return escape_astral(orjson.dumps(value))
     except orjson.JSONEncodeError:
@@ -144,6 +147,7 @@ def escape_astral(data: bytes) -> bytes:
 
 
 def _to_surrogate_pair(match: re.Match[bytes]) -> bytes:
+    """Return the JSON surrogate pair escape for a matched four-byte UTF-8 character."""
     code = ord(match.group().decode()) - 0x10000
     return f"\\u{0xD800 + (code >> 10):04X}\\u{0xDC00 + (code & 0x3FF):04X}".encode()
 

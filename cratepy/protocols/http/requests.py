@@ -81,6 +81,7 @@ class RequestParser:
         self._reset()
 
     def _reset(self) -> None:
+        """Clear the state of the current request."""
         self._url = b""
         self._headers: dict[str, str] = {}
         self._repeated = ""
@@ -112,6 +113,7 @@ class RequestParser:
         return self._headers if self._body_bytes > limits.LOGIN_MESSAGE_BYTES_MAX else None
 
     def _parse(self, data: bytes) -> None:
+        """Feed bytes to the parser. A request that offers a protocol upgrade is reparsed without the offer."""
         while data:
             try:
                 self._parser.feed_data(data)
@@ -140,9 +142,11 @@ class RequestParser:
         self._reset()
 
     def on_url(self, url: bytes) -> None:
+        """Append a fragment of the request target (httptools callback)."""
         self._url += url
 
     def on_header(self, name: bytes, value: bytes) -> None:
+        """Store a header under its lower-case name, ignoring trailers (httptools callback)."""
         if not self._is_in_head:
             return  # a trailer, which is ignored
         key = name.decode("latin-1").lower()
@@ -151,6 +155,7 @@ class RequestParser:
         self._headers[key] = value.decode("latin-1")
 
     def on_headers_complete(self) -> None:
+        """Validate the request head, and queue `ContinueExpected` if the client asks for it (httptools callback)."""
         self._is_in_head = False
         self._pending_bytes = 0
         size = len(self._url) + sum(len(name) + len(value) for name, value in self._headers.items())
@@ -176,9 +181,11 @@ class RequestParser:
             self._events.append(ContinueExpected())
 
     def on_chunk_header(self) -> None:
+        """Reset the count of pending bytes at the start of a body chunk (httptools callback)."""
         self._pending_bytes = 0
 
     def on_body(self, data: bytes) -> None:
+        """Append a fragment of the body, and refuse the request if it grows too large (httptools callback)."""
         self._body_bytes += len(data)
         self._pending_bytes -= len(data)
         if self._body_bytes > self._body_bytes_max:
@@ -186,6 +193,7 @@ class RequestParser:
         self._body.append(data)
 
     def on_message_complete(self) -> None:
+        """Queue the finished request, unless it offers an upgrade and will be reparsed (httptools callback)."""
         self._pending_bytes = 0
         if self._has_upgrade:
             return
@@ -204,6 +212,7 @@ class RequestParser:
         self._reset()
 
     def _refuse(self, status: int, text: str) -> None:
+        """Record the HTTP refusal and raise ValueError to abort the parser."""
         self.refusal = Refusal(status, text)
         raise ValueError(text)
 
@@ -255,6 +264,7 @@ def _parse_target(url: bytes) -> tuple[str, str]:
 
 
 def _too_large_text(bytes_max: int) -> str:
+    """Return the message for a request body that exceeds the limit (status 413)."""
     return (
         f"Request Entity Too Large: the body of a request has at most {bytes_max:,} bytes (the node's setting "
         "http.max_content_length). Send it in parts, or upload a file compressed with gzip or zstd, without a "

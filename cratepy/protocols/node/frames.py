@@ -66,6 +66,8 @@ _KINDS: Final[dict[int, Kind]] = {int(kind): kind for kind in Kind}
 
 @dataclass(frozen=True, slots=True)
 class Frame:
+    """A decoded frame. ``number`` identifies the request, stream or ping that it belongs to."""
+
     kind: Kind
     number: int
     body: bytes
@@ -134,6 +136,7 @@ class FrameDecoder:
         return frames
 
     def _begin_large(self, kind: Kind, number: int, checksum: int, start: int, length: int) -> None:
+        """Start collecting the body of a large, incomplete frame in separate chunks, and clear the buffer."""
         checked = bytes(memoryview(self._buffer)[start : start + _CHECKED.size])
         self._pieces = [bytes(memoryview(self._buffer)[start + HEADER_BYTES :])]
         self._missing = length - len(self._pieces[0])
@@ -156,6 +159,7 @@ class FrameDecoder:
         return rest
 
     def _check_header(self, length: int, kind_number: int) -> Kind:
+        """Return the frame's kind. Raise FrameError if the kind is unknown or the body is too long."""
         if length > self.body_bytes_max:
             raise FrameError(f"a frame of {length} bytes is longer than the {self.body_bytes_max} bytes allowed here")
         kind = _KINDS.get(kind_number)
@@ -164,6 +168,7 @@ class FrameDecoder:
         return kind
 
     def _check_body(self, checked: bytes, body: bytes, checksum: int) -> None:
+        """Raise FrameError unless ``checksum`` is the CRC-32C of the header bytes ``checked`` and the body."""
         found = google_crc32c.extend(google_crc32c.value(checked), body)
         if found != checksum:
             raise FrameError(f"wrong checksum of a frame of {len(body)} bytes: {found:08x} instead of {checksum:08x}")

@@ -61,10 +61,14 @@ class WireError(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StreamOpen(msgspec.Struct, frozen=True, array_like=True):
+    """The body of the frame that opens a stream to the receiver identified by ``key``."""
+
     key: str
 
 
 class StreamEnd(msgspec.Struct, frozen=True, array_like=True):
+    """The body of the frame that ends a stream. ``error`` is None if the stream is complete."""
+
     error: WireError | None = None
 
 

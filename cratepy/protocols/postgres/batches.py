@@ -149,6 +149,7 @@ def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool) -> pa.
 
 
 def _encode_each_value(array: pa.Array, data_type: DataType, *, is_binary: bool) -> pa.Array:
+    """Encode the values one by one in Python into a binary array, keeping NULLs."""
     encode = binary_encoder(data_type) if is_binary else text_encoder(data_type)
     values = from_arrow(array, data_type)
     return pa.array([None if value is None else encode(value) for value in values], type=pa.binary())
@@ -189,6 +190,7 @@ def _float_text(array: pa.Array) -> pa.Array | None:
 
 
 def _temporal_text(array: pa.Array, data_type: DataType) -> pa.Array | None:
+    """Format dates or timestamps with Arrow, or return None if one lies outside the years 1 to 9999."""
     ticks = (
         array.cast(pa.int64())
         if data_type.is_timestamp
@@ -204,6 +206,7 @@ def _temporal_text(array: pa.Array, data_type: DataType) -> pa.Array | None:
 
 
 def _numeric_text(array: pa.Array, data_type: DataType) -> pa.Array | None:
+    """Format numerics with Arrow, or return None if they are held as strings or one would get an exponent."""
     if is_text(data_type):
         return None
     text = array.cast(pa.string())

@@ -50,6 +50,7 @@ def binary_encoder(data_type: DataType) -> BinaryEncoder:
 
 
 def _encode_record(values: list[Any], fields: list[tuple[int, BinaryEncoder]]) -> bytes:
+    """Encode a record in binary format. ``fields`` holds the type oid and encoder of each field."""
     parts = [pack_int4(len(fields))]
     for value, (oid, encode) in zip(values, fields, strict=False):
         parts.append(struct.pack(">I", oid))
@@ -63,6 +64,7 @@ def _encode_record(values: list[Any], fields: list[tuple[int, BinaryEncoder]]) -
 
 
 def _encode_range(bounds: Bounds | None, encode: BinaryEncoder) -> bytes:
+    """Encode a range in binary format. None is the empty range."""
     if bounds is None:
         return bytes([RANGE_EMPTY])
     flags = LOWER_INFINITE if bounds.lower is None else LOWER_INCLUDED * bounds.includes_lower

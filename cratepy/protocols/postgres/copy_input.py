@@ -75,6 +75,7 @@ class _LineInput:
         self._up_to_line_end = re.compile(b"(?>" + content + rb")*+(?P<end>\r\n|\r|\n)", re.DOTALL)
 
     def feed(self, data: bytes) -> list[Row]:
+        """Add a chunk of data and return the rows that it completes. Raise BadCopyData if it is malformed."""
         if self._decoder is not None:
             try:
                 data = self._decoder.decode(data).encode()
@@ -97,6 +98,7 @@ class _LineInput:
         return [[None if value == null else value for value in row] if null in row else [*row] for row in rows]
 
     def end(self) -> list[Row]:
+        """Return a last row that had no line end. Raise BadCopyData if the data stops inside a value."""
         reserve_for_parsing("a row of COPY", self._rest, self._delimiter)
         rows = self._parse_lines([self._rest]) if self._rest else []
         if self._pending_lines:
@@ -104,6 +106,7 @@ class _LineInput:
         return rows
 
     def _parse_lines(self, lines: list[bytes]) -> list[Row]:
+        """Parse lines into rows, joining multi-line rows, skipping the header and stopping at the end marker."""
         rows: list[Row] = []
         for line in lines:
             if self._has_ended:
@@ -157,6 +160,7 @@ class _LineInput:
         return is_open != bool(self._pending_lines)
 
     def _text_row(self, line: bytes) -> Row:
+        """Split a line in COPY's text format into unescaped values, with None for NULL."""
         fields = line.split(self._delimiter)
         null = self._null
         if b"\\" not in line:
@@ -176,6 +180,7 @@ class _LineInput:
         return row
 
     def _check_header(self, row: Row) -> None:
+        """For HEADER MATCH, raise BadCopyData unless the header lists exactly the expected columns."""
         if not self._format.checks_header:
             return
         names = [(name or b"").decode("utf-8", "replace") for name in row]
@@ -189,6 +194,7 @@ def _ends_with_escape(text: bytes) -> bool:
 
 
 def _unescape(match: re.Match[bytes]) -> bytes:
+    """Return the byte for a matched octal, hexadecimal or single-character backslash escape."""
     octal, hexadecimal, other = match.groups()
     if octal is not None:
         return bytes([int(octal, 8) & 255])
@@ -228,6 +234,7 @@ class _CsvFields:
         return frozenset(columns.index(name) for name in names)
 
     def parse_row(self, line: bytes) -> Row:
+        """Split a complete CSV row into unquoted values, with None for NULL."""
         null, never = self._null, self._never_null
         if self._quote not in line:
             fields = line.split(self._delimiter)
@@ -255,6 +262,7 @@ class _CsvFields:
         return None if value == self._null and index in self._null_if_quoted else value
 
     def _unquote(self, match: re.Match[bytes]) -> bytes:
+        """Return the content of a matched quoted section with its escapes resolved."""
         content = match[1]
         if self._has_own_escape:
             return self._escaped.sub(rb"\1", content)
@@ -271,6 +279,7 @@ class _BinaryInput:
         self._has_header = self._has_ended = False
 
     def feed(self, data: bytes) -> list[Row]:
+        """Add a chunk of data and return the rows that it completes. Raise BadCopyData if it is malformed."""
         self._buffer += data
         position = 0
         if not self._has_header:
@@ -296,6 +305,7 @@ class _BinaryInput:
         return rows
 
     def end(self) -> list[Row]:
+        """Return no rows, or raise BadCopyData if the data stops inside the header or a row."""
         if not self._has_ended and (self._buffer or not self._has_header):
             raise BadCopyData("unexpected EOF in COPY data")
         return []

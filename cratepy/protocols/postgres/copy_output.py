@@ -37,6 +37,7 @@ def copy_output(copy_format: CopyFormat, columns: Sequence[OutputColumn]) -> Bin
 
 
 def _message(data: bytes) -> bytes:
+    """Wrap the bytes in a CopyData message."""
     return b"d" + _INT4(len(data) + 4) + data
 
 
@@ -100,6 +101,7 @@ class LineOutput:
         return b"".join([self._row(row) for row in rows])
 
     def _row(self, row: Sequence[Any]) -> bytes:
+        """Encode one row of SQL values as a CopyData message."""
         return self._line(
             [
                 self._null if value is None else cells.escape(encode(value))
@@ -108,6 +110,7 @@ class LineOutput:
         )
 
     def _line(self, values: list[bytes]) -> bytes:
+        """Join escaped values into a line in the output encoding, and wrap it in a CopyData message."""
         line = self._delimiter.join(values) + b"\n"
         if self._format.encoding != "utf-8":
             line = line.decode().encode(self._format.encoding, "replace")
@@ -168,6 +171,7 @@ class _CellEscaper:
         self._is_forced = copy_format.force_quote == ("*",) or name in copy_format.force_quote
 
     def escape(self, value: bytes) -> bytes:
+        """Quote the value for CSV, or escape it with backslashes for the text format, if it needs that."""
         if not self._is_forced and value not in self._alone and not self._special.search(value):
             return value
         if not self._is_csv:

@@ -82,6 +82,7 @@ class FrontendDecoder:
             self._join()
 
     def _join(self) -> None:
+        """Merge the unread rest of the buffer and the pending chunks into one buffer."""
         if self._chunks:
             self._buffer = b"".join((self._buffer[self._position :], *self._chunks))
             self._position = 0
@@ -221,6 +222,7 @@ class FrontendDecoder:
 
 
 def _decode_startup(payload: bytes) -> StartupPhaseMessage:
+    """Decode a startup packet: an SSL, GSS encryption or cancel request, or a StartupMessage."""
     code = _INT4(payload, 0)[0]
     if code == _SSL_CODE:
         return SSLRequest()
@@ -245,6 +247,7 @@ def _decode_startup(payload: bytes) -> StartupPhaseMessage:
 
 
 def _decode_message(kind: int, buffer: bytes, start: int, end: int) -> FrontendMessage:
+    """Decode the message with the type byte ``kind`` whose payload is ``buffer[start:end]``."""
     decode = _DECODERS.get(kind)
     if decode is not None:
         return decode(buffer, start, end)
@@ -325,6 +328,7 @@ def _read_formats(buffer: bytes, at: int, end: int) -> tuple[tuple[int, ...], in
 
 
 def _kind_and_name(buffer: bytes, start: int, end: int) -> tuple[str, str]:
+    """Return the kind ("S" for statement, "P" for portal) and name in a Describe or Close message."""
     if start == end or buffer[start] not in b"SP":
         raise ProtocolViolation(f"invalid message subtype {buffer[start:end][:1]!r}, valid types are: [P, S]")
     return chr(buffer[start]), _read_string(buffer, start + 1, end)[0]
@@ -347,6 +351,8 @@ def _decode_execute(buffer: bytes, start: int, end: int) -> Execute:
 
 
 class _Decode(Protocol):
+    """A function that decodes the message payload in ``buffer[start:end]``."""
+
     def __call__(self, buffer: bytes, start: int, end: int, /) -> FrontendMessage: ...
 
 

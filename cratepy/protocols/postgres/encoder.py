@@ -32,6 +32,7 @@ REFUSED: Final = b"N"
 
 
 def _message(kind: bytes, payload: bytes) -> bytes:
+    """Prefix a payload with its message type byte and length."""
     return kind + struct.pack(">i", len(payload) + 4) + payload
 
 
@@ -53,6 +54,7 @@ def parameter_status(name: str, value: str) -> bytes:
 
 
 def backend_key_data(process_id: int, secret: int) -> bytes:
+    """Encode BackendKeyData, the key with which the client can later cancel a statement."""
     return b"K\0\0\0\x0c" + struct.pack(">ii", process_id, secret)
 
 
@@ -96,10 +98,12 @@ def column_formats(formats: Sequence[int], count: int) -> tuple[int, ...]:
 
 
 def _type_length(data_type: DataType) -> int:
+    """Return PostgreSQL's ``typlen`` for the type: its size in bytes, or negative if that varies."""
     return definition_of(data_type).postgres.length
 
 
 def _type_modifier(data_type: DataType) -> int:
+    """Return the type modifier for a RowDescription: the length of a bit string, and otherwise -1."""
     return data_type.length if data_type.kind == TypeKind.BIT and data_type.length is not None else -1
 
 

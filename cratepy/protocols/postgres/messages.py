@@ -34,10 +34,14 @@ class StartupMessage(msgspec.Struct, frozen=True):
 
 
 class Query(msgspec.Struct, frozen=True, gc=False):
+    """A simple query, whose text may contain several statements."""
+
     text: str
 
 
 class Parse(msgspec.Struct, frozen=True, gc=False):
+    """A request to prepare a statement, with the declared types of its parameters."""
+
     name: str
     text: str
     type_oids: tuple[int, ...]
@@ -74,6 +78,8 @@ class Execute(msgspec.Struct, frozen=True, gc=False):
 
 
 class Close(msgspec.Struct, frozen=True, gc=False):
+    """A request to close a prepared statement (kind "S") or a portal (kind "P")."""
+
     kind: str
     name: str
 
@@ -91,11 +97,13 @@ class Terminate(msgspec.Struct, frozen=True, gc=False):
 
 
 class PasswordMessage(msgspec.Struct, frozen=True, gc=False):
+    """A password or SASL response, not yet decoded."""
+
     data: bytes
 
 
 class FunctionCall(msgspec.Struct, frozen=True, gc=False):
-    pass
+    """A call of the legacy fast-path function interface. Its payload is discarded."""
 
 
 class CopyMessage(msgspec.Struct, frozen=True, gc=False):

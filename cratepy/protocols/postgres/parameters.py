@@ -168,6 +168,7 @@ def _decode_distinct(column: Sequence[bytes | None], one: Decoder) -> list[Any]:
 
 
 def _text_column(column: Sequence[bytes | None], one: Decoder) -> list[Any]:
+    """Decode a column of UTF-8 parameters, falling back to the decoder ``one`` if any is invalid."""
     try:
         return [None if item is None else item.decode() for item in column]
     except UnicodeDecodeError:
@@ -178,6 +179,7 @@ def _text_column(column: Sequence[bytes | None], one: Decoder) -> list[Any]:
 
 
 def _text_decoder(data_type: DataType, declared_oid: int) -> Decoder:
+    """Return the decoder for a text-format parameter of this type that was declared as ``declared_oid``."""
     decode = _text_parser(data_type)
     if declared_oid == BYTEA_OID and data_type.kind == TypeKind.TEXT:
         return lambda data: bytes.fromhex(data[2:].decode()).decode() if data[:2] == b"\\x" else data.decode()
@@ -280,6 +282,7 @@ _JSON_LIKE: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.GEO
 
 
 def _binary_decoder(data_type: DataType, declared_oid: int) -> Decoder:
+    """Return the decoder for a binary-format parameter. Raise UnsupportedFeature if the type has none."""
     kind = data_type.kind
     if declared_oid == JSONB_OID and kind not in JSON_TEXT_KINDS:
         return lambda data: msgspec.json.decode(data[1:])
@@ -313,6 +316,7 @@ def _binary_composite(data_type: DataType, data: bytes) -> str:
 
 
 def _binary_range(data_type: DataType, data: bytes) -> str:
+    """Decode a binary-format range into its SQL value, which is a string."""
     flags = data[0]
     if flags & RANGE_EMPTY:
         return EMPTY

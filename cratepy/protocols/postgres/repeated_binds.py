@@ -35,6 +35,7 @@ class RepeatedColumn:
         return bool((self.sizes < 0).any())
 
     def items(self) -> list[bytes | None]:
+        """Return the bytes of each value, or None for NULL."""
         buffer = self.buffer
         places = zip(self.starts.tolist(), self.sizes.tolist(), strict=True)
         return [None if size < 0 else buffer[at : at + size] for at, size in places]
@@ -81,6 +82,7 @@ class RepeatedBinds:
     count: int
 
     def rows(self) -> list[list[bytes | None]]:
+        """Return the parameter bytes of each Bind, with None for NULL."""
         if not self.columns:
             return [[] for _ in range(self.count)]
         return [list(row) for row in zip(*(column.items() for column in self.columns), strict=True)]

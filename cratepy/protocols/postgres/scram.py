@@ -85,6 +85,7 @@ class ScramServer:
 
 
 def _decode_base64(text: str) -> bytes:
+    """Decode base64 strictly. Raise Unauthorized if it is malformed."""
     try:
         return base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError) as error:

@@ -29,6 +29,8 @@ _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep",
 
 
 class Styles(NamedTuple):
+    """A session's DateStyle (output format and field order) and IntervalStyle."""
+
     date: str = "ISO"
     order: str = "MDY"
     interval: str = "postgres"
@@ -81,6 +83,7 @@ def _format_iso_8601(interval: list[int]) -> str:
 
 
 def _format_verbose(interval: list[int]) -> str:
+    """Format an interval in the ``postgres_verbose`` style, such as ``@ 1 day 2 hours ago``."""
     sign = -1 if next(filter(None, interval), 0) < 0 else 1
     pairs = zip(_split_interval(interval), ("year", "mon", "day", "hour", "min", "sec"), strict=True)
     parts = [f"{sign * amount:.15g} {unit}{'' if sign * amount == 1 else 's'}" for amount, unit in pairs if amount]

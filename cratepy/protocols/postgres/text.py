@@ -49,6 +49,7 @@ def _encode_record(values: list[Any], encoders: list[TextEncoder]) -> bytes:
 
 
 def _quote_record_item(item: bytes) -> bytes:
+    """Quote a field of a record if it is empty or contains whitespace or special characters."""
     if item and not any(byte in b' \t\n\r",()\\' for byte in item):
         return item
     return b'"' + item.replace(b"\\", b"\\\\").replace(b'"', b'""') + b'"'

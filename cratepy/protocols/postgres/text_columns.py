@@ -43,6 +43,7 @@ def text_column_reader(data_type: DataType) -> Reader | None:
 
 
 def _read_integers(column: Sequence[bytes | None], bound: int) -> list[Any] | None:
+    """Parse a column of integers. Return None if one is invalid or outside ``[-bound, bound)``, or all are NULL."""
     try:
         values = [None if item is None else int(item) for item in column]
     except ValueError:
@@ -52,6 +53,7 @@ def _read_integers(column: Sequence[bytes | None], bound: int) -> list[Any] | No
 
 
 def _read_doubles(column: Sequence[bytes | None]) -> list[Any] | None:
+    """Parse a column of floats, or return None if one is invalid."""
     try:
         return [None if item is None else float(item) for item in column]
     except ValueError:
@@ -59,6 +61,7 @@ def _read_doubles(column: Sequence[bytes | None]) -> list[Any] | None:
 
 
 def _read_timestamps(column: Sequence[bytes | None], *, with_zone: bool) -> list[Any] | None:
+    """Parse a column of timestamps into ticks, or return None if it is short or they lack a common form."""
     if len(column) < _VALUES_MIN:
         return None
     texts = pa.array(column, pa.binary())

@@ -39,6 +39,8 @@ _NONCE_BYTES: Final = 18
 
 @dataclass(slots=True)
 class _Failures:
+    """A count of failed logins and the time of the last one."""
+
     count: int
     last_at: float
 

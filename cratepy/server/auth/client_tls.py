@@ -99,6 +99,7 @@ def _compute_channel_binding(chain: bytes) -> bytes:
 
 
 def _make_context(certificate: Certificate, protocol: str) -> ssl.SSLContext:
+    """Build the server TLS context for one client protocol. With an authority, clients may present certificates."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols([_PROTOCOLS[protocol]])
@@ -152,6 +153,7 @@ class ClientCertificates:
                 log.info("reloaded the certificate for clients")
 
     def _load_contexts(self) -> dict[str, ClientTls]:
+        """Read the certificate files and return the TLS setup of each client protocol."""
         certificate = read_certificate(self._config)
         return {
             protocol: ClientTls(_make_context(certificate, protocol), certificate.binding) for protocol in _PROTOCOLS

@@ -65,6 +65,7 @@ class Rule:
 
     @property
     def needs_dns_lookup(self) -> bool:
+        """Return True if the rule's address is a host name, as opposed to an IP address, a network or ``_local_``."""
         return bool(self.address) and self.address != _LOCAL and _parse_network(self.address) is None
 
 
@@ -131,6 +132,7 @@ def _find_remote_methods(rules: Sequence[Rule] | None, user: str) -> set[str]:
 
 
 def _rule_sort_key(key: str) -> tuple[int, int, str]:
+    """Return a sort key that puts numeric rule keys first, in numeric order, and the others alphabetically."""
     return (0, int(key), "") if key.isdecimal() else (1, 0, key)
 
 
@@ -156,6 +158,7 @@ def _parse_rule(key: str, fields: Mapping[str, str]) -> Rule:
 
 
 def _parse_network(address: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network | None:
+    """Parse an IP address or CIDR network, or return None if it is neither."""
     try:
         return ipaddress.ip_network(address, strict=False)
     except ValueError:

@@ -111,6 +111,7 @@ class TokenChecker:
         return float(min(expires, _LATEST_S) - now_s)
 
     async def _get_key(self, issuer: str, key_id: str) -> PyJWK:
+        """Return the issuer's signing key, downloading its keys if needed. Raise if it has no key with this id."""
         # A token with a known key does not wait for the lock, which is held for seconds while the issuer is down.
         if self._needs_fetch(issuer, key_id):
             async with self._fetch_locks.setdefault(issuer, trio.Lock()):
@@ -122,6 +123,7 @@ class TokenChecker:
         return key
 
     def _needs_fetch(self, issuer: str, key_id: str) -> bool:
+        """Return True if the issuer's keys are absent or expired, or lack this key and may be fetched again."""
         known, now = self._keys.get(issuer), self._clock.monotonic()
         if known is None or now >= known.until:
             return True

@@ -95,6 +95,7 @@ def _build_parser() -> argparse.ArgumentParser:
 
 
 def _list_settings(word: str) -> int:
+    """Print the settings whose names contain ``word``. Return the exit code: 1 if there are none."""
     from cratepy.server.cli.commands.settings_list import COLUMNS, all_settings, format_setting
     from cratepy.server.cli.commands.terminal import print_table
 

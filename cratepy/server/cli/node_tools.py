@@ -105,12 +105,14 @@ def run_tool(parsed: argparse.Namespace, clock: Clock) -> int:
 
 
 def _report_failure(error: Exception | str) -> int:
+    """Print the error to stderr and return exit code 1."""
     message = error.message if isinstance(error, CrateError) else str(error)
     print(f"cratepy: {message}", file=sys.stderr)
     return 1
 
 
 def _unsafe_bootstrap(run: _ToolContext) -> None:
+    """After confirmation, make this node the only voter of a new cluster with its own cluster state."""
     if not run.config.node_master:
         raise ToolError("this node is not master-eligible (node.master: false): it cannot lead a cluster")
     log = run.open_state_log()
@@ -128,6 +130,7 @@ def _unsafe_bootstrap(run: _ToolContext) -> None:
 
 
 def _detach_cluster(run: _ToolContext) -> None:
+    """After confirmation, detach this node from its cluster so that it can join another."""
     log = run.open_state_log()
     run.confirm(
         f"This node leaves cluster {log.state.coordination.cluster_uuid} and joins whatever cluster it finds next.",
@@ -139,6 +142,7 @@ def _detach_cluster(run: _ToolContext) -> None:
 
 
 def _repurpose(run: _ToolContext) -> None:
+    """After confirmation, delete a non-data node's shards, and its cluster state if it is not master-eligible."""
     path, config = run.directory.path, run.config
     if config.node_data:
         raise ToolError("nothing to repurpose: this node holds data (set -C node.data=false to take that from it)")
@@ -158,6 +162,7 @@ def _repurpose(run: _ToolContext) -> None:
 
 
 def _remove_settings(run: _ToolContext) -> None:
+    """After confirmation, remove the matching persistent cluster settings from this node's state."""
     log = run.open_state_log()
     names = tools.matching_settings(log, run.parsed.patterns)
     run.confirm(
@@ -169,6 +174,7 @@ def _remove_settings(run: _ToolContext) -> None:
 
 
 def _override_version(run: _ToolContext) -> None:
+    """After confirmation, mark the data directory as written by the running version."""
     version = run.directory.version
     if version == __version__:
         print(f"the data was written by version {version}, which is this one: nothing to override")

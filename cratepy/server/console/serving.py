@@ -37,6 +37,7 @@ def is_for_console(request: Request) -> bool:
 
 
 def console_reply(request: Request, extra: str) -> bytes:
+    """Return the HTTP reply with a console file, gzipped if accepted. ``extra`` holds additional header lines."""
     name, kind = _FILES[request.path]
     body = (Path(__file__).parent / "static" / f"{name}.gz").read_bytes()
     if "gzip" in request.headers.get("accept-encoding", ""):

@@ -85,6 +85,7 @@ class _Blob:
         return 409
 
     async def get(self, request: Request, extra: str) -> bytes:
+        """Return the HTTP reply to a GET or HEAD of the blob or a byte range. Raise ResourceUnknown if it is absent."""
         head = await self._read_row("")
         if head is None:
             raise ResourceUnknown("")
@@ -107,6 +108,7 @@ class _Blob:
         return await trio.to_thread.run_sync(b"".join, pieces)
 
     async def delete(self) -> int:
+        """Delete the blob and return the HTTP status: 204, or 404 if it does not exist."""
         heads = await collect_rows(
             await self._run(f"DELETE FROM {self._table} WHERE digest = $1 AND part = '' RETURNING size, content")
         )
@@ -115,6 +117,7 @@ class _Blob:
         return 204 if heads else 404
 
     async def _delete_chunks(self, size: int, upload: str) -> None:
+        """Delete the rows that hold the chunks of one upload of ``size`` bytes."""
         for start in range(0, size, limits.BLOB_PART_BYTES):
             await self._run(f"DELETE FROM {self._table} WHERE digest = $1 AND part = $2", f"{upload}/{start}")
 
@@ -126,5 +129,6 @@ class _Blob:
         return rows[0] if rows else None
 
     async def _run(self, text: str, *values: Any) -> Result:
+        """Execute a statement with the blob's digest as ``$1`` and ``values`` as the further parameters."""
         await trio.lowlevel.checkpoint()
         return await self._session.execute(await self._session.compile(text), (self._digest, *values))

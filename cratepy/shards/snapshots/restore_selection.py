@@ -171,6 +171,7 @@ def _parse_partition_values(table: TableDefinition, wanted: ChosenTable) -> Part
 
 
 def _index_primary_terms(contents: SnapshotContents) -> Mapping[tuple[str, int], int]:
+    """Return the primary term of each shard in the snapshot, by table uuid and shard number."""
     return {(manifest.table_uuid, manifest.shard): manifest.primary_term for manifest in contents.shards}
 
 
@@ -200,4 +201,5 @@ def _rename_relation(plan: RestoreSnapshotPlan, name: RelationName) -> RelationN
 
 
 def _apply_renaming(renaming: Renaming, text: str) -> str:
+    """Replace every match of the renaming's regular expression in a name."""
     return text if renaming == Renaming() else regexp_replace(text, renaming.pattern, renaming.replacement, "g")

@@ -78,6 +78,7 @@ class ShardFetcher:
     async def _find_manifest(
         self, library: SnapshotLibrary, restore: RunningRestore, table_uuid: str, shard: int
     ) -> Manifest:
+        """Return a shard's manifest from the snapshot's cached contents. Raise RepositoryFailed if it is absent."""
         async with self._reading:
             if self._contents is None or self._contents[0] != restore.snapshot_key:
                 self._contents = (
@@ -93,6 +94,7 @@ class ShardFetcher:
     async def _download(
         self, library: SnapshotLibrary, restore: RunningRestore, manifest: Manifest, assignment: Assignment
     ) -> None:
+        """Download a shard's missing files and install them as a new shard copy, which is abandoned on failure."""
         shard_key = (assignment.table_uuid, assignment.shard)
         restored = restored_manifest(manifest, table_uuid=assignment.table_uuid)
         incoming = self._store.receive_copy(*shard_key, assignment.allocation_id, restored)
@@ -117,6 +119,7 @@ class ShardFetcher:
 
 
 def _read_contents(library: SnapshotLibrary, restore: RunningRestore) -> SnapshotContents:
+    """Read the contents of the snapshot being restored. Raise RepositoryFailed if it has been deleted."""
     try:
         return library.contents(library.head(restore.snapshot_key))
     except ObjectMissing:

@@ -55,6 +55,8 @@ class ShardSent(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class _Upload:
+    """One shard's upload to a repository: its cancel scope, completion event and outcome."""
+
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     has_ended: trio.Event = field(default_factory=trio.Event)
     outcome: ShardSent = field(default_factory=ShardSent)
@@ -114,6 +116,7 @@ class ShardSender:
                 self._uploads.pop(other).scope.cancel()
 
     async def _run(self, request: SendShard, sending: _Upload) -> None:
+        """Upload a shard, record its result or error in ``sending``, and signal that the upload has ended."""
         with sending.scope:
             try:
                 sending.outcome = ShardSent(await self._send(request))

@@ -44,6 +44,7 @@ class RepositoryVerifier:
         self._clock = clock
 
     def register(self) -> None:
+        """Register the transport handler for repository verification requests."""
         self._cluster.transport.register(VERIFY_ACTION, VerifyRepository, self._on_verify)
 
     async def verify(self, repository: Repository) -> None:
@@ -68,9 +69,11 @@ class RepositoryVerifier:
             library.head_keys()
 
     def _delete_test_object(self, repository: Repository, proof: str) -> None:
+        """Delete the test object named ``proof`` from the repository."""
         self._repositories.open(repository).store.delete([proof])
 
     async def _verify_on_other_nodes(self, request: VerifyRepository) -> None:
+        """Ask the other data and master-eligible nodes to check access. Raise RepositoryUnverified if any fails."""
         problems: dict[str, str] = {}
 
         async def ask(node_id: str, name: str) -> None:
@@ -92,6 +95,7 @@ class RepositoryVerifier:
             raise RepositoryUnverified(f"[{request.repository.name}] is not accessible on other nodes: {details}")
 
     async def _on_verify(self, _source: str, request: VerifyRepository) -> None:
+        """Check this node's access to the repository at another node's request."""
         await self._repositories.run_in_thread(self._check_access, request)
 
     def _check_access(self, request: VerifyRepository) -> None:

@@ -54,6 +54,8 @@ CatalogRelation = TableDefinition | ViewDefinition | ForeignTable | SystemTable
 
 
 class _Index(msgspec.Struct, frozen=True):
+    """The relations of a cluster state by name, and its schema names."""
+
     relations: dict[RelationName, TableDefinition | ViewDefinition | ForeignTable]
     schemas: frozenset[str]
 
@@ -126,6 +128,7 @@ class CatalogView:
 
     @property
     def schemas(self) -> frozenset[str]:
+        """Return the names of the schemas that the user may see."""
         if self.access.is_superuser:
             return self._index.schemas
         return frozenset(filter(self.access.sees, self._index.schemas))
@@ -216,6 +219,10 @@ class CatalogView:
         return self.is_in_stored_expression and len(parts) > 1
 
     def sequence(self, parts: tuple[str, ...]) -> SequenceDefinition | None:
+        """Resolve a sequence name, using the search path if it is unqualified.
+
+        Return None if no such one is visible.
+        """
         schema, name = split_name(parts)
         named = [
             one

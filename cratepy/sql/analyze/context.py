@@ -76,6 +76,7 @@ class Context:
         self._untyped = 0
 
     def next_id(self) -> int:
+        """Allocate a column id that is unique within the statement."""
         self._ids += 1
         return self._ids
 
@@ -89,6 +90,7 @@ class Context:
 
     @property
     def accepts_unenforced(self) -> bool:
+        """Return True if the session accepts unenforced constraints and locks with a notice instead of an error."""
         return self.session.settings.get(UNENFORCED) == "notice"
 
     def report_unenforced(self, reason: str) -> None:

@@ -14,6 +14,8 @@ from cratepy.sql.parse.tree import Node, Query, SelectItem, TableNode, TypeName,
 
 
 class SequenceClauses(msgspec.Struct, frozen=True, kw_only=True):
+    """The options written for a sequence. None means that the clause was omitted."""
+
     type: TypeName | None = None
     start: int | None = None
     increment: int = 1
@@ -43,6 +45,8 @@ class ColumnDef(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class IndexDef(msgspec.Struct, frozen=True, kw_only=True):
+    """A named INDEX clause of a table definition."""
+
     name: str
     method: str
     columns: tuple[Node, ...]
@@ -68,6 +72,8 @@ class CreateTableNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CreateViewNode(msgspec.Struct, frozen=True, kw_only=True):
+    """CREATE VIEW, with its query both parsed and as SQL text."""
+
     name: tuple[str, ...]
     query: Query
     text: str
@@ -96,6 +102,8 @@ class AnalyzerComponent(msgspec.Struct, frozen=True):
 
 
 class CreateAnalyzerNode(msgspec.Struct, frozen=True, kw_only=True):
+    """CREATE ANALYZER, which defines a text analyzer. None means that the clause was omitted."""
+
     name: str
     extends: str | None = None
     tokenizer: AnalyzerComponent | None = None
@@ -175,6 +183,8 @@ class InsertNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class UpdateNode(msgspec.Struct, frozen=True, kw_only=True):
+    """UPDATE. ``tables`` holds the tables of its FROM clause."""
+
     name: tuple[str, ...]
     alias: str | None
     assignments: tuple[tuple[Node, Node], ...]
@@ -184,6 +194,8 @@ class UpdateNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DeleteNode(msgspec.Struct, frozen=True, kw_only=True):
+    """DELETE or TRUNCATE. ``tables`` holds the tables of a USING clause."""
+
     name: tuple[str, ...]
     alias: str | None
     where: Node | None
@@ -276,6 +288,8 @@ class ShowStatement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TransactionStatement(msgspec.Struct, frozen=True, kw_only=True):
+    """A transaction control statement, such as BEGIN, COMMIT or SAVEPOINT."""
+
     action: str
     name: str | None = None
     isolation: str | None = None
@@ -283,6 +297,8 @@ class TransactionStatement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class KillStatement(msgspec.Struct, frozen=True):
+    """KILL for one job, or KILL ALL if ``job_id`` is None."""
+
     job_id: Node | None
 
 
@@ -294,11 +310,15 @@ class AlterClusterStatement(msgspec.Struct, frozen=True):
 
 
 class DeallocateStatement(msgspec.Struct, frozen=True, kw_only=True):
+    """DEALLOCATE or DISCARD. A ``name`` of None means all prepared statements."""
+
     name: str | None
     discards_session: bool = False
 
 
 class DeclareStatement(msgspec.Struct, frozen=True, kw_only=True):
+    """DECLARE, which opens a cursor over a query."""
+
     name: str
     query: Query
     is_scrollable: bool
@@ -306,6 +326,8 @@ class DeclareStatement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FetchStatement(msgspec.Struct, frozen=True, kw_only=True):
+    """FETCH from a cursor, or MOVE if ``is_move`` is set."""
+
     name: str
     direction: str
     count: int | None
@@ -313,6 +335,8 @@ class FetchStatement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CloseStatement(msgspec.Struct, frozen=True):
+    """CLOSE for one cursor, or CLOSE ALL if ``name`` is None."""
+
     name: str | None
 
 
@@ -338,6 +362,8 @@ class CreateRoleNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AlterRoleNode(msgspec.Struct, frozen=True, kw_only=True):
+    """ALTER ROLE or ALTER USER, with the options to set and to reset."""
+
     name: str
     options: tuple[tuple[str, Node], ...] = ()
     resets: tuple[str, ...] = ()
@@ -362,6 +388,8 @@ class PrivilegesNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SwapTablesNode(msgspec.Struct, frozen=True, kw_only=True):
+    """ALTER CLUSTER SWAP TABLE, which exchanges the names of two tables."""
+
     source: tuple[str, ...]
     target: tuple[str, ...]
     options: tuple[tuple[str, Node], ...] = ()
@@ -423,6 +451,8 @@ class CreateSubscriptionNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AlterSubscriptionNode(msgspec.Struct, frozen=True, kw_only=True):
+    """ALTER SUBSCRIPTION … ENABLE or DISABLE."""
+
     name: str
     is_enabled: bool
 
@@ -436,6 +466,8 @@ class DropReplicationNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ReadPublicationNode(msgspec.Struct, frozen=True):
+    """READ PUBLICATION, a statement of logical replication whose argument is the request."""
+
     request: Node
 
 
@@ -499,12 +531,16 @@ class CommentNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PrepareNode(msgspec.Struct, frozen=True, kw_only=True):
+    """PREPARE, with the declared parameter types and the SQL text of the statement."""
+
     name: str
     types: tuple[TypeName, ...]
     text: str
 
 
 class ExecuteNode(msgspec.Struct, frozen=True, kw_only=True):
+    """EXECUTE of a prepared statement."""
+
     name: str
     arguments: tuple[Node, ...]
 

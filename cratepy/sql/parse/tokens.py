@@ -120,6 +120,7 @@ class Cursor:
 
     @property
     def text(self) -> str:
+        """Return the current token as written, or an empty string at the end."""
         return self._texts[self.index] if self.index < len(self._texts) else ""
 
     @property
@@ -140,6 +141,7 @@ class Cursor:
         return text
 
     def skip_rest(self) -> None:
+        """Move past the last token of the statement."""
         self.rewind(len(self._texts))
 
     def rewind(self, index: int) -> None:
@@ -185,6 +187,7 @@ class Cursor:
         raise self.error("expecting an identifier")
 
     def is_name(self) -> bool:
+        """Return True if the current token can be an identifier, quoted or not."""
         key = self.key
         return key == QUOTED or (key not in _NO_NAMES and (key[:1].isalpha() or key[:1] == "_"))
 
@@ -209,6 +212,7 @@ class Cursor:
         return int(self.advance())
 
     def signed_integer(self) -> int:
+        """Consume an integer with an optional minus sign and return its value."""
         return -self.integer() if self.take("-") else self.integer()
 
     def parse_parenthesized(self, parse: Callable[[], _Item]) -> tuple[_Item, ...]:

@@ -39,6 +39,8 @@ class BooleanLiteral(msgspec.Struct, frozen=True):
 
 
 class NumberLiteral(msgspec.Struct, frozen=True):
+    """A numeric literal, kept as written."""
+
     text: str
 
 
@@ -118,6 +120,8 @@ class IsTruth(msgspec.Struct, frozen=True):
 
 
 class IsDistinct(msgspec.Struct, frozen=True):
+    """``left IS [NOT] DISTINCT FROM right``."""
+
     left: Node
     right: Node
     is_negated: bool
@@ -132,6 +136,8 @@ class Between(msgspec.Struct, frozen=True):
 
 
 class InItems(msgspec.Struct, frozen=True):
+    """``operand [NOT] IN (item, …)``."""
+
     operand: Node
     items: tuple[Node, ...]
     is_negated: bool
@@ -144,6 +150,8 @@ class InSubquery(msgspec.Struct, frozen=True):
 
 
 class Like(msgspec.Struct, frozen=True):
+    """``[NOT] LIKE``, or ILIKE if ``is_insensitive`` is set."""
+
     operand: Node
     pattern: Node
     escape: Node | None
@@ -161,12 +169,16 @@ class Quantified(msgspec.Struct, frozen=True):
 
 
 class SortItem(msgspec.Struct, frozen=True):
+    """An ORDER BY key. ``nulls_first`` is None if neither NULLS FIRST nor NULLS LAST was written."""
+
     expression: Node
     is_descending: bool = False
     nulls_first: bool | None = None
 
 
 class FrameBoundNode(msgspec.Struct, frozen=True):
+    """The start or end of a window frame. Only ``n PRECEDING`` and ``n FOLLOWING`` have an offset."""
+
     kind: str
     offset: Node | None = None
 
@@ -199,23 +211,31 @@ class Function(msgspec.Struct, frozen=True):
 
 
 class CastNode(msgspec.Struct, frozen=True):
+    """An explicit cast, or TRY_CAST if ``is_try`` is set."""
+
     operand: Node
     type: TypeName
     is_try: bool = False
 
 
 class CaseNode(msgspec.Struct, frozen=True):
+    """A CASE expression. ``operand`` is None for a searched CASE, and ``default`` is None without ELSE."""
+
     operand: Node | None
     branches: tuple[tuple[Node, Node], ...]
     default: Node | None
 
 
 class Subscript(msgspec.Struct, frozen=True):
+    """``base[index]``: an element of an array or a field of an object."""
+
     base: Node
     index: Node
 
 
 class Slice(msgspec.Struct, frozen=True):
+    """``base[low:high]``: an array slice, with None for an omitted bound."""
+
     base: Node
     low: Node | None
     high: Node | None
@@ -233,6 +253,8 @@ class ArrayNode(msgspec.Struct, frozen=True):
 
 
 class ObjectNode(msgspec.Struct, frozen=True):
+    """An object constructor, ``{key = value, …}``."""
+
     entries: tuple[tuple[str, Node], ...]
 
 
@@ -247,6 +269,8 @@ class ScalarSubquery(msgspec.Struct, frozen=True):
 
 
 class ArraySubquery(msgspec.Struct, frozen=True):
+    """``ARRAY(query)``, which collects a subquery's values into an array."""
+
     query: Query
 
 
@@ -255,6 +279,8 @@ class ExistsNode(msgspec.Struct, frozen=True):
 
 
 class MatchNode(msgspec.Struct, frozen=True):
+    """A MATCH predicate. ``columns`` pairs each column with its boost, or None."""
+
     columns: tuple[tuple[Node, Node | None], ...]
     term: Node
     method: str | None
@@ -308,6 +334,8 @@ class SelectItem(msgspec.Struct, frozen=True):
 
 
 class TableName(msgspec.Struct, frozen=True):
+    """A relation named in FROM, with an optional alias and column aliases."""
+
     parts: tuple[str, ...]
     alias: str | None = None
     columns: tuple[str, ...] = ()
@@ -315,12 +343,16 @@ class TableName(msgspec.Struct, frozen=True):
 
 
 class DerivedTable(msgspec.Struct, frozen=True):
+    """A subquery in FROM, with its alias and column aliases."""
+
     query: Query
     alias: str | None
     columns: tuple[str, ...] = ()
 
 
 class FunctionTable(msgspec.Struct, frozen=True):
+    """A table function call in FROM, with its alias and column aliases."""
+
     call: Node
     alias: str | None = None
     columns: tuple[str, ...] = ()
@@ -342,6 +374,8 @@ TableNode = TableName | DerivedTable | FunctionTable | JoinTable
 
 
 class Select(msgspec.Struct, frozen=True):
+    """One SELECT block, without the WITH, ORDER BY and LIMIT clauses, which belong to `Query`."""
+
     items: tuple[SelectItem, ...]
     is_distinct: bool = False
     tables: tuple[TableNode, ...] = ()
@@ -368,6 +402,8 @@ class ValuesNode(msgspec.Struct, frozen=True):
 
 
 class WithItem(msgspec.Struct, frozen=True):
+    """A common table expression of a WITH clause."""
+
     name: str
     columns: tuple[str, ...]
     query: Query
@@ -375,6 +411,8 @@ class WithItem(msgspec.Struct, frozen=True):
 
 
 class Query(msgspec.Struct, frozen=True):
+    """A complete query: its body with the WITH, ORDER BY, LIMIT and OFFSET clauses."""
+
     body: QueryBody
     with_items: tuple[WithItem, ...] = ()
     is_recursive: bool = False

@@ -146,6 +146,7 @@ def operator_text(relation: Relation) -> str:
 
 
 def _join_names(columns: Sequence[OutputColumn | ScanColumn]) -> str:
+    """Return the column names separated by commas."""
     return ", ".join(column.name for column in columns)
 
 
@@ -196,6 +197,7 @@ def _join_text(join: Join) -> str:
 
 
 def _apply_text(apply: Apply) -> str:
+    """Format a correlated subquery as a ``CorrelatedJoin`` line of EXPLAIN."""
     what = apply.kind.upper()
     if apply.operand is not None and apply.operator is not None:
         what = f"{expression_text(apply.operand)} {apply.operator.removeprefix('op_')} {what}"
@@ -234,6 +236,7 @@ def _key_read_lines(relation: Relation, condition: Expression | None) -> list[st
 
 
 def _key_read_text(read: KeyRead, output: str, condition: Expression | None) -> str:
+    """Format a key lookup as a ``Get`` line of EXPLAIN."""
     keys = "; ".join(expressions_text(key) for key in read.keys)
     if read.key_list is not None:
         keys = f"ANY({expression_text(read.key_list)})"
@@ -258,6 +261,7 @@ def phases_text(plan: QueryPlan, state: ClusterState) -> str:
 
 
 def _phase_lines(phase: Phase, state: ClusterState) -> list[str]:
+    """Return a phase's EXPLAIN lines: its nodes and output, its partitions and its operator tree."""
     nodes = ", ".join(state.nodes[node].name if node in state.nodes else node for node in phase.nodes)
     head = f"Phase {phase.id} on {nodes}: {_output_text(phase)}"
     return [
@@ -283,6 +287,7 @@ def _partition_lines(phase: Phase, state: ClusterState) -> list[str]:
 
 
 def _is_partitioned(relation: Relation) -> TypeGuard[Scan]:
+    """Return True if the relation is a scan of a partitioned table."""
     return isinstance(relation, Scan) and bool(relation.partition_columns)
 
 
@@ -322,6 +327,7 @@ def _name_if_row_by_row(part: Call | Cast) -> str:
 
 
 def _is_row_by_row(call: Call) -> bool:
+    """Return True if the call is evaluated row by row in Python, for lack of a SQL or Arrow implementation."""
     if call.function in ("op_like", "op_ilike") and column_ids(call.arguments[1]):
         return True
     if expand_quantified_like(call) is not None or call.function == "if":

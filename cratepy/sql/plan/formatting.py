@@ -93,6 +93,7 @@ def literal_text(value: Any, data_type: DataType) -> str:
 
 
 def _value_text(value: Any) -> str:
+    """Format a non-NULL value as a SQL literal."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, str):
@@ -149,6 +150,7 @@ def keys_text(keys: Sequence[SortKey]) -> str:
 
 
 def _key_text(key: SortKey) -> str:
+    """Format a sort key, with its NULLS order only if that is not the default."""
     text = f"{expression_text(key.expression)} {'DESC' if key.is_descending else 'ASC'}"
     if key.nulls_first == key.is_descending:
         return text

@@ -240,6 +240,7 @@ def _rewrite_as_direct_read(
 
 
 def _plan_insert(statement: AnalyzedInsert, context: PlannerContext) -> InsertPlan:
+    """Return the INSERT's plan, with its source query planned if it has one."""
     if statement.query is None:
         return statement.plan
     query = plan_analyzed_query(statement.query, context, may_be_direct=False).plan
@@ -273,6 +274,7 @@ def _plan_update(statement: AnalyzedUpdate, context: PlannerContext) -> UpdatePl
 
 
 def _plan_delete(statement: AnalyzedDelete, context: PlannerContext) -> DeletePlan:
+    """Plan a DELETE, as a drop of whole partitions if possible and otherwise row by row."""
     dropped = _find_partition_drop(statement, context)
     if dropped is not None:
         phase = Phase(id=0, nodes=(context.handler_id,), relation=dropped, output=None)

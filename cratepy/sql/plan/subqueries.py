@@ -265,6 +265,7 @@ def _equality(apply: Apply) -> Call:
 
 
 def _is_null(expression: Expression) -> Call:
+    """Build the expression ``expression IS NULL``."""
     return Call("op_isnull", (expression,), BOOLEAN)
 
 

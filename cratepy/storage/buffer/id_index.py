@@ -36,6 +36,8 @@ ROW_BYTES: Final = (8 + 4 + 4 * _SLOTS_PER_ROW) * _GROWTH // 2
 
 @dataclass(frozen=True, slots=True)
 class _Table:
+    """The arrays of the hash table: its slots, and for each row its id hash and a link to an older row."""
+
     slots: np.ndarray
     hashes: np.ndarray
     older: np.ndarray
@@ -48,6 +50,7 @@ class _Table:
 
     @property
     def rows_max(self) -> int:
+        """Return the number of rows for which the table has capacity."""
         return len(self.hashes)
 
 

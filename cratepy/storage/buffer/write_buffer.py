@@ -87,6 +87,7 @@ def _concat(parts: Sequence[Numbers]) -> np.ndarray:
 
 
 def array_of(numbers: Numbers) -> np.ndarray:
+    """Return the numbers as an int64 array, expanding a range or a repeated constant."""
     if isinstance(numbers, range):
         return np.arange(numbers.start, numbers.stop, dtype=np.int64)
     if isinstance(numbers, _Constant):
@@ -333,6 +334,7 @@ class WriteBuffer:
                     found[position] = UNKNOWN if other is None else other
 
     def id_of(self, row: int) -> str:
+        """Return the id of the row at this position in the buffer."""
         chunks = self._chunks
         at = bisect.bisect_right(chunks.starts, row) - 1
         return chunks.ids[at][row - chunks.starts[at]]
@@ -455,6 +457,7 @@ class WriteBuffer:
 
 
 def _concat_ids(parts: Sequence[list[str] | IdArray]) -> list[str] | IdArray:
+    """Concatenate ids into an `IdArray` if all inputs are such arrays, and otherwise into a list."""
     arrays = [part for part in parts if isinstance(part, IdArray)]
     if len(arrays) < len(parts):
         return [text for part in parts for text in part]

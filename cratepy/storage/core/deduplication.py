@@ -18,6 +18,8 @@ from cratepy.storage.operations import Refusal, WriteResult
 
 @dataclass(frozen=True, slots=True)
 class _RequestOutcome:
+    """The remembered result of one write request: its sequence numbers, row versions and refused rows."""
+
     first_seq_no: int
     primary_term: int
     count: int
@@ -61,6 +63,7 @@ class RequestDeduplicator:
             self._forgotten_until = self._known.popitem(last=False)[1].at
 
     def has(self, request_id: str) -> bool:
+        """Return True if the outcome of this request is remembered."""
         return request_id in self._known
 
     def find(self, request_id: str, *, position: int) -> WriteResult | None:

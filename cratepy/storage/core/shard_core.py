@@ -148,6 +148,7 @@ class ShardCore:
         self.tombstones.set_enabled(is_wanted=is_wanted, next_seq_no=self.history.max_seq_no + 1)
 
     def new_file_id(self) -> bytes:
+        """Return a new random 16-byte file id."""
         return bytes.fromhex(self.clock.new_id().replace("-", ""))
 
     def build_lock_for(self, rows: int) -> AbstractContextManager[object]:

@@ -30,4 +30,5 @@ class SearchVisibility:
         return self._clock.monotonic() - self._searched_at <= limits.SEARCH_IDLE_S
 
     def record_search(self) -> None:
+        """Record the current time as that of the last search."""
         self._searched_at = self._clock.monotonic()

@@ -41,6 +41,7 @@ class BackgroundFiles:
         self._enqueue(descriptor, start_writeback=True)
 
     def _enqueue(self, descriptor: int, *, start_writeback: bool) -> None:
+        """Queue a descriptor for the background thread. If the queue is full, close it now without write-back."""
         try:
             self._waiting.put_nowait((descriptor, start_writeback))
         except queue.Full:
@@ -52,6 +53,7 @@ class BackgroundFiles:
                 self._thread.start()
 
     def _run(self) -> None:
+        """Close queued descriptors forever, first starting write-back where it was requested."""
         begin_writing: Any = getattr(ctypes.CDLL(None), "sync_file_range", None)
         while True:
             descriptor, start_writeback = self._waiting.get()

@@ -97,7 +97,8 @@ class FileSystem(Protocol):
         Unlike with a memory map, an unreadable disk raises OSError.
         """
 
-    def size(self, path: Path) -> int: ...
+    def size(self, path: Path) -> int:
+        """Return the file's size in bytes."""
 
     def exists(self, path: Path) -> bool: ...
 
@@ -165,10 +166,13 @@ def _retry_without_descriptors(open_it: Callable[[], T]) -> T:
 
 
 def _open_descriptor(path: Path, flags: int) -> int:
+    """Open a file with close-on-exec, retrying if the process is out of file descriptors."""
     return _retry_without_descriptors(lambda: os.open(path, flags | os.O_CLOEXEC, 0o640))
 
 
 class _RealFile:
+    """An `AppendFile` on an operating system file descriptor."""
+
     __slots__ = ("_descriptor", "_end")
 
     def __init__(self, descriptor: int, end: int) -> None:
@@ -177,6 +181,7 @@ class _RealFile:
         self._end = end
 
     def write(self, data: bytes | memoryview | pa.Buffer) -> None:
+        """Append all of ``data`` to the page cache, without syncing."""
         total = len(data)
         written = os.pwrite(self._descriptor, data, self._end)
         self._end += written
@@ -190,12 +195,17 @@ class _RealFile:
             rest = rest[written:]
 
     def sync(self) -> None:
+        """Make the written data durable. Raise SyncFailed on error."""
         try:
             os.fdatasync(self._descriptor)
         except OSError as error:
             raise SyncFailed(error.errno, error.strerror) from error
 
     def reserve(self, size: int, *, is_written: bool = False) -> bool:
+        """Preallocate the file to ``size`` bytes, writing zeros if ``is_written``.
+
+        Return False if that is not possible.
+        """
         try:
             is_reserved = _allocate(self._descriptor, size)
             if is_written:
@@ -216,6 +226,7 @@ class _RealFile:
             at += os.pwrite(self._descriptor, _ZEROS[: size - at], at)
 
     def truncate(self, size: int) -> None:
+        """Truncate the file to ``size`` bytes and continue writing there."""
         os.ftruncate(self._descriptor, size)
         self._end = size
 
@@ -227,9 +238,11 @@ class RealFileSystem:
     """The :class:`FileSystem` implementation that uses the operating system's files."""
 
     def create(self, path: Path) -> AppendFile:
+        """Create a file for appending, truncating any existing one."""
         return _RealFile(_open_descriptor(path, os.O_CREAT | os.O_TRUNC | os.O_WRONLY), 0)
 
     def append(self, path: Path, *, at: int | None = None) -> AppendFile:
+        """Open a file to append at its end, or at offset ``at`` if given."""
         descriptor = _open_descriptor(path, os.O_WRONLY)
         return _RealFile(descriptor, os.fstat(descriptor).st_size if at is None else at)
 
@@ -238,12 +251,14 @@ class RealFileSystem:
             return file.readall()
 
     def map(self, path: Path) -> pa.Buffer:
+        """Memory-map the whole file for reading."""
         if os.path.getsize(path) == 0:
             return pa.py_buffer(b"")
         with _retry_without_descriptors(lambda: pa.memory_map(str(path))) as source:
             return source.read_buffer()
 
     def chunks(self, path: Path, size: int) -> Iterator[bytes]:
+        """Yield the file's content in chunks of at most ``size`` bytes."""
         with open(_open_descriptor(path, os.O_RDONLY), "rb", buffering=0) as file:
             while chunk := file.read(size):
                 yield chunk
@@ -255,12 +270,15 @@ class RealFileSystem:
         return path.exists()
 
     def names(self, directory: Path) -> list[str]:
+        """Return the sorted names in a directory."""
         return sorted(_retry_without_descriptors(lambda: os.listdir(directory)))
 
     def real_path(self, path: Path) -> Path | None:
+        """Return the path unchanged, because it already is the operating system's path."""
         return path
 
     def make_directory(self, path: Path, *, is_synced: bool = True) -> None:
+        """Create a directory and its missing parents. With ``is_synced``, sync the parent of each new directory."""
         missing: list[Path] = []
         while not path.exists():
             missing.append(path)
@@ -271,6 +289,7 @@ class RealFileSystem:
                 self.sync_directory(directory.parent)
 
     def sync_directory(self, path: Path) -> None:
+        """Make the directory's entries durable. Raise SyncFailed on error."""
         try:
             descriptor = _open_descriptor(path, os.O_RDONLY | os.O_DIRECTORY)
         except OSError as error:
@@ -289,19 +308,23 @@ class RealFileSystem:
         os.rename(source, target)
 
     def space(self, path: Path) -> tuple[int, int]:
+        """Return the free and total bytes of the disk that holds ``path``."""
         found = os.statvfs(path)
         return found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
 
     def begin_writing(self, path: Path) -> None:
+        """Ask the background thread to start the file's write-back, without waiting for it."""
         file_work.write_and_close(_open_descriptor(path, os.O_RDONLY))
 
     def unlink(self, path: Path) -> None:
+        """Remove a file, leaving the release of a large file's space to the background thread."""
         kept = self._open_if_large(path)
         os.unlink(path)
         if kept is not None:
             file_work.close(kept)
 
     def remove_tree(self, path: Path) -> None:
+        """Remove a directory recursively. Do nothing if it does not exist."""
         try:
             entries = list(_retry_without_descriptors(lambda: os.scandir(path)))
         except FileNotFoundError:

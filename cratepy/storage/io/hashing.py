@@ -32,6 +32,7 @@ _SLICE_ROWS: Final = 8_192
 
 
 def hash_id(id: str) -> int:
+    """Return the xxh3-64 hash of the id's UTF-8 bytes."""
     value: int = _hash(id.encode())
     return value
 
@@ -95,6 +96,7 @@ def hash_array(ids: pa.StringArray) -> np.ndarray:
 
 
 def _hash_slice(ids: pa.StringArray) -> np.ndarray:
+    """Return the xxh3-64 hash of each id in a non-empty array, computed in groups by length."""
     _, offsets_buffer, data_buffer = ids.buffers()
     offsets = np.frombuffer(offsets_buffer, dtype=np.int32, count=len(ids) + 1, offset=4 * ids.offset)
     data = np.frombuffer(data_buffer if data_buffer is not None else b"", dtype=np.uint8)
@@ -152,6 +154,7 @@ class _VariableLengthStrings:
         return np.ndarray((max(places, 0),), dtype=kind, buffer=self._data, strides=(1,))
 
     def iter_bytes(self) -> Iterator[bytes]:
+        """Yield each string as bytes."""
         for start, length in zip(self._starts.tolist(), self._lengths.tolist(), strict=True):
             yield self._data[start : start + length].tobytes()
 
@@ -170,22 +173,28 @@ class _FixedLengthStrings:
 
     @property
     def lengths(self) -> Any:
+        """Return the common length in bytes as a uint64 scalar, which broadcasts over the strings."""
         return np.uint64(self._length)
 
     def after_start(self, kind: str, distance: int) -> np.ndarray:
+        """Read one integer of numpy type ``kind`` from each string, ``distance`` bytes after its start."""
         return np.ndarray((self.count,), kind, self._data, self._first + distance, (self._length,))
 
     def before_end(self, kind: str, distance: int) -> np.ndarray:
+        """Read one integer of numpy type ``kind`` from each string, ``distance`` bytes before its end."""
         return self.after_start(kind, self._length - distance)
 
     def middle(self) -> np.ndarray:
+        """Return the middle byte of each string."""
         return self.after_start("u1", self._length >> 1)
 
     def longer_than(self, length: int) -> tuple[Any, _FixedLengthStrings]:
+        """Return a full slice as the index, and the strings longer than ``length`` bytes: all of them or none."""
         is_longer = self._length > length
         return slice(None), self if is_longer else _FixedLengthStrings(self._data, self._first, self._length, 0)
 
     def iter_bytes(self) -> Iterator[bytes]:
+        """Yield each string as bytes."""
         for start in range(self._first, self._first + self._length * self.count, self._length):
             yield self._data[start : start + self._length].tobytes()
 
@@ -255,6 +264,7 @@ def _mix_16(first: np.ndarray, second: np.ndarray, secret: int) -> np.ndarray:
 
 
 def _hash_long(texts: _Strings) -> np.ndarray:
+    """Hash the strings one by one with the xxhash library, for lengths without a vectorized implementation."""
     return np.fromiter(map(xxhash.xxh3_64_intdigest, texts.iter_bytes()), dtype=np.uint64, count=texts.count)
 
 
@@ -270,6 +280,7 @@ _HASH_BY_LENGTH: Final = (
 
 
 def _hash_function_for(length: int) -> Callable[[_Strings], np.ndarray]:
+    """Return the xxh3 implementation for strings of ``length`` bytes."""
     return next(function for low, high, function in _HASH_BY_LENGTH if low <= length <= high)
 
 
@@ -290,6 +301,7 @@ def _folded_product(a: np.ndarray, b: np.ndarray) -> np.ndarray:
 
 
 def _avalanche(numbers: np.ndarray) -> np.ndarray:
+    """Apply xxh3's final bit mixing to the numbers in place, and return them."""
     numbers ^= numbers >> np.uint64(37)
     numbers *= _PRIME_MX1
     numbers ^= numbers >> np.uint64(32)

@@ -51,6 +51,7 @@ def parse_canonical_integers(texts: pa.StringArray) -> np.ndarray | None:
 
 
 def _is_number(text: str) -> bool:
+    """Return True if the string consists of digits, with an optional minus sign."""
     # Checking one string first rules out most non-numeric ids.
     return text.removeprefix("-").isdigit()
 

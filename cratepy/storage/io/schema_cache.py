@@ -21,6 +21,7 @@ class SchemaCache:
         self._decoded: dict[bytes, pa.Schema] = {}
 
     def encode(self, schema: pa.Schema) -> bytes:
+        """Return the schema in Arrow's IPC format, cached by object identity."""
         known = self._encoded.get(id(schema))
         if known is None:
             if len(self._encoded) >= _KNOWN_MAX:

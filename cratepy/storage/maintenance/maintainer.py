@@ -152,6 +152,7 @@ class ShardMaintainer:
             core.role.global_checkpoint.notify_refresh()
 
     def _write_segment(self, frozen: WriteBuffer, live: np.ndarray) -> Segment:
+        """Write and index the frozen buffer's ``live`` rows as the next segment. Remove its files on failure."""
         core = self._core
         number = core.next_segment
         try:
@@ -201,6 +202,7 @@ class ShardMaintainer:
                     core.counters.flush_s += core.clock.monotonic() - started
 
     def _flush(self) -> None:
+        """Roll the translog, refresh, and commit the segments in a new manifest."""
         core = self._core
         # Sync most of the log while writers continue, so that they only wait for the remainder.
         core.log.sync()

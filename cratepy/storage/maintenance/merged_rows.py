@@ -33,10 +33,12 @@ class MergePlan:
 
     @property
     def rows(self) -> int:
+        """Return the number of rows that the merged segment will have."""
         return sum(source.live_count for source in self.sources)
 
 
 def plan_merge(sources: Sequence[LiveSegment]) -> MergePlan:
+    """Return the merge plan with each source's live row positions, or None for a source without deletes."""
     live = tuple(None if source.deletes is None else source.live_positions() for source in sources)
     return MergePlan(tuple(sources), live)
 
@@ -116,6 +118,7 @@ def _read_rows(block: StoredBlock, live: np.ndarray | None, schema: pa.Schema, l
 
 
 def _expanded_size(batch: pa.RecordBatch) -> int:
+    """Return the batch's size in bytes with its dictionary-encoded columns expanded."""
     return sum(map(expanded_bytes, batch.columns))
 
 

@@ -57,6 +57,10 @@ def _checksum_file(core: ShardCore, name: str, pause: Pause) -> tuple[int, int]:
 
 
 def _scrub_file(core: ShardCore, name: str, file: FileEntry, pause: Pause) -> int:
+    """Verify a file's size and checksum, and fail the shard copy if it is damaged and still in the manifest.
+
+    Return the file's size, or 0 if a full disk prevented the check.
+    """
     try:
         if _checksum_file(core, name, pause) == (file.size, file.checksum):
             return file.size
@@ -106,4 +110,5 @@ def _scrub_translog(core: ShardCore, generation: int, synced: int | None, pause:
 
 
 def _fail_as_corrupt(core: ShardCore, name: str, problem: str) -> None:
+    """Mark the shard copy as failed because of a damaged file, and raise the error."""
     raise core.health.fail_with(f"{core.directory / name} is damaged: {problem}")

@@ -238,6 +238,7 @@ def get_rows(
 
 
 def _as_double(value: Any) -> Any:
+    """Convert integers to floats, also inside nested lists, and leave other values unchanged."""
     if type(value) is list:
         return [_as_double(item) for item in value]
     return float(value) if type(value) is int else value
@@ -306,6 +307,7 @@ def _read_cells(segment: Segment, source: str, rows: list[int], layout: Layout) 
 
 
 def _row_values(location: RowLocation | None, sources: Sequence[str], layout: Layout) -> tuple[Any, ...] | None:
+    """Read the columns ``sources`` of the row at ``location``, or return None if there is no location."""
     if location is None:
         return None
     holder, row = location

@@ -38,6 +38,8 @@ _ADDED_AT_ONCE: Final = 512
 
 
 class Neighbour(NamedTuple):
+    """A row found by a nearest-neighbour search, with its squared distance from the query vector."""
+
     squared_distance: float
     #: The index of the row's block among those searched, and its position in that block.
     block: int
@@ -167,6 +169,7 @@ def _open_index(block: LiveBlock, source: str, length: int) -> Any:
 
 
 def _empty_index(length: int) -> Any:
+    """Create an empty USearch index for vectors of ``length`` dimensions, with squared Euclidean distance."""
     from usearch.index import Index
 
     return Index(ndim=length, metric="l2sq", dtype="f32", expansion_add=_BUILD_CANDIDATES, enable_key_lookups=False)

@@ -202,4 +202,5 @@ def _take_page(batch: pa.RecordBatch, positions: np.ndarray) -> pa.RecordBatch:
 
 
 def _concat_batches(batches: list[pa.RecordBatch]) -> pa.RecordBatch | None:
+    """Concatenate the batches, or return None if there are none."""
     return pa.concat_batches(batches) if batches else None

@@ -67,6 +67,7 @@ class IncomingCopy:
 
     @contextmanager
     def _lock_unless_closed(self) -> Iterator[None]:
+        """Hold the lock for the ``with`` block. Raise StaleRouting if the transfer was cancelled."""
         with self._lock:
             if self._is_closed:
                 raise StaleRouting(f"the file transfer into {self._staging_directory} was cancelled")

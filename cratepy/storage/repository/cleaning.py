@@ -88,6 +88,7 @@ class Claim:
         )
 
     def release(self) -> None:
+        """Delete the claim's object from the repository."""
         self._store.delete([self._key])
 
 
@@ -118,6 +119,7 @@ def clean(library: SnapshotLibrary, *, id: str, clock: Clock) -> CleanupResult:
 
 
 def _remove_unneeded(library: SnapshotLibrary, claim: Claim) -> CleanupResult:
+    """Delete unreferenced objects and expired claims while renewing ``claim``. Return their count and bytes."""
     needed = _referenced_objects(library, claim)
     store = library.store
     # Dropping a snapshot removes its head. Here, remove only the unfinished heads that a crash left.

@@ -32,6 +32,7 @@ class DirectoryStore:
         self._files = RealFileSystem() if files is None else files
 
     def put(self, name: str, pieces: Iterable[bytes], size: int) -> None:
+        """Store an object of ``size`` bytes atomically and durably, by writing a temporary file and renaming it."""
         target = self._path / name
         unfinished = target.with_name(f"{target.name}{_UNFINISHED}{self._writer}-{next(self._attempts)}")
         try:
@@ -55,6 +56,7 @@ class DirectoryStore:
             raise _repository_error(target, error) from error
 
     def get(self, name: str, *, bytes_max: int) -> bytes:
+        """Return a whole object. Raise ObjectMissing if absent, or RepositoryFailed if it exceeds ``bytes_max``."""
         path = self._path / name
         try:
             if self._files.size(path) > bytes_max:
@@ -66,6 +68,7 @@ class DirectoryStore:
             raise _repository_error(path, error) from error
 
     def pieces(self, name: str, size: int) -> Iterator[bytes]:
+        """Yield an object's content in chunks. Raise ObjectMissing if it does not exist."""
         path = self._path / name
         try:
             yield from self._files.chunks(path, limits.REPOSITORY_PIECE_BYTES)
@@ -75,6 +78,8 @@ class DirectoryStore:
             raise _repository_error(path, error) from error
 
     def names(self, folder: str) -> Iterator[StoredObject]:
+        """Yield the name, size and modification time of every object below a folder, recursively."""
+
         def fail(error: OSError) -> None:
             if not isinstance(error, FileNotFoundError):
                 raise _repository_error(self._path / folder, error) from error
@@ -91,6 +96,7 @@ class DirectoryStore:
                 yield StoredObject(path.relative_to(self._path).as_posix(), found.st_size, found.st_mtime)
 
     def delete(self, names: Sequence[str]) -> None:
+        """Delete the objects, ignoring missing ones, and remove the folders that become empty."""
         folders = {(self._path / name).parent for name in names}
         for name in names:
             try:

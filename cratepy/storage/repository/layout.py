@@ -104,6 +104,7 @@ def object_name(text: str) -> str:
 
 
 def head_key(name: str, snapshot_id: str) -> str:
+    """Return the object name of a snapshot's head in the repository."""
     return f"{HEADS}/{object_name(name)}.{snapshot_id}"
 
 
@@ -207,6 +208,7 @@ class SnapshotLibrary:
 
 
 def shard_folder(manifest: Manifest) -> str:
+    """Return the repository folder that holds the data files of the manifest's shard."""
     return f"{DATA}/{manifest.table_uuid}/{manifest.shard}"
 
 
@@ -227,4 +229,5 @@ def data_names(manifest: Manifest) -> Mapping[str, str]:
 
 
 def _data_name(entry: FileEntry) -> str:
+    """Return the object name for a data file, made of its name, size and checksum."""
     return f"{entry.name}-{entry.size}-{entry.checksum:08x}"

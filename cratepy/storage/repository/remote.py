@@ -49,6 +49,7 @@ class RemoteStore:
             raise self._repository_error(error) from None
 
     def put(self, name: str, pieces: Iterable[bytes], size: int) -> None:
+        """Upload an object of ``size`` bytes, as a multipart upload if it is large."""
         import obstore
 
         raised: list[Exception] = []
@@ -78,6 +79,7 @@ class RemoteStore:
             raise self._repository_error(error) from None
 
     def get(self, name: str, *, bytes_max: int) -> bytes:
+        """Return a whole object. Raise ObjectMissing if absent, or RepositoryFailed if it exceeds ``bytes_max``."""
         import obstore
 
         try:
@@ -92,6 +94,7 @@ class RemoteStore:
         raise RepositoryFailed(f"[{self._name}] {name} is longer than {bytes_max} bytes")
 
     def pieces(self, name: str, size: int) -> Iterator[bytes]:
+        """Yield an object of ``size`` bytes in chunks, using range requests. Raise ObjectMissing if it is absent."""
         import obstore
 
         for start in range(0, size, limits.REPOSITORY_PIECE_BYTES):
@@ -105,6 +108,7 @@ class RemoteStore:
             yield piece
 
     def names(self, folder: str) -> Iterator[StoredObject]:
+        """Yield the name, size and modification time of every object below a folder, recursively."""
         try:
             for page in self._library.list(folder):
                 for found in page:
@@ -115,6 +119,7 @@ class RemoteStore:
             raise self._repository_error(error) from None
 
     def delete(self, names: Sequence[str]) -> None:
+        """Delete the objects, ignoring missing ones."""
         import obstore
 
         try:
@@ -163,6 +168,7 @@ def _create_store(repository: Repository, proxy_url: str) -> Library:
 
 
 def _client_options(repository: Repository, proxy_url: str) -> dict[str, Any]:
+    """Return obstore's HTTP client options for the repository: timeouts, proxy and whether HTTP is allowed."""
     settings = repository.settings
     timeout_ms = settings.get("timeout") or settings.get("read_timeout")
     connect_ms = settings.get("connect_timeout")

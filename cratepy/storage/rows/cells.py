@@ -67,12 +67,14 @@ def cell_reader(array: pa.Array, data_type: DataType) -> CellReader:
 
 
 def _fixed_reader(array: pa.Array, format: Any, width: int) -> CellReader:
+    """Return a reader of fixed-width cells by row, ignoring NULLs. ``format`` is a memoryview format code."""
     offset = array.offset * width
     view = memoryview(array.buffers()[1]).cast("B")[offset : offset + len(array) * width].cast(format)
     return view.__getitem__
 
 
 def _text_reader(array: pa.Array, *, is_json: bool) -> CellReader:
+    """Return a reader of string cells by row that ignores NULLs and, with ``is_json``, parses each as JSON."""
     buffers = array.buffers()
     first = array.offset * 4
     offsets = memoryview(buffers[1]).cast("B")[first : first + (len(array) + 1) * 4].cast("i")

@@ -32,6 +32,7 @@ class IdArray(Sequence[str]):
 
     @staticmethod
     def of(ids: Sequence[str]) -> IdArray:
+        """Return the ids as an `IdArray`, without copying if they already are one."""
         return ids if isinstance(ids, IdArray) else IdArray(pa.array(ids, pa.string()))
 
     def __len__(self) -> int:
@@ -59,6 +60,7 @@ class IdArray(Sequence[str]):
 
     @property
     def texts(self) -> list[str]:
+        """Return the ids as a cached list of Python strings."""
         if self._texts is None:
             self._texts = self.array.to_pylist()
         return self._texts
@@ -83,6 +85,7 @@ class IdArray(Sequence[str]):
         return self._hashes
 
     def take(self, positions: np.ndarray) -> IdArray:
+        """Return the ids at these positions, with their hashes if already computed."""
         hashes = None if self._hashes is None else self._hashes[positions]
         return IdArray(self.array.take(pa.array(positions)), hashes=hashes)
 

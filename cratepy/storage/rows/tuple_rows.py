@@ -50,9 +50,11 @@ class TupleRow:
         return bytes in map(type, self.values)
 
     def batch(self) -> pa.RecordBatch:
+        """Convert the row to a one-row Arrow batch."""
         return tuples_to_batch(self.schema, [self.values])
 
     def serialize(self) -> bytes:
+        """Encode the row's values as bytes, without the schema."""
         return _encode(self.values)
 
 
@@ -75,6 +77,7 @@ def tuples_to_batch(schema: pa.Schema, rows: Sequence[Sequence[Any]]) -> pa.Reco
 
 
 def _decode_object(text: bytes | None) -> Any:
+    """Parse an object's stored JSON, or return None for NULL."""
     return None if text is None else msgspec.json.decode(text)
 
 
@@ -113,6 +116,7 @@ class TupleBlock:
         return tuples_to_batch(self.schema, self.rows)
 
     def reader(self, source: str, data_type: DataType) -> CellReader:
+        """Return a cached function from row position to the column's value. An absent column reads as NULL."""
         reader = self.readers.get(source)
         if reader is None:
             rows, index = self.rows, self._column_indexes.get(source)

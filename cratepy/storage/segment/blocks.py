@@ -186,7 +186,8 @@ class Block:
 class ReadableBlock(Protocol):
     """A block of rows, in memory or in a segment, whose cells can be read one at a time."""
 
-    def reader(self, source: str, data_type: DataType, /) -> CellReader: ...
+    def reader(self, source: str, data_type: DataType, /) -> CellReader:
+        """Return a function from a row's position in the block to its SQL value of the column ``source``."""
 
 
 def read_document(block: ReadableBlock, row: int, layout: Layout) -> dict[str, Any]:

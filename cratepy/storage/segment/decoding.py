@@ -241,6 +241,7 @@ def _number_reader(chunk: ColumnChunk, parts: SectionReader, rows: int, data_typ
 def _dictionary_reader(
     chunk: ColumnChunk, parts: SectionReader, rows: int, storage_type: pa.DataType, data_type: DataType
 ) -> CellReader:
+    """Return a function from row position to value for a dictionary-encoded column chunk."""
     indices = _read_unsigned_view(parts, rows, chunk.width) if chunk.width else bytes(rows)
     if storage_type == pa.string():
         offsets = parts.take(4 * (chunk.count + 1))

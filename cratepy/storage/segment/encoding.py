@@ -49,6 +49,8 @@ _SIGNED: Final[dict[int, Any]] = {1: np.int8, 2: np.int16, 4: np.int32, 8: np.in
 
 
 class Encoding(IntEnum):
+    """The encodings of a column chunk. The numbers are part of the file format."""
+
     NULL = 0
     FRAME = 1
     SEQUENCE = 2
@@ -102,6 +104,7 @@ class SectionWriter:
         self._parts.append(bytes(-size % 8))
 
     def bytes(self) -> bytes:
+        """Return the sections written so far as one byte string."""
         return b"".join(self._parts)
 
 
@@ -120,12 +123,15 @@ class SectionReader:
         return found
 
     def array(self, count: int, dtype: Any) -> np.ndarray:
+        """Consume the next section as a numpy array of ``count`` items, without copying."""
         return np.frombuffer(self.take(count * np.dtype(dtype).itemsize), dtype=dtype)
 
     def unsigned(self, count: int, width: int) -> np.ndarray:
+        """Consume the next section as ``count`` unsigned integers of ``width`` bytes each."""
         return self.array(count, _UNSIGNED[width])
 
     def rest(self) -> pa.Buffer:
+        """Return the unread bytes without consuming them."""
         return self._data.slice(self._at)
 
     def validity(self, chunk: ColumnChunk, rows: int) -> pa.Buffer | None:
@@ -210,6 +216,10 @@ def _add_validity(body: SectionWriter, array: pa.Array) -> np.ndarray | None:
 
 
 def _encode_fixed(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, bytes]:
+    """Encode fixed-width values as a sequence, frame-of-reference, dictionary or plain chunk.
+
+    Return the chunk's metadata and its bytes.
+    """
     rows, width = len(array), array.type.bit_width // 8
     values = np.frombuffer(array.buffers()[1], _SIGNED[width], rows, array.offset * width)
     body = SectionWriter()
@@ -239,6 +249,7 @@ def _encode_fixed(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, byte
 
 
 def _integer_type(width: int) -> pa.DataType:
+    """Return Arrow's signed integer type of ``width`` bytes."""
     return {1: pa.int8(), 2: pa.int16(), 4: pa.int32(), 8: pa.int64()}[width]
 
 
@@ -392,6 +403,7 @@ def _string_bytes(array: pa.Array) -> np.ndarray:
 
 
 def _encode_text(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, bytes]:
+    """Encode strings as a dictionary or plain chunk, and return the chunk's metadata and its bytes."""
     body = SectionWriter()
     valid = _add_validity(body, array)
     if valid is not None:

@@ -172,6 +172,7 @@ class RetryingWrite:
             await self._wait_before_retry(state)
 
     def _routing(self, state: ClusterState) -> ShardRouting:
+        """Return the shard's routing. Raise if its table is gone: OutcomeUnknown if the write was already sent."""
         definition = self._shard_batch.writes.definition
         table = state.tables.get(definition.uuid)
         if table is None:
@@ -183,6 +184,7 @@ class RetryingWrite:
         return table.routing[self._shard_batch.shard]
 
     async def _attempt(self, target: PrimaryTarget) -> ShardWritten:
+        """Send the shard batch to the primary once, or write it directly if it is local and was never sent."""
         if target.node_id == self._cluster.node_id and self._first_sent is None:
             return await self._write_locally(target)
         age_s = 0.0 if self._first_sent is None else self._clock.monotonic() - self._first_sent

@@ -64,6 +64,7 @@ class WriteReport:
 
     @property
     def failed(self) -> int:
+        """Return the number of rows that were refused or had an error."""
         return len(self.refused) + len(self.errors)
 
 
@@ -388,6 +389,7 @@ class WriteRouter:
 def _single_row_batch(
     definition: TableDefinition, shard: int, kind: Kind, id: str, row: TupleRow | None, expected: tuple[int, int] | None
 ) -> ShardBatch:
+    """Build the shard batch for one row. ``expected`` is the version that the row must have, or None for any."""
     writes = RowWrites(
         definition=definition,
         kind=kind,

@@ -90,6 +90,7 @@ def has_widened(planned: tuple[ColumnDefinition, ...], layout: TableLayout) -> b
 
 
 def _is_text(expression: Expression) -> TypeGuard[Literal]:
+    """Return True if the expression is a string literal."""
     return isinstance(expression, Literal) and type(expression.value) is str
 
 

@@ -170,6 +170,7 @@ def _group_by_partition(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int
 
 
 def _key_strings_or_nulls(array: pa.Array, data_type: DataType) -> list[str | None]:
+    """Return each key value as the string used in row ids, or None for NULL."""
     return [None if value is None else key_text(value, data_type) for value in from_arrow(array, data_type)]
 
 

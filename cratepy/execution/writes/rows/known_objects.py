@@ -137,6 +137,7 @@ class KnownObjects:
         return otherwise
 
     def _make_object_converter(self, data_type: DataType, keys: Keys) -> ValueConverter:
+        """Return a converter for objects of this type. It raises ValueError for an object that does not fit as is."""
         converters = {field.name: self._make_converter(field.type, (*keys, field.name)) for field in data_type.fields}
         texts = {field.name for field in data_type.fields if field.type == DataType(TypeKind.TEXT)}
         is_ignored = data_type.policy == "ignored"
@@ -189,10 +190,12 @@ class KnownObjects:
 
 
 def _refuse(_value: Any) -> Any:
+    """Raise ValueError, as the converter for a value that does not fit."""
     raise ValueError
 
 
 def _convert_list(each: ValueConverter, value: Any) -> list[Any]:
+    """Convert each non-NULL element with ``each``. Raise ValueError if the value is not a list."""
     if type(value) is not list:
         raise ValueError
     return [None if item is None else each(item) for item in value]

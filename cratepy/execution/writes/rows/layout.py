@@ -84,6 +84,7 @@ _LAYOUTS_MAX: Final = limits.PLAN_CACHE_ENTRIES_MAX
 
 
 def make_layout(definition: TableDefinition) -> TableLayout:
+    """Precompute the Arrow schema, column lookups, key columns and routing that writes to the table need."""
     columns = definition.columns
     schema = pa.schema([pa.field(f"c{column.oid}", stored_type(column.type)) for column in columns])
     key = tuple(get_key_column(definition, name) for name in definition.primary_key)

@@ -71,6 +71,8 @@ class _Object:
 
 @dataclass(slots=True)
 class _Array:
+    """The shape of an array whose elements have the shape ``element``."""
+
     element: _Shape
 
 
@@ -254,6 +256,7 @@ class _Fitter:
                 return self._fit(value, shape, self._name, depth=0)
 
     def _fit_object(self, value: dict[str, Any], shape: _Object, path: str, *, depth: int) -> dict[str, Any]:
+        """Return the object with its values fitted to ``shape``. Raise BadRequest if it is nested too deeply."""
         if depth > limits.OBJECT_DEPTH_MAX:
             raise self._too_deep_error()
         if not self._keeps_conflicts:
@@ -443,6 +446,7 @@ def _reads_as_null(kept: Any, data_type: DataType) -> bool:
 
 
 def _as_integers(value: Any) -> Any:
+    """Convert a value, or each element of nested lists, to int, keeping None."""
     if isinstance(value, list):
         return [_as_integers(item) for item in value]
     return None if value is None else int(value)
@@ -467,6 +471,7 @@ def _merge_element_shapes(left: _Shape, right: _Shape) -> _Shape:
 
 
 def _as_object(value: Any) -> dict[str, Any]:
+    """Return the value as a dict, parsing a string as JSON. Raise _Mismatch if it is not an object."""
     if isinstance(value, str):
         try:
             value = msgspec.json.decode(value)

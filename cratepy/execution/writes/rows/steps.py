@@ -263,6 +263,7 @@ def check_columns(block: RowBlock) -> None:
 
 
 def _check_json(block: RowBlock, array: pa.Array, data_type: DataType) -> None:
+    """Record an error in the block for each value that cannot be converted to a JSON document."""
     for row, value in enumerate(from_arrow(array, data_type)):
         try:
             to_document(value, data_type)
@@ -271,6 +272,7 @@ def _check_json(block: RowBlock, array: pa.Array, data_type: DataType) -> None:
 
 
 def _null_rows(block: RowBlock, oid: int) -> Sequence[int]:
+    """Return the positions of the rows in which the column is NULL or absent."""
     return _null_indexes(block.columns.get(oid), block.count)
 
 
@@ -335,5 +337,6 @@ def run_checks(
 
 
 def _value(block: RowBlock, column: ColumnDefinition, row: int) -> Any:
+    """Return one row's SQL value of a column, or None if it is NULL or the block lacks the column."""
     array = block.columns.get(column.oid)
     return None if array is None else from_arrow(array.slice(row, 1), column.type)[0]

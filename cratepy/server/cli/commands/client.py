@@ -11,6 +11,8 @@ from urllib.parse import urlsplit
 
 
 class RequestFailed(Exception):
+    """A request to the node failed. ``status`` is the HTTP status, or 0 if there is none."""
+
     def __init__(self, message: str, status: int = 0) -> None:
         super().__init__(message)
         self.status = status
@@ -33,9 +35,11 @@ class NodeClient:
         self._connection.close()
 
     def sql(self, text: str) -> Any:
+        """Execute a statement and return the decoded JSON reply, with column types. Raise RequestFailed on error."""
         return self.request("/_sql?types&refresh", json.dumps({"stmt": text}))
 
     def request(self, path: str, body: str | None = None) -> Any:
+        """Send a GET, or a POST if there is a body, and return the decoded JSON. Raise RequestFailed on error."""
         headers = {"content-type": "application/json"}
         if self.user is not None:
             headers["authorization"] = "Basic " + base64.b64encode(f"{self.user}:{self.password}".encode()).decode()

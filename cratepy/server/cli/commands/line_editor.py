@@ -59,6 +59,7 @@ class StatementHistory(History):
         return statements
 
     def store_string(self, string: str) -> None:
+        """Append a statement to the history file, unless it contains a secret. Write errors are ignored."""
         if mask_secrets(string) != string:
             return
         with contextlib.suppress(OSError):
@@ -74,6 +75,7 @@ class SqlCompleter(Completer):
         self._commands, self._load_catalog = commands, load_catalog
 
     def get_completions(self, document: Document, complete_event: CompleteEvent) -> Iterator[Completion]:
+        """Yield the shell commands, columns, tables and keywords that complete the word before the cursor."""
         match = _WORD.match(document.text_before_cursor[::-1])
         word = match[0][::-1] if match else ""
         catalog = self._load_catalog()

@@ -70,6 +70,7 @@ class Shell:
                 self._execute(sys.stdin.read() if script is None else script)
 
     def _log_in(self) -> None:
+        """Contact the node and, on a terminal, prompt for a password if the node rejects the user."""
         try:
             self._client.request("/")
         except RequestFailed as error:
@@ -90,6 +91,7 @@ class Shell:
                 print(escape_unprintable(str(error)), file=sys.stderr)
 
     def _create_prompt(self) -> Callable[[], str]:
+        """Return the function that reads the next input, with line editing if the output is a terminal."""
         if not sys.stdout.isatty():
             return _read_lines
         from cratepy.server.cli.commands.line_editor import SqlCompleter, create_prompt
@@ -129,6 +131,7 @@ class Shell:
                 raise RequestFailed(f"unknown command {text.strip()}; type help for the list of commands")
 
     def _run_statement(self, statement: str) -> None:
+        """Execute one statement and print its warnings and result."""
         self._catalog = None
         with _show_progress(self._client, statement):
             reply = self._client.sql(statement)

@@ -11,6 +11,7 @@ from cratepy.server.cli.commands.terminal import Progress
 
 
 def wait_until_ready(client: NodeClient, level: str, timeout_s: float) -> None:
+    """Poll until the node is ready at ``level``, showing progress. Raise RequestFailed after the timeout."""
     deadline = time.monotonic() + timeout_s
     with contextlib.closing(Progress()) as progress:
         while True:

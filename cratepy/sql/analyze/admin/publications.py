@@ -70,10 +70,15 @@ def analyze_replication_statement(context: Context, node: statement_tree.Replica
 
 
 def _wrap_command(command: Command, tag: str) -> AnalyzedDirect:
+    """Wrap a cluster command as an analyzed statement with the command tag ``tag``."""
     return AnalyzedDirect(plan=CommandPlan(command=command), columns=None, tag=tag)
 
 
 def _check_owner(context: Context, kind: str, name: str, *, if_exists: bool = False) -> None:
+    """Raise unless the user owns the publication or subscription or is a superuser.
+
+    A missing one is an error unless ``if_exists`` is set.
+    """
     state, access = context.catalog.state, context.catalog.access
     found = state.publications.get(name) if kind == "publication" else state.subscriptions.get(name)
     if found is None and not if_exists:
@@ -116,4 +121,5 @@ def _analyze_create_subscription(context: Context, node: statement_tree.CreateSu
 
 
 def _analyze_as_text(context: Context, node: tree.Node) -> Expression:
+    """Analyze an expression that references no columns, and cast it to text."""
     return cast_to(context, ExpressionAnalyzer(context, Scope(), clause="a replication statement").analyze(node), TEXT)

@@ -67,6 +67,7 @@ def check_role(context: Context, name: str) -> None:
 
 
 def _wrap_command(command: Command) -> AnalyzedStatement:
+    """Wrap a cluster command as an analyzed statement without result columns."""
     return AnalyzedDirect(plan=CommandPlan(command=command), columns=None, tag="")
 
 
@@ -74,6 +75,7 @@ def _wrap_command(command: Command) -> AnalyzedStatement:
 
 
 def _create_role(context: Context, node: statement_tree.CreateRoleNode) -> AnalyzedStatement:
+    """Analyze CREATE ROLE or CREATE USER. Only a user may have options."""
     password, jwt, settings = _analyze_options(context, node.options)
     if not node.is_user and node.options:
         what = "a password" if password is not None else "JWT properties" if jwt is not None else "session settings"
@@ -83,6 +85,7 @@ def _create_role(context: Context, node: statement_tree.CreateRoleNode) -> Analy
 
 
 def _alter_role(context: Context, node: statement_tree.AlterRoleNode) -> AnalyzedStatement:
+    """Analyze ALTER ROLE or ALTER USER. Setting a new JWT issuer requires AL."""
     password, jwt, settings = _analyze_options(context, node.options)
     role = context.catalog.state.roles.get(node.name)
     if jwt is not None and (role is None or role.jwt is None or role.jwt.iss != jwt.iss):
@@ -123,12 +126,14 @@ def _analyze_options(
 
 
 def _check_option(name: str) -> None:
+    """Raise SQLParseError unless the name is ``password``, ``jwt`` or a writable session setting."""
     definition = DEFINITIONS.get(name)
     if name not in ("password", "jwt") and (definition is None or definition.is_read_only):
         raise SQLParseError(f"Setting '{name}' is not supported")
 
 
 def _parse_jwt_option(value: Any) -> JwtIdentity | None:
+    """Validate the ``jwt`` option's object and return its identity, or None for NULL."""
     if value is None:
         return None
     if not isinstance(value, dict):
@@ -147,6 +152,7 @@ def _parse_jwt_option(value: Any) -> JwtIdentity | None:
 
 
 def _analyze_grant_or_revoke(context: Context, node: statement_tree.PrivilegesNode) -> Command:
+    """Analyze GRANT, DENY or REVOKE into a command that changes privileges or role memberships."""
     grantor, is_revoked = context.session.user, node.verb == "revoke"
     # If a role has the same name as a node permission, the name means the role.
     known = _PERMISSIONS | {

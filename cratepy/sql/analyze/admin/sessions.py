@@ -117,6 +117,7 @@ def analyze_session_statement(context: Context, node: _Node) -> tuple[AnalyzedSt
 
 
 def _analyze_set(context: Context, node: statement_tree.SetStatement) -> tuple[AnalyzedStatement, str]:
+    """Analyze SET for the session or the cluster, and return the statement with its command tag."""
     if node.scope.startswith("global"):
         return wrap_plan(CommandPlan(command=_set_global(context, node)), "SET")
     values: list[tuple[str, Expression | None]] = []
@@ -135,6 +136,7 @@ def _analyze_set(context: Context, node: statement_tree.SetStatement) -> tuple[A
 
 
 def _session_value(context: Context, node: tree.Node) -> Expression:
+    """Analyze and constant-fold the value of a session SET. An untyped value becomes text."""
     a = ExpressionAnalyzer(context, Scope(), clause="SET")
     expression = a.analyze(node)
     if expression.type.kind == TypeKind.UNDEFINED:
@@ -146,6 +148,7 @@ def _session_value(context: Context, node: tree.Node) -> Expression:
 
 
 def _set_global(context: Context, node: statement_tree.SetStatement) -> SetClusterSettings:
+    """Validate and evaluate the settings of SET GLOBAL, and mark the statement as not cacheable."""
     settings: dict[str, SettingValue] = {}
     for name, nodes in node.values:
         if nodes is None:
@@ -172,6 +175,7 @@ def _flatten_setting(name: str, value: Any) -> list[tuple[str, Any]]:
 
 
 def _analyze_reset(node: statement_tree.ResetStatement) -> tuple[AnalyzedStatement, str]:
+    """Analyze RESET or RESET GLOBAL, and return the statement with its command tag."""
     if node.is_global:
         assert node.names is not None
         for name in node.names:
@@ -182,6 +186,7 @@ def _analyze_reset(node: statement_tree.ResetStatement) -> tuple[AnalyzedStateme
 
 
 def _node_name(context: Context, node: tree.Node) -> Expression:
+    """Analyze the expression that names a node in ALTER CLUSTER, and cast it to text."""
     return cast_to(context, ExpressionAnalyzer(context, Scope(), clause="ALTER CLUSTER").analyze(node), TEXT)
 
 

@@ -77,6 +77,7 @@ def check_changeable(name: str, definition: TableDefinition) -> None:
 
 
 def check_table_setting_name(name: str) -> None:
+    """Raise SQLParseError unless the name is a table setting or an allocation filter."""
     if name not in TABLE_SETTINGS and not _ALLOCATION.match(name):
         suggestion = suggest_name(name, TABLE_SETTINGS)
         raise SQLParseError(f'Invalid property "{name}" passed to [ALTER | CREATE] TABLE statement{suggestion}')
@@ -96,6 +97,7 @@ def _parse_keyword(name: str, value: Any, words: tuple[str, ...]) -> str:
 
 
 def integer_value(name: str, value: Any, *, minimum: int | None = None) -> int:
+    """Convert a setting's value to a 32-bit integer of at least ``minimum``, or raise SQLParseError."""
     try:
         number = int(value)
     except (TypeError, ValueError, OverflowError):
@@ -119,6 +121,7 @@ def parse_active_shards(value: Any) -> str:
 
 
 def _parse_replicas(value: Any) -> str:
+    """Validate ``number_of_replicas``, a count or a range such as ``0-1`` or ``0-all``, and return its text."""
     text = text_value(value)
     found = _REPLICAS.match(text)
     if found is None or (found[2] not in (None, "all") and int(found[2]) < int(found[1])):
@@ -141,6 +144,7 @@ def time_ms(name: str, value: Any) -> int:
 
 
 def size_bytes(name: str, value: Any) -> int:
+    """Convert a setting's value, a number or a string such as ``10mb``, to bytes, or raise SQLParseError."""
     if isinstance(value, int | float) and not isinstance(value, bool):
         return int(value)
     found = _SIZE.match(text_value(value).strip().lower())

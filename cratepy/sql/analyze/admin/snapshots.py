@@ -72,6 +72,7 @@ def analyze_snapshot_statement(context: Context, node: _Node) -> tuple[AnalyzedS
 
 
 def _build_plan(context: Context, node: _Node) -> tuple[Plan, str]:
+    """Return the plan and command tag of a repository or snapshot statement."""
     match node:
         case statement_tree.CreateRepositoryNode():
             return _create_repository(context, node), "CREATE"
@@ -95,6 +96,7 @@ def _build_plan(context: Context, node: _Node) -> tuple[Plan, str]:
 
 
 def _create_repository(context: Context, node: statement_tree.CreateRepositoryNode) -> PutRepositoryPlan:
+    """Analyze CREATE REPOSITORY, validating its name and settings."""
     if not node.name or len(node.name.encode()) > limits.IDENTIFIER_BYTES_MAX:
         raise BadRequest(f"The name of a repository has 1 to {limits.IDENTIFIER_BYTES_MAX} bytes")
     settings = _parse_repository_settings(context, node.type, node.settings)
@@ -103,6 +105,7 @@ def _create_repository(context: Context, node: statement_tree.CreateRepositoryNo
 
 
 def _alter_repository(context: Context, node: statement_tree.AlterRepositoryNode) -> PutRepositoryPlan:
+    """Analyze ALTER REPOSITORY. Changing the address while keeping stored credentials requires AL."""
     known = _get_repository(context, node.name)
     changes = _parse_repository_settings(context, known.type, node.settings)
     for name in node.resets:
@@ -125,6 +128,7 @@ def _authority(context: Context) -> Authority:
 
 
 def _get_repository(context: Context, name: str) -> Repository:
+    """Return the named repository, or raise RepositoryUnknown."""
     found = context.catalog.state.repositories.get(name)
     if found is None:
         raise RepositoryUnknown(f"[{name}] missing")
@@ -157,6 +161,7 @@ def _parse_repository_settings(
 
 
 def _get_setting_definition(kind: str, name: str) -> RepositorySetting:
+    """Return the definition of a setting of the repository type ``kind``, or raise SQLParseError."""
     known = REPOSITORY_TYPES[kind].get(name)
     if known is None:
         raise SQLParseError(f"Setting '{name}' for '{kind}' repository is not supported")
@@ -164,6 +169,7 @@ def _get_setting_definition(kind: str, name: str) -> RepositorySetting:
 
 
 def _parse_setting_value(name: str, setting: RepositorySetting, value: Any) -> SettingValue:
+    """Convert a repository setting to its declared kind. Sizes become bytes and times become milliseconds."""
     match setting.kind:
         case TypeKind.BOOLEAN:
             return boolean_value(value)
@@ -189,6 +195,7 @@ def _parse_setting_value(name: str, setting: RepositorySetting, value: Any) -> S
 
 
 def _snapshot_name(context: Context, parts: tuple[str, ...]) -> tuple[str, str]:
+    """Return the repository and snapshot names of a qualified name, checking that the repository exists."""
     if len(parts) != 2:
         raise BadRequest('Snapshot must be specified by "<repository_name>"."<snapshot_name>"')
     repository, name = parts
@@ -199,6 +206,7 @@ def _snapshot_name(context: Context, parts: tuple[str, ...]) -> tuple[str, str]:
 def _parse_snapshot_options(
     context: Context, written: tuple[tuple[str, tree.Node], ...], known: Collection[str]
 ) -> dict[str, SettingValue]:
+    """Evaluate the WITH options of a snapshot statement. Raise SQLParseError for one that is not in ``known``."""
     for name, _ in written:
         if name not in known:
             raise SQLParseError(f"Setting '{name}' is not supported")
@@ -209,6 +217,7 @@ def _parse_snapshot_options(
 
 
 def _create_snapshot(context: Context, node: statement_tree.CreateSnapshotNode) -> CreateSnapshotPlan:
+    """Analyze CREATE SNAPSHOT, resolving the tables and partitions to include."""
     options = _parse_snapshot_options(context, node.options, _CREATE_OPTIONS)
     repository, name = _snapshot_name(context, node.name)
     _check_new_name(repository, name)
@@ -266,6 +275,7 @@ def _check_new_name(repository: str, name: str) -> None:
 
 
 def _restore_snapshot(context: Context, node: statement_tree.RestoreSnapshotNode) -> RestoreSnapshotPlan:
+    """Analyze RESTORE SNAPSHOT into its sections, tables and renaming rules."""
     options = _parse_snapshot_options(context, node.options, {*_CREATE_OPTIONS, *_RENAMINGS})
     repository, name = _snapshot_name(context, node.name)
     sections = [section.upper() for section in node.sections]

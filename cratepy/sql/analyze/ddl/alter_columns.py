@@ -77,6 +77,7 @@ def change_table(context: Context, node: statement_tree.AlterTableNode, table: T
 
 
 def _drop_columns(node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
+    """Return the definition without the dropped columns and their checks and sub-column metadata."""
     names: list[str] = []
     for path in node.paths:
         shown = subcolumn_path(path[0], *path[1:])
@@ -143,6 +144,7 @@ def _is_subcolumn_index(index: IndexDefinition, columns: set[str]) -> bool:
 
 
 def _path_exists(table: TableDefinition, path: tuple[str, ...]) -> bool:
+    """Return True if the table has a column or sub-column at this path."""
     column = table.column(path[0])
     kind: DataType | None = None if column is None else column.type
     for key in path[1:]:
@@ -156,6 +158,7 @@ def _path_exists(table: TableDefinition, path: tuple[str, ...]) -> bool:
 
 
 def _analyze_rename_column(table: TableDefinition, old: tuple[str, ...], new: tuple[str, ...]) -> TableDefinition:
+    """Validate RENAME COLUMN and return the changed definition. Only top-level columns can be renamed."""
     shown_old, shown_new = subcolumn_path(old[0], *old[1:]), subcolumn_path(new[0], *new[1:])
     if old[0] in SYSTEM_COLUMNS:
         raise SQLParseError("Renaming a system column is not allowed")
@@ -208,6 +211,7 @@ def _rename_column(table: TableDefinition, old: str, new: str) -> TableDefinitio
 
 
 def _rename_index_paths(index: IndexDefinition, moved: Callable[[str], str]) -> IndexDefinition:
+    """Return the index with the renaming function ``moved`` applied to its name and column paths."""
     return replace(index, name=moved(index.name), columns=tuple(map(moved, index.columns)))
 
 
@@ -215,6 +219,7 @@ def _rename_index_paths(index: IndexDefinition, moved: Callable[[str], str]) -> 
 
 
 def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
+    """Return the definition without the named CHECK constraint. A primary key cannot be dropped."""
     (name,) = node.names
     if node.if_exists and table.primary_key and name == primary_key_name(table):
         raise UnsupportedFeature("A primary key cannot be dropped: it determines the shard of each row")

@@ -133,6 +133,7 @@ def _change_settings(
 def _reroute(
     context: Context, node: statement_tree.AlterTableNode, table: TableDefinition, partition: str
 ) -> RerouteShard:
+    """Analyze ALTER TABLE … REROUTE. ``partition`` is the partition's uuid, or empty if none was given."""
     if table.partitioned_by and not partition:
         raise SQLParseError("table is partitioned however no partition clause has been specified")
     (action,) = node.names
@@ -167,6 +168,7 @@ def _table_block_operation(action: str, settings: Sequence[str]) -> str:
 
 
 def _rename_relation(context: Context, node: statement_tree.AlterTableNode) -> Command:
+    """Analyze the renaming of a table or view within its schema."""
     found = context.catalog.relation(node.name, permission="DDL")
     if isinstance(found, SystemTable):
         raise OperationOnInaccessibleRelation(
@@ -205,6 +207,7 @@ def swap_tables(context: Context, node: statement_tree.SwapTablesNode) -> SwapTa
 
 
 def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> Command:
+    """Analyze ALTER TABLE … ADD COLUMN, for top-level columns and sub-columns."""
     columns: list[ColumnDefinition] = []
     changed: dict[str, ColumnDefinition] = {}
     indexes: list[IndexDefinition] = []

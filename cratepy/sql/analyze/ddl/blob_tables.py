@@ -24,6 +24,7 @@ _LAYOUT: Final = """CREATE TABLE layout (
 
 
 def create_blob_table(context: Context, node: CreateTableNode) -> CommandPlan:
+    """Analyze CREATE BLOB TABLE as the creation of a table with the fixed blob columns."""
     layout = parse(_LAYOUT)[0].tree
     assert isinstance(layout, CreateTableNode)
     settings = tuple(pair for pair in node.settings if pair[0] != "blobs_path")

@@ -143,6 +143,7 @@ def _wrap_command(command: Command, tag: str) -> tuple[AnalyzedStatement, str]:
 
 
 def _analyze_comment(context: Context, node: statement_tree.CommentNode) -> Plan:
+    """Analyze COMMENT ON a table, view or column. A comment on a view's column only produces a notice."""
     if len(node.text) > limits.COMMENT_CHARS_MAX:
         raise SQLParseError(f"A comment has at most {limits.COMMENT_CHARS_MAX} characters, not {len(node.text)}")
     found = context.catalog.relation(node.name, permission="DDL")
@@ -176,6 +177,7 @@ def _resolve_table_uuids(
 
 
 def _create_view(context: Context, node: statement_tree.CreateViewNode) -> CreateView:
+    """Analyze CREATE VIEW, validating its query, into a command that stores the SQL text."""
     name = context.catalog.new_relation(node.name)
     check_relation_name(name)
     existing = context.catalog.find((name.schema, name.name))
@@ -208,6 +210,7 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
 
 
 def _create_schema(context: Context, node: statement_tree.CreateSchemaNode) -> tuple[AnalyzedStatement, str]:
+    """Analyze CREATE SCHEMA, and return the statement with its command tag."""
     _, name = split_name(node.name)
     if name in SYSTEM_SCHEMAS or name == DEFAULT_SCHEMA:
         raise SQLParseError(f"Schema '{name}' is reserved")
@@ -217,6 +220,7 @@ def _create_schema(context: Context, node: statement_tree.CreateSchemaNode) -> t
 
 
 def _drop(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:
+    """Analyze DROP TABLE, SEQUENCE, TYPE, VIEW or SCHEMA, and return the statement with its command tag."""
     match node.kind:
         case "table":
             return _drop_table(context, node)
@@ -231,6 +235,7 @@ def _drop(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStat
 
 
 def _drop_table(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:
+    """Analyze DROP TABLE, and return the statement with its command tag."""
     catalog = context.catalog
     found = catalog.find(node.names[0])
     if found is None:
@@ -247,6 +252,7 @@ def _drop_table(context: Context, node: statement_tree.DropNode) -> tuple[Analyz
 
 
 def _drop_view(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:
+    """Analyze DROP VIEW, and return the statement with its command tag."""
     names: list[RelationName] = []
     missing: list[RelationName] = []
     for parts in node.names:
@@ -262,6 +268,7 @@ def _drop_view(context: Context, node: statement_tree.DropNode) -> tuple[Analyze
 
 
 def _drop_schema(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:
+    """Analyze DROP SCHEMA, and return the statement with its command tag."""
     names = tuple(split_name(parts)[1] for parts in node.names)
     catalog: CatalogView = context.catalog
     if names == (PG_TEMP,):

@@ -27,6 +27,7 @@ _OPTIONS: Final = {
 
 
 def analyze_foreign_ddl(context: Context, node: ForeignNode) -> Plan:
+    """Analyze IMPORT FOREIGN SCHEMA, or DDL for a foreign server, user mapping or foreign table."""
     if node.action == "import":
         remote, schema, *tables = node.names[0]
         check_relation_name(RelationName(schema, "table"))
@@ -54,6 +55,7 @@ def analyze_foreign_ddl(context: Context, node: ForeignNode) -> Plan:
 
 
 def _build_server(context: Context, node: ForeignNode) -> ForeignServer:
+    """Return the foreign server as CREATE or ALTER SERVER defines it, with validated options."""
     name = node.names[0][-1]
     if node.action == "alter":
         server = context.catalog.state.server(name)

@@ -44,6 +44,7 @@ def column_index(context: Context, written: statement_tree.ColumnDef, kind: Data
 
 
 def _resolve_analyzer_name(context: Context, name: str, options: Iterable[tuple[str, tree.Node]]) -> str:
+    """Return the text analyzer in the index options of column ``name``, or the default. Raise if it is unknown."""
     analyzer = str(
         {option: evaluate_constant(context, value) for option, value in options}.get("analyzer", DEFAULT_ANALYZER)
     )
@@ -104,6 +105,7 @@ def _resolve_index_source(index: str, node: tree.Node, columns: Sequence[ColumnD
 
 
 def _path_and_type(node: tree.Node, columns: Sequence[ColumnDefinition]) -> tuple[str, DataType | None]:
+    """Return the path and type of a column or sub-column reference. The type is None if it does not resolve."""
     match node:
         case tree.Name(parts=(name,)):
             return name, next((column.type for column in columns if column.name == name), None)

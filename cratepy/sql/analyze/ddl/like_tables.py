@@ -50,6 +50,7 @@ def like_definition(
 
 
 def _copy_column(column: ColumnDefinition, including: frozenset[str]) -> ColumnDefinition:
+    """Copy a column for LIKE, keeping only the optional properties that ``including`` lists."""
     has_indexes = "indexes" in including
     return replace(
         column,

@@ -88,6 +88,7 @@ def analyze_sequence_ddl(context: Context, node: statement_tree.SequenceNode) ->
 
 
 def drop_sequences(context: Context, node: statement_tree.DropNode) -> DropSequences:
+    """Analyze DROP SEQUENCE. Raise DependentObjects for a sequence that belongs to a column."""
     found = [
         _resolve_sequence(context, name, "DDL")
         for name in node.names
@@ -121,6 +122,7 @@ def nextval_sequence(context: Context, node: tree.Node) -> SequenceDefinition | 
 
 
 def _default_sequence(context: Context, table: TableDefinition, column: ColumnDefinition) -> SequenceDefinition:
+    """Return the sequence behind a column's identity or default, or raise RelationUnknown."""
     if column.identity is not None:
         return own_sequence(table, column)
     for sequence in context.catalog.state.all_sequences():

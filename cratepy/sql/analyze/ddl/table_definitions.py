@@ -115,6 +115,7 @@ def _plan_create(context: Context, definition: TableDefinition, node: statement_
 def _with_indexes(
     context: Context, definition: TableDefinition, node: statement_tree.CreateTableNode
 ) -> TableDefinition:
+    """Return the definition with the statement's sub-column indexes, named indexes and custom analyzers."""
     parts = [index for written in node.columns for index in nested_indexes(context, written.type, written.name)]
     indexes = (*parts, *named_indexes(context, node.indexes, definition.columns))
     analyzers = custom_analyzers(context, definition.columns, indexes)
@@ -174,6 +175,7 @@ def check_new_column_name(name: str) -> None:
 def _collect_checks(
     context: Context, definition: TableDefinition, node: statement_tree.CreateTableNode
 ) -> tuple[CheckConstraint, ...]:
+    """Analyze the CHECK constraints written on columns, sub-columns and the table."""
     written: list[tuple[str | None, str | None, tree.Node, str]]
     written = [(column.name, *check) for column in node.columns for check in column.checks]
     written += subcolumn_checks(node.columns)

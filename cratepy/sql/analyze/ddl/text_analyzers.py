@@ -54,6 +54,7 @@ def create_analyzer(context: Context, node: statement_tree.CreateAnalyzerNode) -
 
 
 def _build_definition(context: Context, node: statement_tree.CreateAnalyzerNode) -> AnalyzerDefinition:
+    """Build the text analyzer that CREATE ANALYZER defines, inheriting from the one that it extends."""
     settings = _evaluate_settings(context, node.settings)
     extended = None if node.extends is None else context.catalog.analyzer(node.extends)
     if node.extends is not None and extended is None:
@@ -90,6 +91,7 @@ def drop_analyzer(context: Context, node: statement_tree.DropAnalyzerNode) -> Dr
 def _resolve_components(
     context: Context, category: str, written: tuple[statement_tree.AnalyzerComponent, ...] | None
 ) -> tuple[Component, ...] | None:
+    """Resolve a list of token filters or character filters, or return None if the list was omitted."""
     return None if written is None else tuple(_resolve_component(context, category, part) for part in written)
 
 
@@ -107,6 +109,7 @@ def _resolve_component(context: Context, category: str, written: statement_tree.
 
 
 def _evaluate_settings(context: Context, written: tuple[tuple[str, tree.Node], ...]) -> Settings:
+    """Evaluate analyzer settings into pairs with lower-case names. The last of a repeated name wins."""
     return tuple({name.lower(): _format_setting(evaluate_constant(context, value)) for name, value in written}.items())
 
 

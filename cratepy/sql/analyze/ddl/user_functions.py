@@ -64,6 +64,7 @@ def _is_used_by_table(context: Context, function: UserFunction) -> bool:
 
 
 def _drop_function(context: Context, node: FunctionNode, parameters: tuple[DataType, ...]) -> Command:
+    """Analyze DROP FUNCTION for the overload with these parameter types."""
     names = [kind.name for kind in parameters]
     found = [
         known for known in context.catalog.functions(node.name) if [kind.name for kind in known.parameters] == names

@@ -25,6 +25,7 @@ from cratepy.types.registry import TYPE_NAMES, type_oid
 
 
 def create_type(context: Context, node: CreateTypeNode) -> PutObjects:
+    """Analyze CREATE TYPE for an enum or a composite type."""
     name = context.catalog.new_relation(node.name)
     check_relation_name(name)
     if name.name in TYPE_NAMES or context.catalog.user_type((name.schema, name.name)) is not None:
@@ -52,6 +53,7 @@ def _new_oid(context: Context) -> int:
 
 
 def add_label(context: Context, node: AddLabelNode) -> PutObjects:
+    """Analyze ALTER TYPE … ADD VALUE into a command that replaces the enum."""
     known = _resolve_type_for_ddl(context, node.name)
     if known.named is None or known.kind != TypeKind.ENUM:
         raise SQLParseError(f"{known.name} is not an enum")
@@ -68,6 +70,7 @@ def add_label(context: Context, node: AddLabelNode) -> PutObjects:
 
 
 def drop_types(context: Context, node: DropNode) -> DropObjects:
+    """Analyze DROP TYPE into a command for the master."""
     names = [name for name in node.names if not node.if_exists or context.catalog.user_type(name) is not None]
     return DropObjects(objects=tuple(user_type(_resolve_type_for_ddl(context, name)) for name in names))
 
@@ -93,6 +96,7 @@ def _build_enum(named: NamedType, labels: tuple[str, ...]) -> DataType:
 
 
 def _check_distinct(what: str, names: Iterable[str]) -> None:
+    """Raise DuplicateObject if a name occurs twice. ``what`` describes the names in the error."""
     for name, count in Counter(names).items():
         if count > 1:
             raise DuplicateObject(f'{what} "{name}" already exists')

@@ -112,6 +112,7 @@ def _analyze_partition_clause(
 
 
 def _summary_columns(context: Context) -> tuple[OutputColumn, ...]:
+    """Return the result columns of COPY FROM … RETURN SUMMARY."""
     columns = (
         ("node", OBJECT),
         ("uri", TEXT),

@@ -114,6 +114,7 @@ def _parse_format_options(node: statement_tree.CopyStreamNode) -> CopyFormat:
 
 
 def _check_characters(copy_format: CopyFormat) -> None:
+    """Raise SQLParseError if the delimiter, quote or NULL string is invalid or conflicts with another."""
     delimiter = copy_format.delimiter
     if delimiter in "\r\n" or (copy_format.name == "text" and delimiter in "\\.abcdefghijklmnopqrstuvwxyz0123456789"):
         raise SQLParseError(f'COPY delimiter cannot be "{delimiter}"')
@@ -139,6 +140,7 @@ def _require_single_byte(value: statement_tree.CopyOption, option: str) -> str:
 
 
 def _resolve_encoding(name: str) -> str:
+    """Return Python's codec name for a COPY encoding. Raise if it is unknown or a wide encoding."""
     try:
         found = codecs.lookup(_ENCODINGS.get(name.lower(), name)).name
     except LookupError:

@@ -81,6 +81,7 @@ def _convert_column(values: list[Any], kinds: frozenset[str], target: DataType) 
 
 
 def _convert_value(value: Any, kinds: frozenset[str], target: DataType) -> Any:
+    """Implicitly cast one literal to the target type. ``kinds`` are the kinds of literal in its column."""
     source = _literal_type(value, kinds)
     if source == DOUBLE and target.kind == TypeKind.NUMERIC:
         source = NUMERIC

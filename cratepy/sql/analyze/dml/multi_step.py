@@ -115,6 +115,7 @@ class _StepBuilder:
 
 
 def _source_name(node: MergeNode) -> str:
+    """Return the alias or name by which a MERGE refers to its source. Raise SQLParseError if it has none."""
     match node.source:
         case tree.TableName(parts=parts, alias=alias):
             return alias or parts[-1]
@@ -126,6 +127,7 @@ def _source_name(node: MergeNode) -> str:
 
 
 def _target_id(node: MergeNode) -> tree.Name:
+    """Return a reference to the ``_id`` column of the MERGE target."""
     return tree.Name((node.alias or node.name[-1], "_id"))
 
 

@@ -57,6 +57,7 @@ _DOUBLE_DIGITS: Final = 15
 
 
 def highest_oid(table: TableDefinition) -> int:
+    """Return an upper bound on the table's column oids, including the next one to be assigned."""
     return max([table.next_column_oid, *(column.oid for column in table.columns)])
 
 
@@ -354,4 +355,5 @@ def returning_items(
 
 
 def returned_columns(items: tuple[Item, ...]) -> tuple[OutputColumn, ...] | None:
+    """Return the output columns of a RETURNING clause, or None if there is no such clause."""
     return tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items) if items else None

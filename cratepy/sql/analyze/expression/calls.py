@@ -104,6 +104,7 @@ def _boolean_to_integer(truth: Expression) -> Expression:
 
 
 def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
+    """Analyze a call of a scalar function, including special forms such as EXTRACT and TRIM."""
     plain = node.name[-1]
     if plain in SIZE_FUNCTIONS:
         return a.analyze(rewrite_size_call(node))
@@ -157,6 +158,7 @@ def _analyze_extract(a: ExpressionAnalyzer, field: str, operand: tree.Node, node
 
 
 def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
+    """Analyze an aggregate call with its DISTINCT, FILTER and ORDER BY, and set ``a.has_aggregate``."""
     if "aggregate" not in a.allows:
         raise _misplaced_aggregate_error(a, name, node)
     inner = ExpressionAnalyzer(a.context, a.scope, clause="an aggregate function", allows=frozenset())
@@ -225,6 +227,7 @@ def _analyze_sort_key(
 
 
 def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over: tree.WindowDef) -> Expression:
+    """Analyze a call of a window or aggregate function with an OVER clause."""
     if "window" not in a.allows:
         raise SQLParseError(f"Window functions are not allowed in {a.clause}")
     is_window, is_aggregate = registry.is_window(name), registry.is_aggregate(name)
@@ -308,6 +311,7 @@ def _merge_base_window(windows: dict[str, tree.WindowDef], over: tree.WindowDef)
 
 
 def _analyze_frame(a: ExpressionAnalyzer, written: tuple[str, tree.FrameBoundNode, tree.FrameBoundNode]) -> WindowFrame:
+    """Validate and analyze a window frame, given as its unit, start and end."""
     unit, start, end = written
     if start.kind == "unbounded_following":
         raise SQLParseError("Frame start cannot be UNBOUNDED FOLLOWING")

@@ -61,6 +61,7 @@ def resolve_type_name(context: Context, written: TypeName) -> DataType:
 
 
 def _scalar_type(context: Context, written: TypeName) -> DataType:
+    """Resolve a written type name with its length, precision or object fields, ignoring any ``[]`` suffixes."""
     name = written.name if not written.is_quoted else f'"{written.name}"'
     known = TYPE_NAMES.get(name) or TYPE_NAMES.get(written.name)
     known = known or context.catalog.user_type((written.schema, written.name) if written.schema else (written.name,))
@@ -98,6 +99,7 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
 
 
 def _with_length(known: DataType, arguments: tuple[int, ...]) -> DataType:
+    """Return the type with the length in ``arguments``. Raise SQLParseError if it is out of range."""
     length = arguments[0]
     if length < 1:
         raise SQLParseError(f"The {known.kind} type length must be at least 1, received: {length}")
@@ -109,6 +111,7 @@ def _with_length(known: DataType, arguments: tuple[int, ...]) -> DataType:
 
 
 def _subcolumn_type(context: Context, column: ColumnDef) -> DataType:
+    """Resolve the declared type of a sub-column. Raise if it has no type or has a sequence."""
     if column.identity is not None:
         raise UnsupportedFeature(f"Sub-column {column.name} of an object cannot have a sequence")
     if column.type is None:
@@ -217,6 +220,7 @@ def _relabel_column(expression: Expression, target: DataType) -> Expression:
 
 
 def _cast_literal(literal: Literal, target: DataType) -> Expression:
+    """Convert a literal to the target type during analysis, or raise if no implicit cast succeeds."""
     if literal.value is None:
         return Literal(None, target)
     if not registry.can_cast(literal.type, target, explicit=literal.type.kind == TypeKind.TEXT):

@@ -49,6 +49,7 @@ def analyze_case(a: ExpressionAnalyzer, node: tree.CaseNode) -> Expression:
 
 
 def _build_case(a: ExpressionAnalyzer, node: tree.CaseNode, operand: Expression | None) -> Expression:
+    """Build a CASE expression with a common result type. ``operand`` is None for a searched CASE."""
     conditions: list[Expression] = []
     values: list[Expression] = []
     for condition, value in node.branches:
@@ -65,6 +66,7 @@ def _build_case(a: ExpressionAnalyzer, node: tree.CaseNode, operand: Expression 
 
 
 def analyze_array(a: ExpressionAnalyzer, node: tree.ArrayNode) -> Expression:
+    """Analyze an array constructor, casting its items to a common type. Constant items yield a literal."""
     analyzed = [a.analyze(item) for item in node.items]
     check_common_type(a, analyzed, node, valid="(E)")
     items = cast_to_common_type(a.context, analyzed)
@@ -75,6 +77,7 @@ def analyze_array(a: ExpressionAnalyzer, node: tree.ArrayNode) -> Expression:
 
 
 def analyze_row(a: ExpressionAnalyzer, node: tree.RowNode) -> Expression:
+    """Analyze a row constructor, treating untyped fields as text."""
     analyzed = map(a.analyze, node.items)
     parts = tuple(cast_to(a.context, part, TEXT) if part.type in (UNDEFINED, ANY_JSON) else part for part in analyzed)
     kind = row_of(unbounded(part.type) for part in parts)
@@ -166,6 +169,7 @@ def check_common_type(a: ExpressionAnalyzer, expressions: Sequence[Expression], 
 
 
 def analyze_object(a: ExpressionAnalyzer, node: tree.ObjectNode) -> Expression:
+    """Analyze an object constructor. Constant values yield a literal."""
     entries: dict[str, Expression] = {}
     for name, written in node.entries:
         if name in entries:

@@ -177,6 +177,7 @@ def _estimate_distinct(expression: Expression, relation: Relation, estimates: Es
 
 
 def _statistics(scan: Scan, column: ScanColumn, estimates: Estimates) -> ColumnStatistics | None:
+    """Return the statistics of a scanned column, or None if there are none."""
     return estimates.statistics(scan.table_uuid, column.source)
 
 

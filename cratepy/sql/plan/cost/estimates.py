@@ -115,12 +115,14 @@ class Estimates:
         return rows is not None and rows > limits.GATHERED_ROWS_MAX
 
     def _estimate_limit(self, limit: Limit) -> int | None:
+        """Estimate the number of rows after a LIMIT, or return None if it is unknown."""
         below = self.rows(limit.child)
         if isinstance(limit.count, Literal) and isinstance(limit.count.value, int):
             return limit.count.value if below is None else min(below, limit.count.value)
         return below
 
     def _estimate_join(self, join: Join) -> int | None:
+        """Estimate the number of rows of a join, or return None if a needed input size is unknown."""
         left, right = self.rows(join.left), self.rows(join.right)
         if join.kind in ("semi", "anti"):
             return left
@@ -130,6 +132,7 @@ class Estimates:
         return left * right if join.kind == "cross" else max(left, right)
 
     def _estimate_total(self, relations: tuple[Relation, ...]) -> int | None:
+        """Return the sum of the relations' estimated rows, or None if one is unknown."""
         total = 0
         for relation in relations:
             rows = self.rows(relation)

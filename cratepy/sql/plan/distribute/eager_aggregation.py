@@ -140,6 +140,7 @@ def _cannot_fail(expression: Expression) -> bool:
 
 
 def _may_group(column: OutputColumn) -> bool:
+    """Return True if the column's type allows it to be a key of the partial aggregation."""
     return is_partitionable(column.type)
 
 

@@ -169,6 +169,7 @@ def _apply_on_single_node(relation: Relation, child: Fragment) -> Fragment:
 
 
 def _distribute_limit(limit: Limit, builder: FragmentBuilder) -> Fragment:
+    """Place a LIMIT and the sort below it on one node, after a top-k on each node where that is possible."""
     sort = limit.child if isinstance(limit.child, Sort) else None
     child = distribute(limit.child if sort is None else sort.child, builder)
 
@@ -186,6 +187,7 @@ def _distribute_limit(limit: Limit, builder: FragmentBuilder) -> Fragment:
 
 
 def _distribute_window(window: WindowCalculation, builder: FragmentBuilder) -> Fragment:
+    """Place window functions: partitioned by their common PARTITION BY columns, or else on a single node."""
     child = distribute(window.child, builder)
     if child.is_single_node:
         return _apply_on_single_node(window, child)
@@ -204,6 +206,7 @@ def _distribute_window(window: WindowCalculation, builder: FragmentBuilder) -> F
 
 
 def _distribute_set_operation(operation: SetOperation, builder: FragmentBuilder) -> Fragment:
+    """Place a set operation: on its branches' nodes if no rows need to move, and otherwise on the handler node."""
     branches = [distribute(child, builder) for child in operation.children]
     fixed = [branch for branch in branches if not branch.is_anywhere]
     is_plain = operation.kind == "union_all" and all(branch.is_row_local for branch in branches)

@@ -153,6 +153,7 @@ def _read_cost(data_type: DataType) -> int:
 
 
 def _prune_values(values: Values, needed: Ids) -> Relation:
+    """Drop the unneeded columns of VALUES, keeping at least one unless there is exactly one row."""
     if all(column.id in needed for column in values.columns):
         return values
     kept = [i for i, column in enumerate(values.columns) if column.id in needed]
@@ -163,6 +164,7 @@ def _prune_values(values: Values, needed: Ids) -> Relation:
 
 
 def _prune_project(project: Project, needed: Ids) -> Relation:
+    """Drop the unneeded items of a projection, keeping at least one, and prune its child."""
     items = tuple(item for item in project.items if item.id in needed) or project.items[:1]
     child = prune(project.child, column_ids(*(item.expression for item in items)))
     if len(items) == len(project.items):
@@ -171,6 +173,7 @@ def _prune_project(project: Project, needed: Ids) -> Relation:
 
 
 def _prune_aggregation(aggregation: Aggregation, needed: Ids) -> Relation:
+    """Drop the unneeded aggregates and prune the child. Without keys, one aggregate is always kept."""
     aggregates = tuple(item for item in aggregation.aggregates if item.id in needed)
     if not aggregation.keys:
         aggregates = aggregates or aggregation.aggregates[:1]
@@ -182,6 +185,7 @@ def _prune_aggregation(aggregation: Aggregation, needed: Ids) -> Relation:
 
 
 def _prune_window(window: WindowCalculation, needed: Ids) -> Relation:
+    """Drop the unneeded window functions, or the operator if none remains, and prune its child."""
     items = tuple(item for item in window.items if item.id in needed)
     used = column_ids(*(item.expression for item in items))
     child = prune(window.child, (needed & output_ids(window.child)) | used)
@@ -191,12 +195,14 @@ def _prune_window(window: WindowCalculation, needed: Ids) -> Relation:
 
 
 def _prune_join(join: Join, needed: Ids) -> Relation:
+    """Prune both inputs to the needed columns and those of the join condition."""
     used = needed if join.condition is None else needed | column_ids(join.condition)
     left = prune(join.left, used & output_ids(join.left))
     return with_children(join, [left, prune(join.right, used & output_ids(join.right))])
 
 
 def _prune_apply(apply: Apply, needed: Ids) -> Relation:
+    """Prune both sides of an Apply, or remove an unused subquery unless it is scalar."""
     # A scalar subquery stays even if its value is not read: it may have too many rows, which is an error.
     if apply.id not in needed and apply.kind != "scalar":
         return prune(apply.left, needed & output_ids(apply.left))
@@ -208,6 +214,7 @@ def _prune_apply(apply: Apply, needed: Ids) -> Relation:
 
 
 def _prune_set_operation(operation: SetOperation, needed: Ids) -> Relation:
+    """Drop the unneeded columns of a UNION ALL. Other set operations keep all, because they compare whole rows."""
     if operation.kind != "union_all":
         # The other set operations compare whole rows.
         return with_children(operation, [prune_columns(child) for child in operation.children])

@@ -217,6 +217,7 @@ def _is_strict(call: Call) -> bool:
 
 
 def _is_null(expression: Expression) -> bool:
+    """Return True if the expression is the literal NULL."""
     return isinstance(expression, Literal) and expression.value is None
 
 

@@ -132,6 +132,7 @@ def _without(predicates: Predicates, removed: Predicates) -> list[Expression]:
 
 
 def _push_project(project: Project, predicates: Predicates) -> Relation:
+    """Push the predicates that can be rewritten over the child below a projection, and keep the rest above."""
     values = {item.id: item.expression for item in project.items}
     below: list[Expression] = []
     above: list[Expression] = []
@@ -165,6 +166,7 @@ def _rewrite_over(predicate: Expression, values: Mapping[int, Expression]) -> Ex
 
 
 def _push_aggregation(aggregation: Aggregation, predicates: Predicates) -> Relation:
+    """Push predicates on the grouping keys below an aggregation, and filter by the rest above it."""
     # All rows of a group have the same keys. Without keys there is one row for any input, so nothing may move.
     keys = {item.id: item.expression for item in aggregation.keys}
     movable: list[Expression] = []
@@ -181,6 +183,7 @@ def _push_aggregation(aggregation: Aggregation, predicates: Predicates) -> Relat
 
 
 def _push_window(window: WindowCalculation, predicates: Predicates) -> Relation:
+    """Push predicates on the common PARTITION BY columns below the window functions, and keep the rest above."""
     # A predicate on the partition keys removes whole partitions, so the remaining ones are unaffected.
     shared: frozenset[int] | None = None
     for item in window.items:
@@ -194,6 +197,7 @@ def _push_window(window: WindowCalculation, predicates: Predicates) -> Relation:
 
 
 def _push_set_operation(operation: SetOperation, predicates: Predicates) -> Relation:
+    """Push the predicates into every branch of a set operation."""
     # A predicate treats equal rows alike, so filtering the inputs of any set operation filters its output.
     new = []
     for child in operation.children:
@@ -207,6 +211,7 @@ def _push_set_operation(operation: SetOperation, predicates: Predicates) -> Rela
 
 
 def _push_join(join: Join, predicates: Predicates) -> Relation:
+    """Push predicates and conjuncts of the join condition into the inputs, as far as the join kind allows."""
     left_ids, right_ids = output_ids(join.left), output_ids(join.right)
     on = conjuncts(join.condition)
     above: list[Expression] = []
@@ -416,6 +421,7 @@ def _is_empty_join(join: Join) -> bool:
 
 
 def _without_empty_branches(union: SetOperation) -> Relation:
+    """Remove the branches of a union that are known to be empty, and the union if fewer than two remain."""
     kept = tuple(child for child in union.children if not is_empty_relation(child))
     if len(kept) == len(union.children):
         return union

@@ -109,6 +109,7 @@ def _push_semi_join_down(test: Join, estimates: Estimates) -> Relation:
 
 
 def _is_inner(relation: Relation) -> bool:
+    """Return True if the relation is an inner or cross join."""
     return isinstance(relation, Join) and relation.kind in ("inner", "cross")
 
 

@@ -60,6 +60,7 @@ def push_limits_down(relation: Relation) -> Relation:
 
 
 def _push_limit(relation: Relation) -> Relation:
+    """Push a LIMIT through projections into UNION ALL branches and scans. LIMIT 0 becomes an empty relation."""
     if not isinstance(relation, Limit) or any(_is_negative_count(part) for part in (relation.count, relation.offset)):
         return relation
     if isinstance(relation.count, Literal) and relation.count.value == 0:
@@ -121,6 +122,7 @@ def push_sorts_down(relation: Relation) -> Relation:
 
 
 def _push_sort(relation: Relation) -> Relation:
+    """Drop a sort directly below another, and push a top-k below a projection or into UNION ALL branches."""
     match relation:
         case Sort(child=Sort() as inner):
             return msgspec.structs.replace(relation, child=inner.child)

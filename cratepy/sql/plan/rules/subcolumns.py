@@ -72,6 +72,7 @@ def take_leaves(relation: Relation) -> Relation:
 
 
 def _is_object(column: ScanColumn) -> bool:
+    """Return True if the column is a stored user column of objects or arrays of objects."""
     data_type = column.type.element or column.type
     return data_type.kind == TypeKind.OBJECT and column.source.startswith("c")
 
