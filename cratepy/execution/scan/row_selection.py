@@ -107,6 +107,10 @@ class RowSelection:
         return None
 
 
+#: The selection of a scan without a filter.
+ALL_ROWS: Final = RowSelection((), None, uses_codes=False, uses_postings=False, is_forced=False)
+
+
 def plan_row_selection(scan: Scan, blocks: Sequence[BlockRows], context: StatementContext) -> RowSelection | None:
     """Choose the conditions that are applied to the blocks directly. Return None if there are none."""
     conditions = conjuncts(scan.filter)

@@ -31,10 +31,11 @@ from cratepy.execution.scan.block_rows import (
     select_unsearched_rows,
 )
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
+from cratepy.execution.scan.leading_groups import bound_leading_groups
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.nearest import build_knn_reader
 from cratepy.execution.scan.pruning import column_ranges
-from cratepy.execution.scan.row_selection import plan_row_selection
+from cratepy.execution.scan.row_selection import ALL_ROWS, plan_row_selection
 from cratepy.functions.evaluate import limit_end
 from cratepy.functions.partition_pruning import depends_on_statement, remaining_partitions
 from cratepy.model.cluster.state import ClusterState
@@ -174,16 +175,18 @@ def _read_blocks(
     context: StatementContext,
 ) -> FragmentInput:
     """Return the input for a scan of blocks, with the rows that its simple conditions and the column indexes leave."""
-    selection = None
-    if blocks and scan.filter is not None and is_open(AccessPath.ROW_SELECTION, context.settings):
-        selection = plan_row_selection(scan, blocks, context)
+    selection, limit = None, None
+    if blocks and is_open(AccessPath.ROW_SELECTION, context.settings):
+        selection = ALL_ROWS if scan.filter is None else plan_row_selection(scan, blocks, context)
+    if selection is not None and selection.remaining_filter is None:
+        parents = _list_parents(scan, fragment)
+        limit = limit_end(parents[0], context) if parents and isinstance(parents[0], Limit) else None
+        if (bound := bound_leading_groups(parents, blocks, selection, context)) is not None:
+            blocks = [block for block in blocks if block.may_match(bound)]
+            selection = replace(selection, ranges=[*selection.ranges, bound])
     if selection is None or not selection.uses_codes or forces_optimizations(context):
         blocks = search_column_indexes(blocks, ranges, context)
-    limit = None
-    if selection is not None and selection.remaining_filter is None:
-        above = (one for one in operators(fragment) if isinstance(one, Limit) and one.child is scan)
-        limit = next((limit_end(one, context) for one in above), None)
-    if selection is None or (selected := selection.apply(blocks, limit)) is None:
+    if selection is None or selection is ALL_ROWS or (selected := selection.apply(blocks, limit)) is None:
         return _as_input(output_columns(scan), blocks, scan.limit if scan.filter is None else None, context)
     rest = _narrow_scan(scan, selection.remaining_filter, fragment)
     columns = output_columns(rest)
@@ -192,6 +195,15 @@ def _read_blocks(
         selected = [block.with_columns(rest.columns, schema) for block in selected]
     given = _as_input(columns, selected, limit, context)
     return FragmentInput(columns, given.partitions, given.unread, remaining_scan=rest)
+
+
+def _list_parents(scan: Scan, fragment: Relation) -> list[Relation]:
+    """Return the operators above a scan, the nearest first, as far as there is only one path."""
+    steps, parents = list(operators(fragment)), list[Relation]()
+    below: Relation = scan
+    while len(above := [step for step in steps for child in children(step) if child is below]) == 1:
+        parents.append(below := above[0])
+    return parents
 
 
 def _narrow_scan(scan: Scan, remaining_filter: Expression | None, fragment: Relation) -> Scan:

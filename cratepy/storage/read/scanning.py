@@ -23,7 +23,7 @@ from cratepy.functions.exact_values import has_large_integer, holds_large_intege
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.segment.blocks import ID, Layout, make_batch
-from cratepy.storage.segment.column_cache import ColumnCache, live_rows, take_rows
+from cratepy.storage.segment.column_cache import ColumnCache, live_rows, take_rows, to_numpy
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.shredding import extract_subcolumn, shred
@@ -125,7 +125,7 @@ class LiveBlock:
         For a few rows this is several times as fast as :meth:`column`, because it makes no Arrow array.
         """
         if positions is None:
-            return _to_numpy(self.column(source))
+            return to_numpy(self.column(source))
         numbers, table, is_valid = self.cache.get(self._cache_key(source, "numbers"), lambda: self._lookup(source))
         numbers = numbers.take(positions)
         if is_valid is not None:
@@ -137,9 +137,9 @@ class LiveBlock:
         code if there are codes, and the mask of the values that are not NULL.
         """
         if (codes := self.codes(source)) is None:
-            numbers, is_valid = _to_numpy(self.column(source))
+            numbers, is_valid = to_numpy(self.column(source))
             return (numbers, None, is_valid), numbers.nbytes + len(numbers) + _ENTRY_BYTES
-        table, is_valid = _to_numpy(replace(codes, numbers=np.arange(codes.count)).decode())
+        table, is_valid = to_numpy(replace(codes, numbers=np.arange(codes.count)).decode())
         return (codes.numbers, table, is_valid), codes.numbers.nbytes + table.nbytes + _ENTRY_BYTES
 
     def _cache_key(self, source: str, name: str) -> tuple[Any, ...]:
@@ -206,14 +206,6 @@ def live_blocks(
                 blocks.append(LiveBlock(live, index, selection, count, first, layout, cache, on_corrupt))
             first += count
     return blocks
-
-
-def _to_numpy(column: pa.Array) -> tuple[np.ndarray, np.ndarray | None]:
-    """Return a fixed-width array's values without copying, and a mask of those that are not NULL (None if all are)."""
-    width = column.type.byte_width
-    dtype = f"{'f' if pa.types.is_floating(column.type) else 'i'}{width}"
-    numbers = np.frombuffer(column.buffers()[1], dtype, len(column), column.offset * width)
-    return numbers, column.is_valid().to_numpy(zero_copy_only=False) if column.null_count else None
 
 
 def _selection(live: LiveSegment, index: int, cache: ColumnCache) -> np.ndarray | None:
