@@ -32,6 +32,7 @@ from cratepy.execution.scan.block_rows import (
 )
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.leading_groups import bound_leading_groups
+from cratepy.execution.scan.leading_rows import select_leading_rows
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.nearest import build_knn_reader
 from cratepy.execution.scan.pruning import column_ranges
@@ -164,7 +165,10 @@ def _read_scan(scan: Scan, phase: Phase, context: StatementContext, sources: Loc
         return _read_matches(scan, reader.match_request, shards, limit, context)
     if not all(map(reader.bypasses_index, shards)):
         return FragmentInput(columns, [_read_shards(scan, reader, shards, limit)])
-    return _read_blocks(scan, phase.relation, list_block_rows(scan, shards, ranges), ranges, context)
+    blocks = select_leading_rows(scan, phase.relation, shards, ranges, context)
+    if blocks is None:
+        blocks = list_block_rows(scan, shards, ranges)
+    return _read_blocks(scan, phase.relation, blocks, ranges, context)
 
 
 def _read_blocks(
