@@ -140,12 +140,14 @@ def plan_row_selection(scan: Scan, blocks: Sequence[BlockRows], context: Stateme
 
 
 def _intersect(one: ColumnRange, other: ColumnRange) -> ColumnRange:
+    """Return the range of non-NULL values that lie in both ranges of a column."""
     lows: list[Any] = [bound for bound in (one.minimum, other.minimum) if bound is not None]
     highs: list[Any] = [bound for bound in (one.maximum, other.maximum) if bound is not None]
     return ColumnRange(one.source, max(lows, default=None), min(highs, default=None), is_null=False)
 
 
 def _is_text(wanted: ColumnRange) -> bool:
+    """Return True if the range's minimum is a string."""
     return isinstance(wanted.minimum, str)
 
 
@@ -201,6 +203,7 @@ def _test_strings(block: LiveBlock, positions: np.ndarray | None, wanted: Column
 
 
 def _is_among(numbers: np.ndarray, values: Sequence[Any]) -> np.ndarray:
+    """Return a boolean mask of the numbers that equal one of ``values``."""
     if not 0 < len(values) <= _COMPARED_VALUES_MAX:
         return np.isin(numbers, values) if values else np.zeros(len(numbers), bool)
     flags: np.ndarray = numbers == values[0]

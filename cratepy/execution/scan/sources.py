@@ -136,6 +136,7 @@ def prune_phase(phase: Phase, state: ClusterState, context: StatementContext | N
 
 
 def _partitioned_scans(phase: Phase) -> list[Scan]:
+    """Return the phase's scans of partitioned tables."""
     return [leaf for leaf in leaves(phase.relation) if isinstance(leaf, Scan) and leaf.partition_columns]
 
 

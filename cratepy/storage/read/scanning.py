@@ -64,6 +64,7 @@ class LiveBlock:
 
     @property
     def stored(self) -> StoredBlock:
+        """Return the segment's underlying block, which includes deleted rows."""
         return self.live.segment.blocks[self.index]
 
     def column(self, source: str, positions: np.ndarray | None = None) -> pa.Array:
@@ -149,6 +150,7 @@ class LiveBlock:
         return self.live.segment.key, source, self.index, generation, name, self.layout.type_of(source).kind
 
     def batch(self, sources: Sequence[str], positions: np.ndarray | None = None) -> pa.RecordBatch:
+        """Read the columns ``sources`` into a batch, for the rows at ``positions`` or for all live rows if None."""
         columns = [self.column(source, positions) for source in sources]
         return make_batch(columns, sources, self.row_count if positions is None else len(positions))
 
