@@ -89,7 +89,7 @@ async def run_operators(
 
     ``inputs`` are in the engine's leaf order. If ``inputs`` is a function, it is called on a worker thread, where a
     small result is also computed. Inputs that are already in memory are computed on the event loop if they have at most
-    ``values_here_max`` values. If ``may_stream`` is False, the complete result is returned whatever its size. Raises
+    ``inline_values_max`` values. If ``may_stream`` is False, the complete result is returned whatever its size. Raises
     CrateError.
     """
     arrays = None if inputs else as_unnested_arrays(relation, context)

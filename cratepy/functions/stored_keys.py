@@ -49,9 +49,10 @@ def read_stored_value(value: Any, data_type: DataType) -> Any:
 
 
 def find_stored_value(value: Any, path: Sequence[str], arrays_at: int | None, depth: int = 1) -> Any:
-    """Return the JSON value at a path. After ``arrays_at`` keys the type has ``depth`` arrays around its objects.
+    """Return the value at a path of keys in a decoded JSON object, or None where the object has another shape.
 
-    The result is None where the value has another shape than that.
+    If ``arrays_at`` is given, that many keys lead to an array of objects, nested ``depth`` deep. The rest of the path
+    is then looked up in each of these objects, and the result is an array of the same shape.
     """
     for key in path[:arrays_at]:
         value = value.get(key) if type(value) is dict else None

@@ -699,7 +699,10 @@ NAMES_ORDERED_AS_TEXT: Final = tuple(one.names[0] for one in DEFINITIONS.values(
 
 
 def definition_of(data_type: DataType) -> TypeDefinition:
-    """Return the definition of a type: that of its variant if it is one, and otherwise that of its kind."""
+    """Return the registry's record for a type: its ids, Arrow type, parser, formatter and codecs.
+
+    Types such as ``inet`` and ``oid`` share a kind with another type, but have a record of their own.
+    """
     if data_type.policy and (variant := VARIANTS.get((data_type.kind, data_type.policy))) is not None:
         return variant
     return DEFINITIONS[data_type.kind]

@@ -18,6 +18,7 @@ class Outbox:
         self._timers: dict[str, int] = {}
 
     def add(self, effect: Effect) -> None:
+        """Queue an action for the driver to carry out, such as sending a message or persisting the state."""
         self._effects.append(effect)
 
     def send(self, target: str, message: Message) -> None:

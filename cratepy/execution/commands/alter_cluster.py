@@ -51,7 +51,7 @@ class Removed(msgspec.Struct, frozen=True):
 class AlterClusterExecutor:
     """Executes ALTER CLUSTER statements.
 
-    ``evaluate_expression`` evaluates a constant expression, and ``remove_dangling`` deletes the files of dropped tables
+    ``value_of`` evaluates a constant expression, and ``remove_dangling`` deletes the files of dropped tables
     on this node.
     """
 

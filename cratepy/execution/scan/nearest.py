@@ -1,7 +1,7 @@
-"""Reads scans with ``analyze_knn_match``: in each shard, finds the k nearest rows among those that pass the table's
+"""Reads scans with ``knn_match``: in each shard, finds the k nearest rows among those that pass the table's
 other conditions.
 
-A ``analyze_knn_match`` on its own returns just those rows. Below an OR, or combined with MATCH, the scan is read
+A ``knn_match`` on its own returns just those rows. Below an OR, or combined with MATCH, the scan is read
 without it and the nearest rows are flagged in the result.
 """
 
@@ -36,7 +36,7 @@ from cratepy.types.data_types import TEXT
 def build_knn_reader(
     scan: Scan, context: StatementContext, ranges: Sequence[ColumnRange], engine: Engine
 ) -> ScanReader:
-    """Build the reader for a scan that has a ``analyze_knn_match`` predicate."""
+    """Build the reader for a scan that has a ``knn_match`` predicate."""
     search = _KnnSearch(scan, context, ranges, engine)
     is_alone = len(scan.matches) == 1 and scan.matches[0].is_required
     return ScanReader(
@@ -55,14 +55,14 @@ class _KnnSearch:
 
     def read_nearest(self, shard: Shard) -> list[pa.RecordBatch]:
         """Return only the shard's nearest rows, for a scan whose sole match predicate is a required
-        ``analyze_knn_match``.
+        ``knn_match``.
         """
         (match,) = self._scan.matches
         found = self._find_nearest(shard, match, list(self._stored.values()))
         return [pa.concat_batches(found)] if found else []
 
     def read_and_flag(self, shard: Shard) -> list[pa.RecordBatch]:
-        """Read the shard's rows without the ``analyze_knn_match`` predicates, then flag the nearest rows and add to
+        """Read the shard's rows without the ``knn_match`` predicates, then flag the nearest rows and add to
         their scores.
         """
         scan = self._scan

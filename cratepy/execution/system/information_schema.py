@@ -1,7 +1,7 @@
 """Provides the information_schema tables from the cluster state.
 
 Spellings and quirks follow CrateDB: primary key columns appear as NOT NULL checks in table_constraints, sub-columns of
-objects are columns named ``o['a']``, and the ``resolve_type_name`` of an array is spelled like ``integer_array``.
+objects are columns named ``o['a']``, and the ``data_type`` of an array is spelled like ``integer_array``.
 """
 
 from __future__ import annotations
@@ -280,7 +280,7 @@ def _column_row(
 
 
 def type_name(data_type: DataType) -> str:
-    """Return a type's name for the ``resolve_type_name`` column: ``varchar(3)`` is ``character varying``, and arrays
+    """Return a type's name for the ``data_type`` column: ``varchar(3)`` is ``character varying``, and arrays
     end in ``_array``.
     """
     if data_type.kind == TypeKind.TEXT and data_type.length is not None:

@@ -51,7 +51,7 @@ def _arrow_name(target: Any) -> str:
 
 
 def arrow_cast(sql: str, data_type: DataType) -> str:
-    """Wrap engine SQL in an ``arrow_cast`` to the Arrow type of ``resolve_type_name``."""
+    """Wrap engine SQL in an ``arrow_cast`` to the Arrow type of ``data_type``."""
     return f"arrow_cast({sql}, '{arrow_name(data_type)}')"
 
 

@@ -36,7 +36,7 @@ def takes_raw_values(column: ColumnDefinition | None) -> bool:
 
 
 def declared_type(column: ColumnDefinition, data_type: DataType, keys: Keys = ()) -> DataType:
-    """Return ``resolve_type_name``, the type at ``keys``, without its guessed keys.
+    """Return ``data_type``, the type at ``keys``, without its guessed keys.
 
     A cast to it leaves their values alone.
     """

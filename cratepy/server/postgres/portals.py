@@ -63,9 +63,9 @@ def decode_parameters(decoders: Sequence[Decoder], values: Sequence[bytes | None
 
 
 def _decode_raw(decode_text: Decoder, data_type: DataType, data: bytes) -> Any:
-    """Decode a text parameter to ``resolve_type_name`` if that loses nothing.
+    """Decode a text parameter to ``data_type`` if that loses nothing.
 
-    Otherwise return the raw value, and leave the decision to the writer.
+    Otherwise return the raw value, which the write path then stores in a widened column or refuses.
     """
     value = read_text(decode_text(data), data_type)
     try:

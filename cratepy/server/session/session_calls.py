@@ -25,7 +25,10 @@ if TYPE_CHECKING:
 
 
 async def run_session_calls(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
-    """Run the plan's query, and replace the encoded arguments in each row with the results of the function calls."""
+    """Run a query that calls functions which executors cannot evaluate, such as ``nextval``.
+
+    The query itself returns each call's arguments as JSON. They are replaced here, row by row, with the call's result.
+    """
     plan = compiled.plan
     assert isinstance(plan, SessionCallsPlan)
     context = session.make_context(compiled, parameters)

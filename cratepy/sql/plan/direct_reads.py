@@ -289,7 +289,7 @@ def _deduplicate_keys(keys: list[tuple[Expression, ...]]) -> tuple[tuple[Express
 
 
 def _needs_index(expression: Expression) -> bool:
-    """Return True if the expression calls ``match`` or ``analyze_knn_match``, which need an index."""
+    """Return True if the expression calls ``match`` or ``knn_match``, which need an index."""
     return any(isinstance(node, Call) and node.function in _INDEX_FUNCTIONS for node in subexpressions(expression))
 
 

@@ -178,7 +178,7 @@ def _rewrite_filter(relation: Filter, subqueries: Subqueries) -> Relation:
 
 
 def _filter_before_knn_match(joined: Relation, subqueries: Subqueries) -> Relation:
-    """Turn a semi or anti join above a ``analyze_knn_match`` into a filter, which the scan applies before it picks k
+    """Turn a semi or anti join above a ``knn_match`` into a filter, which the scan applies before it picks k
     rows.
 
     As a join it would drop some of the k rows afterwards. This needs a single equality with a subquery that can run
@@ -204,7 +204,7 @@ def _filter_before_knn_match(joined: Relation, subqueries: Subqueries) -> Relati
 
 
 def _has_knn_match(relation: Relation) -> bool:
-    """Return True if a scan in the tree has a ``analyze_knn_match``."""
+    """Return True if a scan in the tree has a ``knn_match``."""
     scans = (node for node in operators(relation) if isinstance(node, Scan))
     return any(match.kind == NEAREST for scan in scans for match in scan.matches)
 

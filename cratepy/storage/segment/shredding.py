@@ -230,7 +230,7 @@ def _has_large_doubles(array: pa.Array) -> bool:
 
 
 def _map_elements(lists: pa.Array, parts_of: Callable[[pa.Array], list[pa.Array]]) -> list[pa.Array]:
-    """Apply ``constrained_subcolumns`` to the flattened elements of ``lists``, and regroup each resulting array into
+    """Apply ``parts_of`` to the flattened elements of ``lists``, and regroup each resulting array into
     the same lists.
     """
     first, last = lists.offsets[0].as_py(), lists.offsets[-1].as_py()

@@ -67,8 +67,9 @@ class RepetitionTracker:
         return is_small
 
     def record_alias(self, old_id: int, new_id: int) -> None:
-        """Record that a set operation's column ``new_id`` may be replaced by the expression of a branch's column
-        ``old_id``.
+        """Give a set operation's output column the expression size of a branch's column, if that is the larger one.
+
+        The engine may inline the expression of ``old_id`` wherever ``new_id`` is used.
         """
         old, new = self._columns.get(old_id, _NOT_INLINED), self._columns.get(new_id, _NOT_INLINED)
         self._columns[new_id] = (max(old[0], new[0]), max(old[1], new[1]))

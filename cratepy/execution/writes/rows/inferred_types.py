@@ -71,7 +71,7 @@ class InferredTypeTracker:
         return keys in self._large
 
     def convert_or_widen(self, value: Any, data_type: DataType, keys: Keys = ()) -> tuple[Any, DataType]:
-        """Convert a raw value losslessly, and return it with the type that holds it: ``resolve_type_name`` itself or a
+        """Convert a raw value losslessly, and return it with the type that holds it: ``data_type`` itself or a
         widened type.
 
         Raises ConversionError, naming the column and the value, if the row must be rejected.

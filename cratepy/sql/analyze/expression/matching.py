@@ -1,4 +1,4 @@
-"""Analyzes MATCH and ``analyze_knn_match`` predicates into boolean columns of a scan.
+"""Analyzes MATCH and ``knn_match`` predicates into boolean columns of a scan.
 
 A MATCH over columns of one table becomes a virtual column of that table's scan (``model.plan.relations.TextMatch``).
 Every rule that moves predicates therefore treats it like any other boolean, under OR and NOT, in joins and in
@@ -158,7 +158,7 @@ def _add_fulltext_match(
 
 
 def analyze_knn_match(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
-    """Analyze ``analyze_knn_match(column, vector, k)`` into a virtual column of the table's scan."""
+    """Analyze ``knn_match(column, vector, k)`` into a virtual column of the table's scan."""
     if len(node.arguments) != 3:
         raise SQLParseError("knn_match takes a column, a vector and a number of neighbours")
     column, vector, count = node.arguments
