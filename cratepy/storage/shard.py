@@ -610,13 +610,21 @@ class Shard:
         """Refresh, make the segments durable and trim the translog. Raises DiskFull. Call on a worker thread."""
         self._maintainer.flush()
 
-    def merge(self, *, bytes_min: int = 0, bytes_max: int = limits.MERGE_BYTES_MAX, pause: Pause = no_pause) -> bool:
+    def merge(
+        self,
+        *,
+        bytes_min: int = 0,
+        bytes_max: int = limits.MERGE_BYTES_MAX,
+        pause: Pause = no_pause,
+        is_quiet: bool = False,
+    ) -> bool:
         """Run one merge whose result is within the size range, if the policy wants one. Return False if none was run.
 
-        ``pause`` is called with the size of each block written. Other merges may run concurrently. Raises DiskFull.
-        Call on a worker thread.
+        ``pause`` is called with the size of each block written. ``is_quiet`` says that no more rows are expected, so
+        that even two small segments are merged. Other merges may run concurrently. Raises DiskFull. Call on a worker
+        thread.
         """
-        return self._merger.merge(bytes_min=bytes_min, bytes_max=bytes_max, pause=pause)
+        return self._merger.merge(bytes_min=bytes_min, bytes_max=bytes_max, pause=pause, is_quiet=is_quiet)
 
     def optimize(
         self, max_num_segments: int | None = None, only_expunge_deletes: bool = False, flush: bool = True

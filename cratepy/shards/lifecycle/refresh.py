@@ -12,7 +12,8 @@ general/refresh, sql/statements/create-table "WITH"):
   full is flushed to free its translog's space.
 - ``translog.sync_interval`` (5 s): writes with ``translog.durability`` ASYNC are made durable this often.
 - Small and large merges have one thread each. Small merges run as they come. Large ones run one at a time and are
-  throttled to ``limits.MERGE_BYTES_PER_S``, unless a shard has so many segments that reads suffer.
+  throttled to ``limits.MERGE_BYTES_PER_S``, unless a shard has so many segments that reads suffer. The small segments
+  of a shard without writes for ``limits.SHARD_INACTIVE_S`` are merged however few they are.
 """
 
 from __future__ import annotations
@@ -71,6 +72,8 @@ class DueWork:
     flush: list[Shard] = field(default_factory=list)
     sync: list[Shard] = field(default_factory=list)
     merge: list[Shard] = field(default_factory=list)
+    #: The shards that are no longer written, and may have small segments left over.
+    merge_leftovers: list[Shard] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -127,6 +130,8 @@ class Schedule:
             is_long = shard.translog_bytes > shard.flush_bytes
             if is_long or shard.wants_space or (is_quiet and shard.is_unflushed):
                 due.flush.append(shard)
+            if is_quiet and shard.is_unflushed:
+                due.merge_leftovers.append(shard)
             if shard.wants_merge:
                 due.merge.append(shard)
         sync_s = duration_ms(settings, "translog.sync_interval", limits.TRANSLOG_SYNC_INTERVAL_MS) / 1000
@@ -184,6 +189,7 @@ class Refresher:
                     (self._flush, due.flush),
                     (self._merge_small, due.merge),
                     (self._merge_big, due.merge),
+                    (self._merge_leftovers, due.merge_leftovers),
                 ):
                     for shard in wanted:
                         key = (what.__name__, id(shard))
@@ -227,15 +233,21 @@ class Refresher:
     async def _flush(self, shard: Shard) -> None:
         await self._workers.run_file_io(shard.flush)
 
-    async def _merge_small(self, shard: Shard) -> None:
+    async def _merge_small(self, shard: Shard, *, is_quiet: bool = False) -> None:
         """Merge the shard's small segments until no such merge is left."""
 
         def merge() -> bool:
-            return shard.merge(bytes_max=limits.MERGE_SMALL_BYTES_MAX)
+            return shard.merge(bytes_max=limits.MERGE_SMALL_BYTES_MAX, is_quiet=is_quiet)
 
         # The merged segment may immediately qualify for another merge.
         while await trio.to_thread.run_sync(merge, limiter=self._small_merges):
             continue
+
+    async def _merge_leftovers(self, shard: Shard) -> None:
+        """Merge the small segments of a shard that is no longer written, and flush the result."""
+        await self._flush(shard)  # This makes a segment of the last rows.
+        await self._merge_small(shard, is_quiet=True)
+        await self._flush(shard)
 
     async def _merge_big(self, shard: Shard) -> None:
         """Run one large merge under a rate limit, and flush the shard if it merged anything."""

@@ -88,6 +88,16 @@ def _count_outweighing(run: Sequence[SegmentSize]) -> int:
     return len(run) // 2
 
 
+def choose_leftovers(segments: Sequence[SegmentSize], *, bytes_max: int) -> tuple[int, int] | None:
+    """Return a range of neighbouring segments of the lowest level, however few, or None.
+
+    A shard that is no longer written, such as one of yesterday's partition, would otherwise keep those for good.
+    """
+    levels = [_level(segment.live_bytes) for segment in segments]
+    runs = ((first, _mergeable_end(segments, levels, first, 0, bytes_max)) for first in range(len(segments)))
+    return next(((first, end) for first, end in runs if end - first > 1), None)
+
+
 def choose_compaction(segments: Sequence[SegmentSize], *, bytes_max: int) -> tuple[int, int] | None:
     """Return the next range of segments to rewrite when compacting a read-only shard, or None.
 

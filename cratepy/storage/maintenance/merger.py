@@ -28,6 +28,7 @@ from cratepy.storage.maintenance.merge_policy import (
     SegmentSize,
     choose_compaction,
     choose_expunge,
+    choose_leftovers,
     choose_merge,
     choose_optimize,
 )
@@ -86,8 +87,8 @@ class ShardMerger:
         has_indexes = text_fields(self._core.layout.definition) or indexed_sources(self._core.layout)
         return limits.TEXT_MERGE_BYTES_MAX if has_indexes else limits.MERGE_BYTES_MAX
 
-    def merge(self, *, bytes_min: int, bytes_max: int, pause: Pause) -> bool:
-        """Run the merge that the policy prefers within the size range.
+    def merge(self, *, bytes_min: int, bytes_max: int, pause: Pause, is_quiet: bool = False) -> bool:
+        """Run the merge that the policy prefers within the size range. ``is_quiet`` says that writing has stopped.
 
         Return False if none was run. Raises ShardFailed and DiskFull.
         """
@@ -100,6 +101,8 @@ class ShardMerger:
             sizes = self._sizes(segments)
             layout = core.layout
             choice = self._choose(sizes, bytes_min=bytes_min, bytes_max=bytes_max)
+            if choice is None and is_quiet:
+                choice = choose_leftovers(sizes, bytes_max=bytes_max)
             # Small merges must not delay each other, so they leave building vector indexes to the large ones.
             may_take_long = bytes_max > limits.MERGE_SMALL_BYTES_MAX
             unindexed = self._find_unindexed(segments, sizes)

@@ -98,6 +98,11 @@ def test_an_inactive_shard_is_flushed() -> None:
     assert not schedule.find_due_work(shards, 2 * quiet + 1)[0].flush
 
 
+def test_the_leftover_segments_of_an_inactive_shard_are_merged() -> None:
+    quiet = limits.SHARD_INACTIVE_S
+    assert rounds("merge_leftovers", Shard(), [0.0, quiet - 1, quiet]) == [quiet]
+
+
 def test_asynchronous_writes_are_synced_every_sync_interval() -> None:
     unsynced = Shard(synced_position=5)
     assert rounds("sync", unsynced, [0.0, 4.9, 5.0, 6.0, 9.9, 10.0]) == [5.0, 10.0]

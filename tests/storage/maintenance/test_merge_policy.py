@@ -6,7 +6,13 @@ import random
 from collections.abc import Sequence
 
 from cratepy import limits
-from cratepy.storage.maintenance.merge_policy import SegmentSize, choose_expunge, choose_merge, choose_optimize
+from cratepy.storage.maintenance.merge_policy import (
+    SegmentSize,
+    choose_expunge,
+    choose_leftovers,
+    choose_merge,
+    choose_optimize,
+)
 
 _ROW_BYTES = 100
 
@@ -119,6 +125,12 @@ def test_a_segment_at_the_size_limit_is_rewritten_only_to_remove_deletes() -> No
     assert choose_merge([full, SegmentSize(rows=1_000, deleted=400, size_bytes=limits.MERGE_BYTES_MAX)]) == (1, 2)
     many = SegmentSize(rows=limits.MERGE_ROWS_MAX, deleted=0, size_bytes=1_000)
     assert choose_merge([many] * 20) is None
+
+
+def test_leftovers_are_neighbours_of_the_lowest_level() -> None:
+    large = size(10 * BIG)
+    assert choose_leftovers([large, size(10), large, size(10), size(5)], bytes_max=limits.MERGE_BYTES_MAX) == (3, 5)
+    assert choose_leftovers([large, large, size(10)], bytes_max=limits.MERGE_BYTES_MAX) is None
 
 
 def test_a_smaller_limit_finds_the_small_merges() -> None:

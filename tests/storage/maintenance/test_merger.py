@@ -42,6 +42,14 @@ def test_refreshes_do_not_merge_while_there_are_few_segments(tmp_path: Path) -> 
     shard.close()
 
 
+def test_a_few_small_segments_are_merged_once_the_shard_is_quiet(tmp_path: Path) -> None:
+    shard = shard_of_segments(tmp_path / "s", 3)
+    assert not shard.merge()
+    assert shard.merge(is_quiet=True)
+    assert not shard.merge(is_quiet=True)
+    assert (segment_count(shard), numbers(shard)) == (1, list(range(30)))
+
+
 def test_the_segment_count_stays_bounded_without_background_merges(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
