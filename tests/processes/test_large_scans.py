@@ -176,7 +176,7 @@ def test_all_access_paths_give_the_same_answer(session, duck, sql):
         ("column_index", "SELECT * FROM facts WHERE k = 44"),
         ("row_selection", "SELECT sum(id) FROM logs WHERE level IN ('level 1', 'level 2') AND price > 1.5"),
         ("code_filters", "SELECT sum(id) FROM logs WHERE agent LIKE '%name 1_'"),
-        ("late_reading", "SELECT * FROM facts ORDER BY x LIMIT 5"),
+        ("late_reading", "SELECT * FROM facts ORDER BY s LIMIT 5"),
         ("join_filters", f"SELECT n FROM {FEW} d JOIN {GROUPED.format('k')} f USING (k)"),
     ],
 )

@@ -180,13 +180,16 @@ def forces_optimizations(context: StatementContext) -> bool:
     return settings.get(FORCE_OPTIMIZATIONS) == "on" or not is_open(AccessPath.SHORT_FRAGMENTS, settings)
 
 
-def list_block_rows(scan: Scan, shards: Sequence[Shard], ranges: Sequence[ColumnRange]) -> list[BlockRows]:
+def list_block_rows(
+    scan: Scan, shards: Sequence[Shard], ranges: Sequence[ColumnRange], schema: pa.Schema | None = None
+) -> list[BlockRows]:
     """Return the blocks of a scan whose statistics do not rule out the ranges.
 
-    Raise StaleRouting if a shard and the plan disagree about a column.
+    A caller that lists shard by shard passes the ``schema`` of the scan's columns. Raise StaleRouting if a shard and
+    the plan disagree about a column.
     """
     found: list[BlockRows] = []
-    schema = arrow_schema(output_columns(scan))
+    schema = arrow_schema(output_columns(scan)) if schema is None else schema
     for blocks in [shard.blocks(ranges) for shard in shards]:
         _check_columns(scan, blocks)
         found += [BlockRows(block, scan.columns, schema, number) for number, block in enumerate(blocks, len(found))]

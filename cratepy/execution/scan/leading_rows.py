@@ -33,13 +33,24 @@ from cratepy.functions.evaluate import limit_end
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window, conjuncts
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.relations import Aggregation, Filter, Item, Limit, Relation, Scan, Sort, WindowCalculation
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Filter,
+    Item,
+    Limit,
+    Relation,
+    Scan,
+    Sort,
+    WindowCalculation,
+    output_columns,
+)
 from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.column_cache import take_rows
+from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import TypeKind
 
 if TYPE_CHECKING:
@@ -50,6 +61,9 @@ if TYPE_CHECKING:
 _SPARE_BLOCKS: Final = 4
 #: The memory of a group's value as a Python object, beyond its data.
 _GROUP_BYTES: Final = 64
+
+#: Rows and the rank of each, or None if they were not ranked and so are all kept.
+_RankedRows = tuple[BlockRows, np.ndarray | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +163,7 @@ class _Search:
         self._scan, self._shards, self._ranges, self._context, self._cutoff = scan, shards, ranges, context, cutoff
         #: A heap of (best rank, shard index, first row, block). A shard whose blocks are not listed yet has no block.
         self._waiting: list[tuple[float, int, int, BlockRows | None]] = []
+        self._schema = arrow_schema(output_columns(scan))
         self._selection: RowSelection | None = None
         self._rows_left = _SPARE_BLOCKS * limits.SEGMENT_BLOCK_ROWS
 
@@ -163,15 +178,14 @@ class _Search:
             elif not found and not self._prepare(block):
                 return None
             elif not cutoff.excludes(block.block, bound):
-                is_read = self._rows_left > 0
-                found.append((at, first, self._read(block) if is_read else block, is_read))
+                found.append((at, first, *(self._read(block) if self._rows_left > 0 else (block, None))))
         found.sort(key=lambda one: one[:2])
-        kept = (cutoff.trim(block) if is_read and block.row_count else block for _, _, block, is_read in found)
+        kept = (block if ranks is None else cutoff.trim(block, ranks) for _, _, block, ranks in found)
         return [block for block in kept if block.row_count]
 
     def _list_blocks(self, at: int) -> None:
         self._rows_left += limits.SEGMENT_BLOCK_ROWS
-        for block in list_block_rows(self._scan, [self._shards[at]], self._ranges):
+        for block in list_block_rows(self._scan, [self._shards[at]], self._ranges, self._schema):
             # As a float, the bound of a large integer is rounded like the ranks of the rows.
             heapq.heappush(self._waiting, (float(best_rank(block, self._cutoff.key)), at, block.block.first, block))
 
@@ -185,13 +199,13 @@ class _Search:
                 return False
         return forces_optimizations(self._context) or self._cutoff.is_promising(blocks)
 
-    def _read(self, block: BlockRows) -> BlockRows:
+    def _read(self, block: BlockRows) -> _RankedRows:
         """Return the block's rows that pass the filter and may lead, and move the cutoff up to them."""
         if self._selection is not None:
             self._rows_left -= self._selection.cost_rows(block)
             block = self._selection.select(block)
         self._rows_left -= block.row_count
-        return self._cutoff.add(block) if block.row_count else block
+        return self._cutoff.add(block) if block.row_count else (block, None)
 
 
 class _Cutoff:
@@ -216,7 +230,7 @@ class _Cutoff:
     def excludes(self, block: LiveBlock, bound: float) -> bool:
         return bound > self._rank
 
-    def add(self, block: BlockRows) -> BlockRows:
+    def add(self, block: BlockRows) -> _RankedRows:
         """Move the cutoff up to the block's rows, and return those that are not behind it."""
         ranks = row_ranks(block, self._source, self.key)
         self._best = np.concatenate([self._best, ranks[ranks <= self._rank]])
@@ -225,9 +239,9 @@ class _Cutoff:
             self._rank = float(self._best[-1])
         return _drop_behind(block, ranks, self._rank)
 
-    def trim(self, block: BlockRows) -> BlockRows:
-        """Return the block's rows that are not behind the cutoff."""
-        return _drop_behind(block, row_ranks(block, self._source, self.key), self._rank)
+    def trim(self, block: BlockRows, ranks: np.ndarray) -> BlockRows:
+        """Return the rows from :meth:`add` that are not behind the final cutoff."""
+        return _drop_behind(block, ranks, self._rank)[0]
 
 
 class _GroupCutoffs:
@@ -254,9 +268,9 @@ class _GroupCutoffs:
         groups = self._list_groups(block)
         return groups is not None and max(map(self._ranks.get, groups[1], repeat(math.inf))) < bound
 
-    def add(self, block: BlockRows) -> BlockRows:
+    def add(self, block: BlockRows) -> _RankedRows:
         if (groups := self._list_groups(block.block)) is None:
-            return block
+            return block, None
         if block.positions is None:
             name = f"leaders {self._groups} {self.key.is_descending} {self.key.nulls_first}"
             block = block.with_positions(
@@ -268,11 +282,10 @@ class _GroupCutoffs:
         self._ranks.update(zip(groups[1], cutoffs.tolist(), strict=True))
         return _drop_behind(block, ranks, cutoffs.take(numbers))
 
-    def trim(self, block: BlockRows) -> BlockRows:
-        if (groups := self._list_groups(block.block)) is None:
-            return block
-        cutoffs = self._cutoffs_of(groups[1]).take(groups[0].take(block.positions))
-        return _drop_behind(block, row_ranks(block, self._source, self.key), cutoffs)
+    def trim(self, block: BlockRows, ranks: np.ndarray) -> BlockRows:
+        groups = self._list_groups(block.block)
+        assert groups is not None, "the rows were ranked"
+        return _drop_behind(block, ranks, self._cutoffs_of(groups[1]).take(groups[0].take(block.positions)))[0]
 
     def _cutoffs_of(self, values: Sequence[Any]) -> np.ndarray:
         return np.fromiter(map(self._ranks.get, values, repeat(math.inf)), float, len(values))
@@ -311,6 +324,7 @@ def _group_rows(block: LiveBlock, sources: Sequence[str]) -> tuple[tuple[np.ndar
     return (numbers, lists[0] if len(lists) == 1 else list(zip(*lists, strict=True))), size
 
 
-def _drop_behind(block: BlockRows, ranks: np.ndarray, cutoff: float | np.ndarray) -> BlockRows:
-    """Return the block's rows that do not rank behind the cutoff. A rank of NaN never does."""
-    return block.take(np.flatnonzero(~(ranks > cutoff)))
+def _drop_behind(block: BlockRows, ranks: np.ndarray, cutoff: float | np.ndarray) -> tuple[BlockRows, np.ndarray]:
+    """Return the block's rows that do not rank behind the cutoff, and their ranks. A rank of NaN never does."""
+    (kept,) = (~(ranks > cutoff)).nonzero()
+    return block.take(kept), ranks.take(kept)
