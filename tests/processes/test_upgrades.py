@@ -11,6 +11,7 @@ All fixtures were made by killing the nodes.
 - ``nodes_7``: sketches of distinct values.
 - ``nodes_8``: marked guessed types, integers of widened columns in a segment and in the translog, and kept conflicting
   values.
+- ``nodes_9``: a translog of format 2, with compressed records and a tuple row that holds an object.
 """
 
 from __future__ import annotations
@@ -173,3 +174,14 @@ def test_guessed_types_stay_guessed_and_widened_columns_keep_their_integers(tmp_
             [None, {"http.status": "timeout"}],
             [None, {"http.status": False}],
         ]
+
+
+def test_compressed_records_and_tuple_rows_with_objects_are_replayed(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_9.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    with cluster:
+        wait_until_green(node)
+        node.sql("REFRESH TABLE t")
+        rows = [[n, {"host": f"web-{n % 3}", "note": "wide " * 40}, f"web-{n % 3}"] for n in range(751)]
+        assert node.sql("SELECT id, o, o['host'] FROM t ORDER BY id")["rows"] == rows
