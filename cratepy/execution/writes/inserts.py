@@ -225,6 +225,7 @@ class InsertExecutor:
             return []
         if plan.query is not None:
             return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
+        definition = definition_of(self._cluster, plan.table_uuid, plan.table)
         if len(parameter_rows) == 1:
             single = context.with_parameters(parameter_rows[0])
             try:
@@ -236,7 +237,6 @@ class InsertExecutor:
         width = len(plan.columns_data[0]) if plan.columns_data is not None else len(plan.rows or ())
         count = width * len(parameter_rows)
         program = insert_program(plan)
-        definition = definition_of(self._cluster, plan.table_uuid, plan.table)
         read = partial(self._read_bulk, plan, context, parameter_rows, stops_at_error)
         refuses_duplicates = plan.conflict is None and bool(definition.primary_key)
         # A completed row can fail only on a duplicate key, so keys are checked before any row is written.

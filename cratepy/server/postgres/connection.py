@@ -11,7 +11,6 @@ without waking the connection's task (:mod:`cratepy.server.postgres.fast_path`).
 
 from __future__ import annotations
 
-import contextlib
 import logging
 from collections.abc import Sequence
 from typing import assert_never
@@ -151,12 +150,10 @@ class PostgresConnection:
         """Wait for more bytes. In a batch, also take what else has arrived, because each piece has a fixed cost."""
         client = self._client
         pieces = [await client.receive()]
-        # A client that has gone is noticed at the next call, after these bytes have been handled.
-        with contextlib.suppress(ClientGone):
-            while self._batch is not None and client.may_have_more and len(pieces) < limits.PG_BATCH_READS_MAX:
-                if (data := client.receive_nowait()) is None:
-                    break
-                pieces.append(data)
+        while self._batch is not None and client.may_have_more and len(pieces) < limits.PG_BATCH_READS_MAX:
+            if (data := client.receive_nowait()) is None:
+                break
+            pieces.append(data)
         return b"".join(pieces)
 
     async def send_shutdown_error(self) -> None:
