@@ -173,6 +173,9 @@ class _PrunerBuilder:
                     or self._build_comparison(_MIRRORED[function], other, one)
                     or self._build_by_evaluation(expression)
                 )
+            case InList(operand=operand, items=items) if as_time_bucket(operand):
+                choices = (self._build_comparison("op_=", operand, item) for item in items)
+                return _combine_or(choices) or self._build_by_evaluation(expression)
             case InList(operand=operand, items=items):
                 return self._build_in_list(
                     operand, [self._constant_value(item) for item in items]

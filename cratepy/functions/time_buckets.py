@@ -1,11 +1,12 @@
 """Relates a time bucket, such as ``date_trunc('hour', ts)``, ``date_bin(…)`` or ``ts::date``, to its column.
 
 A comparison of the bucket with a constant implies bounds for the column, by which partitions and blocks are skipped.
+The column as a number of seconds or milliseconds, and the column plus an interval, count as very short buckets.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import evaluate_expression
@@ -13,7 +14,13 @@ from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Liter
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.records import dataclass
 from cratepy.types.data_types import TypeKind
-from cratepy.types.temporal import TICKS_PER_DAY, TICKS_PER_HOUR, TICKS_PER_MINUTE, TICKS_PER_SECOND
+from cratepy.types.temporal import (
+    TICKS_PER_DAY,
+    TICKS_PER_HOUR,
+    TICKS_PER_MILLISECOND,
+    TICKS_PER_MINUTE,
+    TICKS_PER_SECOND,
+)
 
 #: The length of the longest bucket of each unit.
 _UNIT_TICKS: Final = {
@@ -27,6 +34,8 @@ _UNIT_TICKS: Final = {
 }
 #: No time zone has changed its offset by more than this at once.
 _ZONE_CHANGE_TICKS_MAX: Final = TICKS_PER_DAY
+#: Larger values, and NaN, give no bounds: a float no longer counts every unit.
+_COMPARED_VALUE_MAX: Final = 2**53
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,15 +47,21 @@ class TimeBucket:
     width: int
     #: If True, the bucket may decrease as the column grows, and may be longer or start later, when clocks change.
     has_zone: bool = False
+    #: Set if the expression only rescales and shifts the column: the ticks in one of its units, and those that it adds.
+    linear: tuple[int, int] | None = None
 
-    def column_bounds(self, operator: str, value: int) -> tuple[int | None, int | None]:
+    def column_bounds(self, operator: str, value: Any) -> tuple[int | None, int | None]:
         """Return inclusive bounds of the column in the rows where ``bucket <operator> value``. None is unbounded."""
+        if not isinstance(value, int | float) or not abs(value) < _COMPARED_VALUE_MAX:
+            return None, None
         slack = _ZONE_CHANGE_TICKS_MAX if self.has_zone else 0
+        if self.linear is not None:
+            value, slack = round(value * self.linear[0]) - self.linear[1], self.width
         low = value - slack if operator in ("op_=", "op_>", "op_>=") else None
         if operator not in ("op_=", "op_<", "op_<="):
             return low, None
         last = value - 1 if operator == "op_<" else value
-        if not self.has_zone:
+        if not slack:
             try:
                 last = evaluate_expression(self.expression, {self.column.id: last}, NO_STATEMENT)
             except CrateError:
@@ -56,7 +71,7 @@ class TimeBucket:
 
 def as_time_bucket(expression: Expression) -> TimeBucket | None:
     """Return the expression as a time bucket of a column, or None if it is something else."""
-    has_zone = False
+    has_zone, linear = False, None
     match inner := _without_widening(expression):
         case Call("date_trunc", (Literal(str(unit)), *zone, argument)) if all(isinstance(z, Literal) for z in zone):
             width, has_zone = _UNIT_TICKS.get(unit.lower(), 0), bool(zone)
@@ -64,12 +79,18 @@ def as_time_bucket(expression: Expression) -> TimeBucket | None:
             width = abs(days * TICKS_PER_DAY + ticks)
         case Cast(argument, is_try=False) if inner.type.kind == TypeKind.DATE:
             width = TICKS_PER_DAY
+        case Cast(argument, is_try=False) if inner.type.kind == TypeKind.BIGINT and argument.type.is_timestamp:
+            width, linear = TICKS_PER_MILLISECOND, (TICKS_PER_MILLISECOND, 0)
+        case Call("extract_epoch", (argument,)):
+            width, linear = TICKS_PER_SECOND, (TICKS_PER_SECOND, 0)
+        case Call("op_+" | "op_-" as sign, (argument, Literal([0, days, ticks]))) if inner.type.is_timestamp:
+            width, linear = 1, (1, (days * TICKS_PER_DAY + ticks) * (1 if sign == "op_+" else -1))
         case _:
             return None
     column = _without_widening(argument)
     if not width or not isinstance(column, Column) or not column.type.is_timestamp:
         return None
-    return TimeBucket(expression, column, width, has_zone)
+    return TimeBucket(expression, column, width, has_zone, linear)
 
 
 def _without_widening(expression: Expression) -> Expression:

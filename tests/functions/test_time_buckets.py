@@ -38,6 +38,10 @@ BUCKETS = [
         *(f"date_trunc('{unit}', 'Pacific/Apia', ts)" for unit in ("hour", "day", "month")),
         "date_bin('7 hours'::interval, ts, 12345)",
         "ts::date",
+        "ts::bigint",
+        "extract(epoch FROM ts)",
+        "(ts + interval '1 day 2 hours')",
+        "(ts - interval '5 minutes')",
         "ts::timestamp::date::timestamptz",
     )
 ]

@@ -199,6 +199,8 @@ class _ConstraintBuilder:
                 return self._from_like(column, pattern, escape)
             case Call(function="op_any_=", arguments=(operand, array)):
                 return self._from_in_list(operand, self._elements(array), is_negated=is_negated)
+            case InList(operand=operand, items=items) if items and not is_negated and as_time_bucket(operand):
+                return reduce(_combine_or, (self._from_comparison("op_=", operand, item) for item in items))
             case InList(operand=operand, items=items):
                 return self._from_in_list(operand, self._try_evaluate(items), is_negated=is_negated)
             case Column(id=key, type=DataType(kind=TypeKind.BOOLEAN)) if key in self._sources:
