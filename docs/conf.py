@@ -16,7 +16,7 @@ from sphinx.application import Sphinx
 project = html_title = "cratepy"
 extensions = ["myst_parser"]
 root_doc = "README"
-include_patterns = ["README.md", "CHANGELOG.md", "docs/**"]
+include_patterns = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs/**"]
 exclude_patterns = [".*", "build", "data", "**/node_modules"]
 myst_heading_anchors = 4
 myst_enable_extensions = ["strikethrough"]
@@ -56,6 +56,7 @@ def _add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
     for folder, caption in SECTIONS.items():
         pages = [name for name in ordered if name in app.env.found_docs and name.rpartition("/")[0] == folder]
         source[0] += _toctree(caption, pages)
+    source[0] += _toctree("Development", ["CONTRIBUTING"])
     source[0] += _toctree("Releases", ["CHANGELOG"])
 
 
