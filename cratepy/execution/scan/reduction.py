@@ -1,14 +1,15 @@
 """Scan reduction: before a fragment runs, determines which rows of its large scans it needs, so that only those are
 read.
 
-- Filters are evaluated on dictionary codes (:mod:`code_filters`), and strings are grouped by their codes
-  (:mod:`code_groups`).
-- ``min`` and ``max`` over a table read only the blocks with the best statistics (:mod:`block_ranks`).
+- Filters are evaluated on dictionary codes (:mod:`dictionary_filters`), and strings are grouped by their codes
+  (:mod:`dictionary_groups`).
+- ``min`` and ``max`` over a table read only the blocks with the best statistics (:mod:`top_k_pruning`).
 - An aggregation that occurs twice in the statement is computed once.
-- The smaller side of a join runs first and is kept. Its keys filter the scans of the other side (:mod:`join_filters`).
-- ORDER BY with LIMIT, and filters on wide rows, use late materialization (:mod:`late_reading`).
+- The smaller side of a join runs first and is kept. Its keys filter the scans of the other side
+  (:mod:`runtime_filters`).
+- ORDER BY with LIMIT, and filters on wide rows, use late materialization (:mod:`late_materialization`).
 
-Each step runs as a small fragment in the same engine (:mod:`early_steps`).
+Each step runs as a small fragment in the same engine (:mod:`pre_execution`).
 """
 
 from __future__ import annotations
