@@ -31,7 +31,7 @@ _RULE: Final = re.compile(r"auth\.host_based\.config\.([^.]+)\.([^.]+)")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Client:
-    """The properties of a client that rules match on. ``address`` is empty for a local socket without an address."""
+    """The properties of a client that rules match on. ``address`` is empty only for a Unix socket."""
 
     user: str
     address: str

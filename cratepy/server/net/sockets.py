@@ -69,11 +69,12 @@ class ClientGone(Exception):
 
 
 def _peer_address(client: socket.socket) -> str:
-    """Return the client's IP address, or an empty string if it has none or has already disconnected."""
-    try:
-        name = client.getpeername()
-    except OSError:
-        return ""
+    """Return the client's IP address, or an empty string for a Unix socket.
+
+    Raise OSError if the address cannot be read. Such a client must not be served, because host-based authentication
+    takes a client without an address to be local.
+    """
+    name = client.getpeername()
     return str(name[0]) if isinstance(name, tuple) else ""
 
 
@@ -88,7 +89,8 @@ def open_client(client: socket.socket, poll: ClientPoll) -> ClientSocket | None:
             client.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         return ClientSocket(client, poll)
     except OSError as error:
-        _log.warning("a client's connection could not be used: %s", error)
+        if error.errno != errno.ENOTCONN:  # Health checks often reset their connections at once.
+            _log.warning("a client's connection could not be used: %s", error)
         client.close()
         return None
 
