@@ -143,3 +143,29 @@ def test_an_invalid_copy_is_rejected_before_any_row_is_sent(
 def test_copy_to_stdout_is_rejected_over_http(node: Node) -> None:
     with pytest.raises(SqlError, match="need a client that speaks PostgreSQL's protocol"):
         node.sql("COPY sys.cluster TO STDOUT")
+
+
+def test_a_partition_clause_selects_the_rows_sent_and_is_refused_for_rows_received(
+    client: psycopg.Connection[Any],
+) -> None:
+    client.execute(
+        "CREATE TABLE parted (id INT, day TIMESTAMPTZ, ok BOOLEAN, o OBJECT AS (k TEXT))"
+        " CLUSTERED INTO 1 SHARDS PARTITIONED BY (day, ok, o['k'])"
+    )
+    client.execute(
+        "INSERT INTO parted VALUES (1, '2024-05-01', true, {k = 'it''s'}), (2, '2024-05-02', true, {k = 'it''s'}),"
+        " (3, NULL, false, {k = 'x'})"
+    )
+    client.execute("REFRESH TABLE parted")
+
+    def export(values: str) -> list[Any]:
+        with client.cursor().copy(f"COPY parted PARTITION ({values}) (id) TO STDOUT") as copy:
+            return list(copy.rows())
+
+    assert export("ok = true, day = '2024-05-02', o['k'] = 'it''s'") == [("2",)]
+    assert export("day = NULL, ok = false, o['k'] = 'x'") == [("3",)]
+    with pytest.raises(psycopg.Error, match="No partition"):
+        export("day = NULL, ok = true, o['k'] = 'x'")
+    with pytest.raises(psycopg.Error, match="does not support PARTITION"):
+        client.execute("COPY parted PARTITION (day = NULL, ok = false, o['k'] = 'x') FROM STDIN")
+    client.execute("DROP TABLE parted")

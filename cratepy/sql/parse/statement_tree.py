@@ -235,6 +235,7 @@ class CopyStreamNode(msgspec.Struct, frozen=True, kw_only=True):
     """A COPY … FROM STDIN or TO STDOUT of a table, or of a query given by its text."""
 
     name: tuple[str, ...] = ()
+    partition: PartitionClause = ()
     columns: tuple[str, ...] | None = None
     query: str | None = None
     is_from_client: bool = False

@@ -13,10 +13,13 @@ import msgspec
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.model.plan.plans import CopyStreamPlan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.dml.targets import target_names
+from cratepy.sql.analyze.expression.partition_clause import partition_uuid, partition_values
 from cratepy.sql.parse import statement_tree, tree
 
 _ALL: Final = ("*",)
@@ -42,7 +45,13 @@ def analyze_copy_stream(context: Context, node: statement_tree.CopyStreamNode) -
     if not node.is_from_client:
         columns = "*" if node.columns is None else ", ".join(map(quoted_name, node.columns))
         text = f"SELECT {columns} FROM {quoted_name(*node.name)}"
+        if node.partition:
+            text += f" WHERE {_format_partition_condition(context, node)}"
         return CopyStreamPlan(statement=text, is_from_client=False, format=copy_format)
+    if node.partition:
+        raise UnsupportedFeature(
+            "COPY FROM STDIN does not support PARTITION. Omit it: each row goes to the partition that its values name"
+        )
     table = context.catalog.table(node.name, "INSERT")
     if node.columns is None:
         names = tuple(column.name for column in table.columns if column.generated_sql is None)
@@ -65,6 +74,18 @@ def analyze_copy_stream(context: Context, node: statement_tree.CopyStreamNode) -
         columns=names,
         table=table.name.name,
     )
+
+
+def _format_partition_condition(context: Context, node: statement_tree.CopyStreamNode) -> str:
+    """Return the SQL condition that selects the rows of the named partition. Raise PartitionUnknown if it is absent."""
+    table = context.catalog.table(node.name, "COPY TO")
+    partition_uuid(context, table, node.partition)
+    conditions = []
+    for name, value in zip(table.partitioned_by, partition_values(context, table, node.partition), strict=True):
+        base, keys = split_path(name)
+        column = quoted_name(base) + "".join(f"[{quote_literal(key)}]" for key in keys)
+        conditions.append(f"{column} IS NULL" if value is None else f"{column} = {quote_literal(value)}")
+    return " AND ".join(conditions)
 
 
 def _parse_format_options(node: statement_tree.CopyStreamNode) -> CopyFormat:

@@ -39,7 +39,7 @@ def parse_copy(cursor: Cursor) -> Statement:
         cursor.expect(")")
     if cursor.key in ("to", "where"):
         if _goes_to_client(cursor):
-            return _parse_copy_to_client(cursor, name, columns_start, is_binary=is_binary)
+            return _parse_copy_to_client(cursor, name, partition, columns_start, is_binary=is_binary)
         where = parse_expression(cursor) if cursor.take("where") else None
         return _parse_copy_to(cursor, name=name, partition=partition, columns=written, where=where)
     columns = None
@@ -49,7 +49,11 @@ def parse_copy(cursor: Cursor) -> Statement:
     cursor.expect("from")
     if cursor.take("stdin"):
         return statement_tree.CopyStreamNode(
-            name=name, columns=columns, is_from_client=True, options=_parse_stream_options(cursor, is_binary=is_binary)
+            name=name,
+            partition=partition,
+            columns=columns,
+            is_from_client=True,
+            options=_parse_stream_options(cursor, is_binary=is_binary),
         )
     source = parse_expression(cursor)
     options = parse_settings(cursor) if cursor.take("with") else ()
@@ -102,14 +106,21 @@ def _goes_to_client(cursor: Cursor) -> bool:
     return cursor.key == "to" and cursor.peek() == "stdout"
 
 
-def _parse_copy_to_client(cursor: Cursor, name: tuple[str, ...], columns_start: int, *, is_binary: bool) -> Statement:
+def _parse_copy_to_client(
+    cursor: Cursor,
+    name: tuple[str, ...],
+    partition: statement_tree.PartitionClause,
+    columns_start: int,
+    *,
+    is_binary: bool,
+) -> Statement:
     """Parse ``[(columns)] TO STDOUT [options]`` of a table, rereading the columns from ``columns_start``."""
     cursor.rewind(columns_start)
     columns = _parse_column_names(cursor) if cursor.take("(") else None
     cursor.expect("to")
     cursor.expect("stdout")
     return statement_tree.CopyStreamNode(
-        name=name, columns=columns, options=_parse_stream_options(cursor, is_binary=is_binary)
+        name=name, partition=partition, columns=columns, options=_parse_stream_options(cursor, is_binary=is_binary)
     )
 
 
