@@ -333,9 +333,7 @@ def _scalar_table(context: Context, table: tree.FunctionTable, a: ExpressionAnal
         raise UnsupportedFeature("WITH ORDINALITY needs a table function")
     value = a.analyze(call)
     column = OutputColumn(context.next_id(), table.alias or output_name(call), value.type)
-    relation: Relation = Project(empty_row(), (Item(column.id, column.name, value),))
-    for apply in a.applies:
-        relation = Project(with_applies(empty_row(), [apply]), (Item(column.id, column.name, value),))
+    relation = Project(with_applies(empty_row(), a.applies), (Item(column.id, column.name, value),))
     alias = table.alias if table.alias is not None else column.name
     source = _make_derived_source(relation, (column,), alias, None, table.columns)
     source.is_function = True
