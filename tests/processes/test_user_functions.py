@@ -109,3 +109,14 @@ def test_a_function_has_no_files_sockets_or_processes(node, tmp_path):
 def test_a_source_that_lacks_the_function_is_refused_at_creation(node):
     with pytest.raises(SqlError, match="defines no function named"):
         define(node, "named() RETURNS text", "function other() {}")
+
+
+@pytest.mark.parametrize("use", ["v bigint CHECK (own.kept(v) > 0)", "o OBJECT AS (v bigint DEFAULT own.kept(1))"])
+def test_a_function_that_a_table_uses_keeps_its_result_type(node, use):
+    source = "def kept(x): return x"
+    define(node, "kept(bigint) RETURNS bigint", source)
+    node.sql(f"CREATE TABLE own.uses ({use}) CLUSTERED INTO 1 SHARDS")
+    with pytest.raises(SqlError, match="another result type"):
+        define(node, "kept(bigint) RETURNS text", source)
+    node.sql("DROP TABLE own.uses")
+    define(node, "kept(bigint) RETURNS text", source)

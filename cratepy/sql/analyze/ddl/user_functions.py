@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import textwrap
-from typing import TYPE_CHECKING
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, UserFunctionUnknown
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.model.catalog.names import check_relation_name
 from cratepy.model.cluster.commands import Command, DropObjects, PutObjects
+from cratepy.model.cluster.dependencies import find_dependents
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.parse.statement_tree import FunctionNode
 from cratepy.types.data_types import DataType
-
-if TYPE_CHECKING:
-    pass
 
 
 def analyze_function_ddl(context: Context, node: FunctionNode) -> Command:
@@ -44,23 +41,14 @@ def analyze_function_ddl(context: Context, node: FunctionNode) -> Command:
         is_aggregate=node.is_aggregate,
     )
     for known in context.catalog.functions((name.schema, name.name)):
+        changes_result = known.key == function.key and known.result != function.result
         if known.is_aggregate != function.is_aggregate or (
-            known.key == function.key and known.result != function.result and _is_used_by_table(context, known)
+            changes_result and any(find_dependents(context.catalog.state, known))
         ):
             raise SQLParseError(
                 f"The {known.key} already exists as another kind of function or with another result type; drop it first"
             )
     return PutObjects(objects=(function,), if_exists="replace" if node.is_optional else "fail")
-
-
-def _is_used_by_table(context: Context, function: UserFunction) -> bool:
-    """Return True if a generated column or a default of any table calls the function."""
-    tables = context.catalog.state.tables.values()
-    return any(
-        function.sql_name in (c.generated_sql or c.default_sql or "")
-        for table in tables
-        for c in table.definition.columns
-    )
 
 
 def _drop_function(context: Context, node: FunctionNode, parameters: tuple[DataType, ...]) -> Command:
