@@ -11,7 +11,7 @@ import itertools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.errors import RowOverflow, SQLParseError, UnsupportedFeature
 from cratepy.functions.catalog.keywords import KEYWORDS
 from cratepy.functions.scalar.arrays import element_of, flatten_array
 from cratepy.functions.scalar.operators import array_depth
@@ -88,8 +88,11 @@ def _timestamp_series(start: int, stop: int, step: list[int]) -> Iterator[Row]:
     value = start
     while value <= stop if direction > 0 else value >= stop:
         yield (value,)
-        # Add each step to the previous value, as PostgreSQL does: 31 January, 29 February, 29 March.
-        value = intervals.add_to_timestamp(value, step)
+        try:
+            # Add each step to the previous value, as PostgreSQL does: 31 January, 29 February, 29 March.
+            value = intervals.add_to_timestamp(value, step)
+        except RowOverflow:
+            return  # The next value is beyond every timestamp, and so beyond ``stop``.
 
 
 def _generate_subscripts(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:

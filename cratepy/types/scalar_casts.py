@@ -27,8 +27,10 @@ from cratepy.types.data_types import (
 from cratepy.types.float_format import float_text
 from cratepy.types.parsing import Unparsable
 from cratepy.types.temporal import (
+    FLOAT_SECONDS_MAX,
     MICROS_PER_TICK,
     TICKS_PER_DAY,
+    TICKS_PER_MILLISECOND,
     TICKS_PER_SECOND,
 )
 from cratepy.types.values import DATE_DAYS_MAX, DECIMAL_CONTEXT, INTEGER_RANGES, decimal_of, float32, numeric_text
@@ -114,6 +116,13 @@ def fit_numeric(number: decimal.Decimal, target: DataType) -> str:
     return numeric_text(number, target if target.scale is not None else None)
 
 
+def ticks_of_float(number: float) -> int:
+    """Return the time that a finite float means: seconds since 1970, or milliseconds if it is too large for that."""
+    if abs(number) < FLOAT_SECONDS_MAX:
+        return math.floor(decimal.Decimal(repr(number)) * TICKS_PER_SECOND)
+    return math.floor(number) * TICKS_PER_MILLISECOND
+
+
 def to_timestamp(value: Any, source: DataType, target: DataType) -> int:
     """Cast a value to a timestamp in ticks since 1970. A float counts seconds, any other number ticks."""
     if source.kind in CHARACTER_KINDS:
@@ -121,7 +130,7 @@ def to_timestamp(value: Any, source: DataType, target: DataType) -> int:
     if source.kind in FLOAT_KINDS:
         if math.isnan(value) or math.isinf(value):
             raise Unparsable(str(value))
-        return parsing.check_int64(math.floor(decimal.Decimal(repr(value)) * TICKS_PER_SECOND))
+        return parsing.check_int64(ticks_of_float(value))
     if source.kind in NUMERIC_KINDS or source.kind in DATETIME_KINDS:
         return parsing.check_int64(_truncate_to_integer(value, source))
     raise Unparsable(str(value))

@@ -22,6 +22,8 @@ TICKS_PER_MILLISECOND: Final = TICKS_PER_SECOND // 1000
 TICKS_PER_MINUTE: Final = 60 * TICKS_PER_SECOND
 TICKS_PER_HOUR: Final = 60 * TICKS_PER_MINUTE
 TICKS_PER_DAY: Final = 24 * TICKS_PER_HOUR
+#: The start of the year 10000 in seconds. As a time, a float this large counts milliseconds instead of seconds.
+FLOAT_SECONDS_MAX: Final = 253_402_300_800
 #: Intervals are compared and divided as if every month had this many days.
 DAYS_PER_MONTH: Final = 30
 MICROS_PER_TICK: Final = 1_000_000 // TICKS_PER_SECOND

@@ -8,9 +8,7 @@ scalar.DateTruncFunction: weeks are ISO weeks that start on Monday, and the days
 from __future__ import annotations
 
 import datetime
-import decimal
 import functools
-import math
 import re
 import zoneinfo
 from collections.abc import Callable
@@ -25,6 +23,7 @@ from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types import intervals
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.scalar_casts import ticks_of_float
 from cratepy.types.temporal import (
     MICROS_PER_TICK,
     TICKS_PER_DAY,
@@ -40,8 +39,6 @@ from cratepy.types.temporal import (
 )
 from cratepy.types.values import checked_integer
 
-#: The start of the year 10000 in seconds. A float this large that is compared with a timestamp means milliseconds.
-FLOAT_SECONDS_MAX: Final = 253_402_300_800
 _EPOCH_WEEKDAY: Final = 3  # 1970-01-01 was a Thursday; Monday is 0.
 _YEAR_S: Final = 31_557_600  # PostgreSQL's 365.25 days.
 _MONTH_S: Final = 2_592_000
@@ -320,10 +317,8 @@ def _time_of_float(number: Any) -> Any:
     """Return the time that a float, or each float of an array, means when it is compared with a time."""
     if isinstance(number, list):
         return [None if item is None else _time_of_float(item) for item in number]
-    if abs(number) < FLOAT_SECONDS_MAX:
-        return math.floor(decimal.Decimal(repr(number)) * TICKS_PER_SECOND)
     # NaN is greater than every number.
-    return math.floor(max(-(2**63), number)) if number < 2**63 else 2**63 - 1
+    return ticks_of_float(max(-(2.0**63), number)) if number < 2**63 else 2**63 - 1
 
 
 def _timezone_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[str, int], int]:

@@ -12,13 +12,12 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.errors import ConversionError
-from cratepy.functions.scalar.datetimes import FLOAT_SECONDS_MAX
 from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal, Window
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ, DataType, TypeKind, array_of, innermost
-from cratepy.types.temporal import TICKS_PER_DAY
+from cratepy.types.temporal import FLOAT_SECONDS_MAX, TICKS_PER_DAY
 
 _FLOATS: Final = (TypeKind.REAL, TypeKind.DOUBLE)
 
