@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.errors import CrateError, RowOverflow
+from cratepy.errors import CrateError, RowOverflow, SQLParseError
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, with_batch_check
 from cratepy.execution.engine.partitioning import take
 from cratepy.functions.kernel_utils import PartialResult, is_repeated, value_codes
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
-from cratepy.types.data_types import DataType, TypeKind, decimal_digits
+from cratepy.types.data_types import DataType, TypeKind, decimal_digits, innermost
 from cratepy.types.memory_checks import batch_bytes_max
 from cratepy.types.value_sizes import value_bytes
 
@@ -103,6 +103,10 @@ def encode_values(values: list[Any], data_type: DataType, *, at_rest: bool = Fal
     try:
         return to_arrow(held, data_type, for_storage=at_rest)
     except (pa.ArrowInvalid, OverflowError) as error:
+        if innermost(data_type).kind == TypeKind.UNDEFINED:
+            raise SQLParseError(
+                "Cannot determine the type of an argument with values of mixed types; cast it"
+            ) from error
         raise RowOverflow(f"value out of range of type {data_type.name}") from error
 
 

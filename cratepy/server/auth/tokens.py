@@ -143,7 +143,7 @@ class TokenChecker:
                 )
             return IssuerKeys(_parse_key_set(body), now, now + max(max_age_s, limits.ISSUER_PAUSE_S))
         except (OSError, ValueError, trio.TooSlowError, msgspec.DecodeError) as error:
-            log.warning("the keys of token issuer %s cannot be read: %s", issuer, error or "it is too slow")
+            log.warning("the keys of token issuer %s cannot be read: %s", issuer, str(error) or "it is too slow")
         known, now = self._keys.get(issuer), self._clock.monotonic()
         if known is not None and known.by_id and now < known.until:
             return IssuerKeys(known.by_id, now, known.until)

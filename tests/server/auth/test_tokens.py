@@ -154,3 +154,12 @@ def test_a_broken_response_from_the_issuer_rejects_the_token(reply: bytes) -> No
         with pytest.raises(Unauthorized, match="has not signed it"):
             _check(_authenticator(broken, FakeClock()), _token(broken))
         thread.join()
+
+
+def test_a_download_that_times_out_is_logged_with_a_reason(
+    issuer: Issuer, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(limits, "ISSUER_WAIT_S", 0)
+    with pytest.raises(Unauthorized):
+        _check(_authenticator(issuer, FakeClock()), _token(issuer))
+    assert caplog.messages == [f"the keys of token issuer {issuer.address} cannot be read: it is too slow"]

@@ -354,6 +354,7 @@ def _split_block(parsed: ParsedBlock, rows_max: int) -> Iterator[ParsedBlock]:
             lambda row, start=start: parsed.line_of(start + row),  # type: ignore[misc]
             {row - start: error for row, error in parsed.errors.items() if start <= row < end},
             {name: [row - start for row in rows if start <= row < end] for name, rows in parsed.absent.items()},
+            failed_columns={row - start: name for row, name in parsed.failed_columns.items() if start <= row < end},
         )
 
 

@@ -393,3 +393,16 @@ def test_unknown_parquet_columns_are_added_to_a_dynamic_table(tmp_path: Path) ->
             assert cluster.rows(("c1", "c4", "c5", "c6['k']")) == [(1, 1.5, ["a"], 1), (2, None, [], None)]
 
     trio.run(main)
+
+
+def test_an_error_in_a_split_block_names_its_column(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "WRITE_BATCH_ROWS", 2)
+    monkeypatch.setattr(limits, "WRITE_BATCHES_IN_FLIGHT_MAX", 1)
+
+    async def main() -> None:
+        async with open_cluster(tmp_path, table((ID, column(2, "n", INTEGER)))) as cluster:
+            path = write(tmp_path, "split.csv", "id,n\n1,1\n2,2\n3,3\n4,four\n5,5\n")
+            error = await error_of(copy(cluster, path, fail_fast=True))
+            assert "line 5, column n" in error.message
+
+    trio.run(main)
