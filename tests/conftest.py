@@ -14,8 +14,8 @@ import pytest
 from hypothesis import settings
 
 # Use the same examples in every run, so that a failure means a change. HYPOTHESIS_PROFILE=default searches for new
-# ones.
-settings.register_profile("seeded", derandomize=True)
+# ones. There is no deadline, because tests never assert on time.
+settings.register_profile("seeded", derandomize=True, deadline=None)
 if "HYPOTHESIS_PROFILE" not in os.environ:
     settings.load_profile("seeded")
 
