@@ -22,7 +22,6 @@ import pyarrow as pa
 from cratepy.errors import ConversionError, CrateError, ValueConversionError
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.value_lengths import make_character_padder, make_text_checker
-from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.parameter_columns import ParameterColumn
 from cratepy.model.plan.plans import StatementContext
@@ -146,7 +145,7 @@ def convert_raw(value: Any, data_type: DataType) -> Any:
     if source == target:
         return value
     try:
-        return convert(value, source, target, is_implicit=True, relations=SYSTEM_RELATIONS)
+        return convert(value, source, target, is_implicit=True)
     except ValueConversionError as error:
         raise ConversionError(error.message) from error
     except (KeyError, TypeError, AttributeError, ValueError) as error:

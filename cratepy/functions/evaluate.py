@@ -17,7 +17,6 @@ from cratepy.functions.registry import declaration_of
 from cratepy.functions.scalar.operators import any_of, make_comparator
 from cratepy.functions.signatures import Declaration
 from cratepy.functions.size_prediction import with_size_check
-from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.model.plan.expressions import (
     BIND,
     BOUND_OPERAND,
@@ -79,14 +78,14 @@ def _evaluate_cast(expression: Cast, row: Row, context: StatementContext) -> Any
     source = expression.argument.type
     if not expression.is_try:
         value = evaluate_expression(expression.argument, row, context)
-        return convert(value, source, expression.type, is_implicit=expression.is_implicit, relations=SYSTEM_RELATIONS)
+        return convert(value, source, expression.type, is_implicit=expression.is_implicit)
     try:
         value = evaluate_expression(expression.argument, row, context)
     except CircuitBreaking:
         raise
     except CrateError:
         return None
-    return try_convert(value, source, expression.type, SYSTEM_RELATIONS)
+    return try_convert(value, source, expression.type)
 
 
 def _evaluate_call(expression: Call, row: Row, context: StatementContext) -> Any:

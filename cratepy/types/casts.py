@@ -40,10 +40,11 @@ from cratepy.types.data_types import (
 from cratepy.types.float_format import float_text
 from cratepy.types.memory_checks import check_result, nested_too_deeply
 from cratepy.types.parsing import Unparsable
-from cratepy.types.pg_names import NO_RELATIONS, RelationNames, format_type, type_oid_of_name
+from cratepy.types.pg_names import format_type, type_oid_of_name
 from cratepy.types.pg_types import is_procedure, procedure_oid
 from cratepy.types.registry import DEFINITIONS
 from cratepy.types.scalar_casts import to_integer, to_numeric
+from cratepy.types.system_relations import system_relation_name, system_relation_oid
 from cratepy.types.time_formatting import interval_text
 from cratepy.types.value_sizes import cast_bytes
 
@@ -52,25 +53,18 @@ _OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
 _MAY_PAD: Final = frozenset({TypeKind.CHARACTER, TypeKind.BIT, TypeKind.ARRAY})
 
 
-def convert(
-    value: Any,
-    source: DataType,
-    target: DataType,
-    *,
-    is_implicit: bool = False,
-    relations: RelationNames = NO_RELATIONS,
-) -> Any:
+def convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool = False) -> Any:
     """Cast a value from ``source`` to ``target``. NULL stays NULL.
 
     Raises ValueConversionError, or CircuitBreaking if the result is too large. An implicit cast rejects a string that
-    is too long, while an explicit cast truncates it. ``relations`` gives the names for a cast to or from ``regclass``.
+    is too long, while an explicit cast truncates it.
     """
     if value is None or source == target:
         return value
     try:
         if target.kind in _MAY_PAD or (type(value) is str and len(value) >= limits.LARGE_VALUE_BYTES):
             _check_size(value, source, target)
-        return _convert(value, source, target, is_implicit, relations)
+        return _convert(value, source, target, is_implicit)
     except RecursionError:
         raise nested_too_deeply(f"a cast to {target.kind}") from None
     except (
@@ -90,16 +84,16 @@ def _check_size(value: Any, source: DataType, target: DataType) -> None:
         check_result(f"a cast from {source.kind} to {target.name}", size, largest_argument=given, work_bytes=work)
 
 
-def try_convert(value: Any, source: DataType, target: DataType, relations: RelationNames = NO_RELATIONS) -> Any:
+def try_convert(value: Any, source: DataType, target: DataType) -> Any:
     """Cast a value, returning None if the cast fails. The elements of an array are cast one by one in the same way."""
     if isinstance(value, list) and source.kind == TypeKind.ARRAY and target.kind == TypeKind.ARRAY:
         assert source.element is not None
         assert target.element is not None
         inner, element = source.element, target.element
         _check_size(value, source, target)
-        return [try_convert(item, inner, element, relations) for item in value]
+        return [try_convert(item, inner, element) for item in value]
     try:
-        return convert(value, source, target, relations=relations)
+        return convert(value, source, target)
     except CircuitBreaking:
         raise  # The value is valid, so NULL would be a wrong answer.
     except CrateError:
@@ -112,15 +106,15 @@ def conversion_error(value: Any, source: DataType, target: DataType) -> ValueCon
     return ValueConversionError(f"Cannot cast value `{shown}` to type `{target.name}`")
 
 
-def _convert(value: Any, source: DataType, target: DataType, is_implicit: bool, relations: RelationNames) -> Any:
+def _convert(value: Any, source: DataType, target: DataType, is_implicit: bool) -> Any:
     """Cast a non-NULL value. A scalar target has its function in the registry; the others are handled here."""
     kind = target.kind
     if (cast := DEFINITIONS[kind].cast) is not None:
         return _from_jsonb(value, target) if source.kind == TypeKind.JSONB else cast(value, source, target)
     if kind == TypeKind.ARRAY:
-        return _to_array(value, source, target, is_implicit, relations)
+        return _to_array(value, source, target, is_implicit)
     if kind in CHARACTER_KINDS:
-        text = cast_to_text(value, source, relations)
+        text = cast_to_text(value, source)
         # The padding of a character(n) is not part of its text.
         text = text.rstrip(" ") if source.kind == TypeKind.CHARACTER else text
         return fit_text(text, target, is_implicit=is_implicit)
@@ -131,7 +125,7 @@ def _convert(value: Any, source: DataType, target: DataType, is_implicit: bool, 
     if kind in JSON_TEXT_KINDS:
         return _to_json(value, source, target)
     if kind in CATALOG_ID_KINDS:
-        return _to_catalog_id(value, source, target, relations)
+        return _to_catalog_id(value, source, target)
     assert kind in _OBJECTS
     return _to_document(value, source, target, is_implicit=is_implicit)
 
@@ -154,7 +148,7 @@ def fit_text(text: str, target: DataType, *, is_implicit: bool) -> str:
 # --- to text ---------------------------------------------------------------------------------------------------------
 
 
-def cast_to_text(value: Any, source: DataType, relations: RelationNames = NO_RELATIONS) -> str:
+def cast_to_text(value: Any, source: DataType) -> str:
     """Return the value as a cast to text formats it: ``true`` is ``t``, and a timestamp is its date and time in UTC."""
     kind = source.kind
     if isinstance(value, str):
@@ -168,7 +162,7 @@ def cast_to_text(value: Any, source: DataType, relations: RelationNames = NO_REL
     if kind == TypeKind.REGTYPE:
         return str(format_type(value, None))
     if kind == TypeKind.REGCLASS:
-        return relations.name_of(value) or str(value)
+        return system_relation_name(value) or str(value)
     if isinstance(value, dict | list):
         return json_text(value)
     return str(value)
@@ -192,12 +186,12 @@ def format_for_message(value: Any) -> str:
 # --- to catalog ids --------------------------------------------------------------------------------------------------
 
 
-def _to_catalog_id(value: Any, source: DataType, target: DataType, relations: RelationNames) -> int:
+def _to_catalog_id(value: Any, source: DataType, target: DataType) -> int:
     """Cast a value to regclass, regproc or regtype. A number is taken as the oid, and a name is looked up."""
     if source.kind not in CHARACTER_KINDS or value.lstrip("-").isdigit():
         return to_integer(value, source, INTEGER)
     if target.kind == TypeKind.REGCLASS:
-        oid = relations.oid_of(value)
+        oid = system_relation_oid(value)
         if oid is None:
             raise RelationUnknown(f"Relation '{value}' unknown")
         return oid
@@ -222,14 +216,14 @@ def _lookup_procedure_oid(text: str) -> int:
 # --- to arrays, objects, json ----------------------------------------------------------------------------------------
 
 
-def _to_array(value: Any, source: DataType, target: DataType, is_implicit: bool, relations: RelationNames) -> list[Any]:
+def _to_array(value: Any, source: DataType, target: DataType, is_implicit: bool) -> list[Any]:
     """Cast an array, an oidvector, or a string in JSON or PostgreSQL array syntax to an array type."""
     assert target.element is not None
     element = target.element
     if source.kind == TypeKind.ARRAY:
         assert source.element is not None
         inner = source.element
-        return [convert(item, inner, element, is_implicit=is_implicit, relations=relations) for item in value]
+        return [convert(item, inner, element, is_implicit=is_implicit) for item in value]
     if source.kind == TypeKind.OIDVECTOR:
         return [convert(item, DataType(TypeKind.INTEGER), element, is_implicit=is_implicit) for item in value]
     if not isinstance(value, str):
@@ -240,17 +234,17 @@ def _to_array(value: Any, source: DataType, target: DataType, is_implicit: bool,
         if not isinstance(items, list):
             raise Unparsable(value)
         return [cast_json_value(item, element, is_implicit=is_implicit) for item in items]
-    return [_cast_array_item(item, element, is_implicit, relations) for item in parsing.parse_array(value)]
+    return [_cast_array_item(item, element, is_implicit) for item in parsing.parse_array(value)]
 
 
-def _cast_array_item(item: Any, element: DataType, is_implicit: bool, relations: RelationNames) -> Any:
+def _cast_array_item(item: Any, element: DataType, is_implicit: bool) -> Any:
     """Cast one element of a parsed array literal, which may be a nested list, to the element type."""
     if isinstance(item, list) and element.kind == TypeKind.ARRAY:
         assert element.element is not None
-        return [_cast_array_item(inner, element.element, is_implicit, relations) for inner in item]
+        return [_cast_array_item(inner, element.element, is_implicit) for inner in item]
     if isinstance(item, list):
         raise Unparsable(str(item))
-    return convert(item, TEXT, element, is_implicit=is_implicit, relations=relations)
+    return convert(item, TEXT, element, is_implicit=is_implicit)
 
 
 def _decode_json(text: str) -> Any:
@@ -275,7 +269,7 @@ def _from_jsonb(text: str, target: DataType) -> Any:
         return text == "true"
     if target.kind == TypeKind.BOOLEAN:
         raise Unparsable(text)
-    return _convert(to_numeric(text, TEXT, NUMERIC), NUMERIC, target, False, NO_RELATIONS)
+    return _convert(to_numeric(text, TEXT, NUMERIC), NUMERIC, target, False)
 
 
 def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit: bool) -> Any:

@@ -6,8 +6,7 @@ It follows PostgreSQL's ``format_type`` and ``to_regtype``, with the oids of Cra
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 from cratepy.types.data_types import DataType, TypeKind, array_of
 from cratepy.types.pg_types import pg_type_facts
@@ -56,16 +55,6 @@ _ARRAY_OIDS: Final[dict[int, int]] = {
     **{one.array_oid: one.oid for one in POSTGRES_TYPES if one.array_oid != one.oid},
 }
 _TYPMOD_HEADER: Final = 4
-
-
-class RelationNames(NamedTuple):
-    """Looks up relations for casts to and from ``regclass``. Both functions return None for an unknown relation."""
-
-    oid_of: Callable[[str], int | None]
-    name_of: Callable[[int], str | None]
-
-
-NO_RELATIONS: Final = RelationNames(lambda _name: None, lambda _oid: None)
 
 
 def format_type(oid: int | None, typmod: int | None) -> str | None:

@@ -24,7 +24,6 @@ from cratepy.errors import (
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import SCALARS
 from cratepy.functions.volatility import is_foldable
-from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.model.plan.compile_budget import leave_event_loop, spend
 from cratepy.model.plan.expressions import Call, Case, Cast, Expression, Literal, Parameter
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
@@ -142,13 +141,7 @@ def _try_fold(expression: Expression, large: _LargeValues) -> Expression:
 def _cast_literal(expression: Cast, argument: Literal) -> Any:
     """Return the literal's value cast to the target type. A conversion error quotes the literal."""
     try:
-        return convert(
-            argument.value,
-            argument.type,
-            expression.type,
-            is_implicit=expression.is_implicit,
-            relations=SYSTEM_RELATIONS,
-        )
+        return convert(argument.value, argument.type, expression.type, is_implicit=expression.is_implicit)
     except ValueConversionError as error:
         if not error.message.startswith("Cannot cast value") or expression.type.kind == TypeKind.OBJECT:
             raise

@@ -20,7 +20,6 @@ from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction, us
 from cratepy.model.catalog.names import CATALOG_NAME, RelationName
 from cratepy.model.catalog.oids import (
     DATABASE_OID,
-    PG_CATALOG_OIDS,
     PRIMARY_KEY_INDEX_OFFSET,
     SUPERUSER_OID,
     constraint_oid,
@@ -37,6 +36,7 @@ from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.pg_types import procedure_oid
 from cratepy.types.registry import definition_of, type_oid
+from cratepy.types.system_relations import PG_CATALOG_OIDS
 
 _IDENTITIES: Final = {"serial": "", "by default": "d", "always": "a"}
 _INTERNAL_LANGUAGE: Final = 12

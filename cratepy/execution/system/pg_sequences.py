@@ -8,9 +8,9 @@ from typing import Final
 from cratepy.execution.system.information_schema import user_tables
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.names import SUPERUSER
-from cratepy.model.catalog.oids import PG_CATALOG_OIDS
 from cratepy.model.catalog.sequences import own_sequence
 from cratepy.types.registry import type_oid
+from cratepy.types.system_relations import PG_CATALOG_OIDS
 
 
 def _pg_sequence(view: SystemView) -> Iterator[Row]:

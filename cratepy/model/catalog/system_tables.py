@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import re
 from functools import cache
-from importlib import resources
 from typing import Final
 
 from cratepy.model.catalog.names import RelationName
 from cratepy.types.data_types import CATALOG_CHAR, CATALOG_NAME_TYPE, INT2VECTOR, DataType, Field, array_of, object_of
 from cratepy.types.registry import TYPE_NAMES
+from cratepy.types.system_relations import read_system_declarations
 
 #: Tables in which each node reports its own state, so they are read on every node. The rest are read on the handler
 #: node.
@@ -75,7 +75,7 @@ def required_system_columns() -> dict[RelationName, frozenset[str]]:
 @cache
 def _load_declarations() -> dict[RelationName, list[str]]:
     """Read ``system_tables.txt`` and return the column declarations of each table."""
-    text = resources.files("cratepy.model.catalog").joinpath("system_tables.txt").read_text(encoding="utf-8")
+    text = read_system_declarations()
     entries: dict[RelationName, list[str]] = {}
     for entry in re.split(r"\n(?=\S)", text.strip()):
         head = _ENTRY.match(entry)

@@ -25,7 +25,6 @@ from cratepy.execution.results import Result
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.exact_values import raw_value
 from cratepy.model.catalog.names import quoted_name
-from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import (
     CommandPlan,
@@ -98,15 +97,7 @@ async def execute(session: Session, compiled: CompiledStatement, parameters: Seq
         if not can_cast(given.type, wanted, explicit=given.type == TEXT):
             raise TypeMismatch(f"parameter ${number} of type {given.type.name} cannot be cast to {wanted.name}")
         exact = to_exact_numeric(given) if isinstance(given, Literal) and wanted.kind == TypeKind.NUMERIC else given
-        values.append(
-            convert(
-                evaluate_expression(exact, NO_COLUMNS, context),
-                exact.type,
-                wanted,
-                is_implicit=True,
-                relations=SYSTEM_RELATIONS,
-            )
-        )
+        values.append(convert(evaluate_expression(exact, NO_COLUMNS, context), exact.type, wanted, is_implicit=True))
     return await session.execute(inner, values)
 
 

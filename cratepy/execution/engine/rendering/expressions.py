@@ -65,7 +65,6 @@ from cratepy.functions.scalar.text.strings import is_native_split_part
 from cratepy.functions.signatures import Volatility
 from cratepy.functions.user_functions import USER_FUNCTION, planned_function
 from cratepy.functions.volatility import is_constant, is_volatile
-from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.model.plan.expressions import (
     BIND,
     Aggregate,
@@ -361,12 +360,10 @@ def _render_cast(expression: Cast, ctx: RenderContext) -> str:
     fast = find_cast_kernel(source, target, is_implicit=expression.is_implicit and not expression.is_try)
 
     def convert_value(value: Any) -> Any:
-        return convert(value, source, target, is_implicit=expression.is_implicit, relations=SYSTEM_RELATIONS)
+        return convert(value, source, target, is_implicit=expression.is_implicit)
 
     def make() -> Callable[..., Any]:
-        compute = (
-            (lambda value: try_convert(value, source, target, SYSTEM_RELATIONS)) if expression.is_try else convert_value
-        )
+        compute = (lambda value: try_convert(value, source, target)) if expression.is_try else convert_value
         slow = row_kernel(cast_name(source, target), compute, (source,), target, ctx.status, takes_null=False)
         slow = once_per_distinct_value(slow) if target.element is None else slow
         return slow if fast is None else fallback_kernel(fast, slow, target)

@@ -15,7 +15,6 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import SQLParseError
-from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import (
     INTEGER_KINDS,
@@ -116,10 +115,10 @@ def _format_general(value: Any, data_type: DataType, conversion: str) -> str:
         return str(value).lower() if isinstance(value, bool) else "true"
     if conversion == "h":
         digest = 0
-        for character in cast_to_text(value, data_type, SYSTEM_RELATIONS):
+        for character in cast_to_text(value, data_type):
             digest = (31 * digest + ord(character)) & 0xFFFFFFFF
         return format(digest, "x")
-    return str(value).lower() if isinstance(value, bool) else cast_to_text(value, data_type, SYSTEM_RELATIONS)
+    return str(value).lower() if isinstance(value, bool) else cast_to_text(value, data_type)
 
 
 def _format_code_point(code: int) -> str:

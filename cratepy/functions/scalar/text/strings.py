@@ -27,7 +27,6 @@ from cratepy.functions.scalar.text.string_kernels import (
 )
 from cratepy.functions.signatures import Declaration, TemplateChooser, signatures
 from cratepy.model.catalog.names import quote_identifier
-from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import TEXT, DataType, TypeKind
@@ -288,7 +287,7 @@ def _array_to_string_row(arguments: tuple[DataType, ...], _result: DataType) -> 
     def array_to_string(array: list[Any] | None, separator: str | None, null: str | None = None) -> str | None:
         if array is None or separator is None:
             return None
-        texts = [null if item is None else cast_to_text(item, element, SYSTEM_RELATIONS) for item in array]
+        texts = [null if item is None else cast_to_text(item, element) for item in array]
         return separator.join(text for text in texts if text is not None)
 
     return array_to_string

@@ -13,7 +13,6 @@ import msgspec
 
 from cratepy.errors import ConversionError, CrateError, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
-from cratepy.model.catalog.oids import SYSTEM_RELATIONS
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse.statement_tree import ColumnDef
@@ -229,7 +228,7 @@ def _cast_literal(literal: Literal, target: DataType) -> Expression:
         raise SQLParseError(f"bit string length {len(literal.value)} does not match type {target.name}")
     exact = to_exact_numeric(literal) if literal.written is not None and target.kind == TypeKind.NUMERIC else literal
     try:
-        value = convert(exact.value, exact.type, target, is_implicit=True, relations=SYSTEM_RELATIONS)
+        value = convert(exact.value, exact.type, target, is_implicit=True)
     except UnsupportedFeature:
         raise
     except CrateError as error:
