@@ -9,7 +9,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[1]
 LINE_LENGTH_MAX = 120
 #: Folders whose pages still have longer lines.
-EXEMPT = ("docs/architecture", "docs/decisions", "docs/reference")
+EXEMPT = ("docs/architecture", "docs/decisions")
 
 
 def _long_prose_lines(text: str) -> Iterator[int]:

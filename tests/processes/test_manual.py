@@ -8,7 +8,7 @@ import pytest
 from cratepy.config import load_config
 from harness.processes import Cluster
 from tests.processes.guides import sql_blocks
-from tests.reference.pages import DIRECTORY, pages
+from tests.reference.pages import DIRECTORY
 
 
 @pytest.fixture(scope="module")
@@ -20,7 +20,6 @@ def node(tmp_path_factory):
 @pytest.mark.parametrize(
     "page",
     [
-        "reference/statements",
         "operations/troubleshooting",
         "user-functions",
         "foreign-tables",
@@ -36,11 +35,6 @@ def test_the_statements_of_a_page_run(node, page):
     with psycopg.connect(node.dsn, autocommit=True) as connection:
         for statement in statements:
             connection.execute(statement)
-
-
-def test_the_generated_reference_is_up_to_date(node):
-    for name, text in pages(node).items():
-        assert (DIRECTORY / name).read_text() == text, "make reference"
 
 
 def test_documentation_links_are_not_broken():

@@ -1,0 +1,35 @@
+"""Builds the page of settings from their declarations."""
+
+from cratepy.server.cli.commands.settings_list import all_settings, format_setting
+from tests.reference.markdown import GENERATED_NOTICE, format_paragraph, format_table
+
+INTRODUCTION = (
+    "This page describes every setting that has an effect. `cratepy config` prints the same list, and also the "
+    "settings of CrateDB that are accepted without effect."
+)
+#: How to change the settings of each scope.
+SCOPES = {
+    "node": (
+        "Give these when a node starts, as `cratepy start -C name=value` or in the file that `--config` names. "
+        "[Running a cluster](../operations/clusters.md) explains most of them."
+    ),
+    "cluster": 'Change these with `SET GLOBAL PERSISTENT "name" = value`. `sys.cluster` shows their current values.',
+    "table": 'Give these in `CREATE TABLE … WITH ("name" = value)`, or change them with `ALTER TABLE … SET (…)`.',
+    "session": 'Change these with `SET "name" = value`, or give a user other defaults with `ALTER USER … SET (…)`.',
+}
+
+
+def build_page():
+    parts = [f"{GENERATED_NOTICE}# Settings\n", format_paragraph(INTRODUCTION)]
+    for scope, usage in SCOPES.items():
+        rows = [
+            (f"`{setting.name}`", *format_setting(setting)[2:])
+            for setting in all_settings()
+            if setting.scope == scope and setting.has_effect
+        ]
+        parts += [
+            f"## {scope.capitalize()} settings\n",
+            format_paragraph(usage),
+            format_table(("Name", "Type", "Default", "Unit", "Description"), rows),
+        ]
+    return "\n".join(parts)
