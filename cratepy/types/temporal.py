@@ -87,5 +87,5 @@ def split_clock(ticks: int) -> tuple[int, int, int, int]:
 
 
 def interval_length(interval: list[int]) -> int:
-    """Return the ticks of an interval, by which intervals are compared."""
+    """Return an interval's length in ticks (milliseconds), counting a month as 30 days. Intervals compare by it."""
     return (interval[0] * DAYS_PER_MONTH + interval[1]) * TICKS_PER_DAY + interval[2]

@@ -165,7 +165,10 @@ class PrimaryWriter:
         self._durability.when_durable(copy, position, waiter)
 
     async def _wait_for_capacity(self, copy: Shard, *, is_small: bool) -> None:
-        """Apply back-pressure before a write if the node's buffer is full or the shard is over its quota."""
+        """Wait if the node's write buffers look full.
+
+        Before a small write, also refresh a shard that is over its quota.
+        """
         if self._looks_full(is_small=is_small):
             await self._wait_for_buffer(copy)
         if is_small and copy.is_over_quota:

@@ -83,9 +83,9 @@ def detect_encoding(start: bytes, chosen: str | None) -> Encoding:
 
 
 def transcode_to_utf8(pieces: Iterable[bytes], encoding: Encoding) -> Iterator[bytes]:
-    """Yield the pieces converted to UTF-8, without the byte-order mark.
+    """Yield the pieces as UTF-8 without a byte order mark.
 
-    Raises BadCopyFileFormat if the last character is cut off.
+    UTF-8 passes unchecked. For other encodings, raise BadCopyFileFormat if the last character is cut off.
     """
     mark_bytes = encoding.mark_bytes
     # A lone surrogate is not valid text, but it still occupies two bytes of UTF-16.

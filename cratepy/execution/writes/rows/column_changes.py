@@ -31,11 +31,9 @@ def find_column_conflict(
     targets: Iterable[str] = (),
     defaults: Iterable[Item] = (),
 ) -> VersionConflict | None:
-    """Return an error if a column that a statement uses was dropped or renamed since planning, and None otherwise.
+    """Return a VersionConflict if the table's columns have changed in a way that invalidates the plan, otherwise None.
 
-    ``planned`` are the table's columns at planning time. The statement writes ``targets`` and the columns that
-    ``computed`` items are named after, and reads the columns in those items' expressions. The default of a dropped
-    column is not a conflict; it is simply not applied.
+    That is so if a column that is written or read was dropped, or if one that is written or gets a default was renamed.
     """
     if planned is layout.columns:
         return None
