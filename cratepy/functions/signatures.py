@@ -102,7 +102,7 @@ class Declaration:
 
     ``row`` takes SQL values and is not called for a row with a NULL argument unless ``takes_null`` is set.
     Alternatively, ``row_of`` builds the row function from the types of a call. With ``takes_context``, the statement's
-    context is the first argument. ``doc`` is a one-line description.
+    context is the first argument.
     """
 
     name: str
@@ -130,7 +130,6 @@ class Declaration:
     is_costly: bool = False
     #: A package that the implementation imports on first use. The event loop never waits for that import.
     library: str | None = None
-    doc: str = ""
 
     @property
     def needs_import(self) -> bool:
@@ -386,4 +385,3 @@ class TableFunctionDeclaration:
     rows: Callable[[Sequence[Any], tuple[DataType, ...]], Iterator[Row]]
     aliases: tuple[str, ...] = ()
     takes_arrays: bool = False
-    doc: str = ""

@@ -112,7 +112,7 @@ def _random_text_id() -> str:
 
 
 def _declare_with_context(
-    name: str, types: str, row: Callable[..., Any], *, aliases: tuple[str, ...] = (), doc: str = ""
+    name: str, types: str, row: Callable[..., Any], *, aliases: tuple[str, ...] = ()
 ) -> Declaration:
     """Declare a function whose first argument is the statement's context."""
     return Declaration(
@@ -122,13 +122,12 @@ def _declare_with_context(
         row=row,
         takes_context=True,
         volatility=Volatility.STABLE,
-        doc=doc,
     )
 
 
-def _declare(name: str, types: str, row: Callable[..., Any], *, takes_null: bool = False, doc: str = "") -> Declaration:
+def _declare(name: str, types: str, row: Callable[..., Any], *, takes_null: bool = False) -> Declaration:
     """Declare an immutable function that needs no context."""
-    return Declaration(name=name, signatures=signatures(*types.split("; ")), row=row, takes_null=takes_null, doc=doc)
+    return Declaration(name=name, signatures=signatures(*types.split("; ")), row=row, takes_null=takes_null)
 
 
 def _null(*_arguments: Any) -> None:
@@ -160,7 +159,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare_with_context("pg_is_in_recovery", "-> boolean", lambda _context: False),
     _declare_with_context("txid_current", "-> bigint", lambda context: context.now_ms),
     _declare("acldefault", "text,integer -> text[]", _acl_default),
-    _declare("pg_current_wal_lsn", "-> text", _null, doc="each shard has a log of its own"),
+    _declare("pg_current_wal_lsn", "-> text", _null),
     _declare("getdatabaseencoding", "-> text", lambda: "UTF8"),
     _declare("pg_client_encoding", "-> text", lambda: "UTF8"),
     _declare("pg_encoding_to_char", "integer -> text", lambda number: _ENCODINGS.get(number)),
@@ -190,7 +189,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare("pg_get_function_sqlbody", "integer -> text", _null),
     _declare("pg_get_partition_constraintdef", "integer -> text", _null),
     _declare("pg_get_statisticsobjdef", "integer -> text", _null),
-    _declare("pg_advisory_unlock_all", "-> text", _null, doc="there are no advisory locks"),
+    _declare("pg_advisory_unlock_all", "-> text", _null),
     _declare("pg_tablespace_size", "integer -> bigint; text -> bigint", lambda _name: 0),
     _declare("pg_indexes_size", "integer -> bigint", lambda _oid: 0),
     _declare_with_context(
@@ -209,7 +208,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("double -> boolean"),
         row=_check_sleep_argument,
         volatility=Volatility.VOLATILE,
-        doc="waits; the executor does the waiting before the statement runs",
     ),
     Declaration(
         name="gen_random_text_uuid",

@@ -330,7 +330,6 @@ def _declare_operator(symbol: str, texts: tuple[str, ...], strict: tuple[Signatu
         sql=_arithmetic_sql(symbol),
         arrow=_arithmetic_arrow(symbol),
         can_raise=_division_can_raise if symbol in ("/", "%") else can_overflow,
-        doc=f"a {symbol} b",
     )
 
 
@@ -347,7 +346,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_arithmetic_row("%"),
         sql=_arithmetic_sql("%"),
         can_raise=_division_can_raise,
-        doc="the remainder, with the sign of the dividend",
     ),
     Declaration(
         name="op_^",
@@ -356,7 +354,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_power_row,
         arrow=lambda _arguments, result: float_power if result.kind != TypeKind.NUMERIC else None,
         can_raise=can_overflow,
-        doc="a to the power of b",
     ),
     Declaration(
         name="op_negate",
@@ -374,6 +371,5 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql=lambda arguments, result: "(- {0})" if result.kind in FLOAT_KINDS else None,
         arrow=checked_arithmetic("negate"),
         can_raise=can_overflow,
-        doc="the number with the other sign",
     ),
 )

@@ -284,7 +284,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("E[],E[] -> boolean"),
         row_of=_overlap_row,
         arrow=overlaps,
-        doc="whether the arrays share an element",
     ),
     _declare_array_function("array_position", ("E[],E -> integer", "E[],E,integer -> integer"), _position_row),
     _declare_array_function(
@@ -335,6 +334,5 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("E[] -> integer"),
         row=len,
         arrow=lambda _a, _r: lengths,
-        doc="the number of elements (PostgreSQL)",
     ),
 )

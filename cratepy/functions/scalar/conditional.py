@@ -63,7 +63,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql="coalesce({args})",
         takes_null=True,
         can_raise=False,
-        doc="the first argument that is not NULL",
     ),
     Declaration(
         name="nullif",
@@ -74,7 +73,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         ),
         takes_null=True,
         can_raise=False,
-        doc="NULL if both arguments are equal, else the first",
     ),
     Declaration(
         name="greatest",
@@ -83,7 +81,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql=_greatest_least_sql("greatest"),
         takes_null=True,
         can_raise=False,
-        doc="the largest argument; NULLs are ignored",
     ),
     Declaration(
         name="least",
@@ -92,7 +89,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql=_greatest_least_sql("least"),
         takes_null=True,
         can_raise=False,
-        doc="the smallest argument; NULLs are ignored",
     ),
     Declaration(
         name="if",
@@ -103,7 +99,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         ),
         takes_null=True,
         can_raise=False,
-        doc="the second argument if the condition is true, else the third",
     ),
     # These two have no signatures, so SQL cannot call them. ``is_costly`` keeps an operand from being constant-folded.
     Declaration(name=BIND, signatures=(), row=_computed_by_evaluator, takes_null=True, can_raise=False),

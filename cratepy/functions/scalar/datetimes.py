@@ -390,7 +390,6 @@ def _declare_extract(field: str) -> Declaration:
         arrow=None if field in _NATIVE_PARTS else time_kernel(functools.partial(map_by_day, _FROM_TIMESTAMP[field]), 0),
         can_raise=field not in _FIELDS_THAT_NEVER_RAISE,
         monotonic_argument=0 if field == "year" else None,
-        doc=f"the {field.replace('_', ' ')} of a timestamp or interval",
     )
 
 
@@ -408,7 +407,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("timestamp -> double", "timestamptz -> double", "date -> double", "interval -> double"),
         row_of=_epoch_row,
         arrow=_epoch_arrow,
-        doc="seconds since 1970, or the length in seconds",
     ),
     Declaration(
         name="_time_of_float",
@@ -422,7 +420,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         arrow=_date_trunc_arrow,
         can_raise=_date_trunc_can_raise,
         monotonic_argument=-1,
-        doc="the start of a unit",
     ),
     Declaration(
         name="date_bin",
@@ -432,7 +429,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=_date_bin,
         arrow=time_kernel(_date_bins, 1),
         monotonic_argument=1,
-        doc="the start of the interval a timestamp falls in, counted from an origin",
     ),
     Declaration(
         name="timezone",
@@ -449,7 +445,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=_now,
         takes_context=True,
         volatility=Volatility.STABLE,
-        doc="the start of the statement",
     ),
     Declaration(
         name="current_timestamp",
@@ -477,7 +472,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="_interval_length",
         signatures=signatures("interval -> bigint"),
         row=interval_length,
-        doc="what intervals are ordered by",
     ),
     Declaration(
         name="age",

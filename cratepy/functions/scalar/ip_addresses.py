@@ -99,6 +99,5 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("ip -> text"),
         row=address_sort_key,
         arrow=lambda _arguments, _result: lambda addresses: address_sort_keys(addresses).cast(pa.string_view()),
-        doc="the sort key of an IP address",
     ),
 )

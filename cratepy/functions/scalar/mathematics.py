@@ -243,9 +243,7 @@ def _real_or_numeric(name: str, function: Callable[..., float]) -> Callable[...,
     return make
 
 
-def _declare_math_function(
-    name: str, function: Callable[..., float], *, sql: str | None = None, doc: str = ""
-) -> Declaration:
+def _declare_math_function(name: str, function: Callable[..., float], *, sql: str | None = None) -> Declaration:
     """Declare a function of one double or numeric.
 
     Without an ``sql`` template, doubles use Arrow's function of that name.
@@ -260,7 +258,6 @@ def _declare_math_function(
         row_of=_real_or_numeric(name, function),
         sql=template,
         arrow=None if sql else double_kernel(lambda values: getattr(pc, name)(values)),
-        doc=doc,
     )
 
 
@@ -274,7 +271,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql=lambda _arguments, result: "abs({0})" if result.kind in FLOAT_KINDS else None,
         arrow=checked_arithmetic("abs"),
         can_raise=can_overflow,
-        doc="the number without its sign",
     ),
     Declaration(
         name="sign",
@@ -285,7 +281,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             else _sign
         ),
         arrow=double_kernel(lambda x: pc.if_else(pc.equal(x, 0), x, pc.sign(x))),
-        doc="-1, 0 or 1",
     ),
     Declaration(
         name="ceil",
@@ -310,7 +305,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_rounding_row(_round_half_up, decimal.ROUND_HALF_UP),
         sql=_rounding_sql("round"),
         arrow=_rounding_arrow("round"),
-        doc="to the nearest integer, halves up",
     ),
     Declaration(
         name="trunc",
@@ -320,7 +314,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_rounding_row(math.trunc, decimal.ROUND_DOWN),
         sql=_rounding_sql("trunc"),
         arrow=_rounding_arrow("trunc"),
-        doc="towards zero",
     ),
     Declaration(
         name="sqrt",
@@ -351,7 +344,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             if result.kind == TypeKind.NUMERIC
             else _logarithm
         ),
-        doc="the logarithm to base 10 or to the base given second",
     ),
     _declare_math_function("exp", math.exp, sql="exp({0})"),
     _declare_math_function("sin", math.sin),

@@ -90,7 +90,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_subscript_row,
         arrow=_subscript_arrow,
         can_raise=False,
-        doc="an element of an array or a part of an object",
     ),
     Declaration(name="object_keys", signatures=signatures("object -> text[]"), row=lambda value: list(value)),
     Declaration(

@@ -256,7 +256,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql=_is_distinct_sql,
         takes_null=True,
         can_raise=False,
-        doc="like <>, with NULL as a value",
     ),
     Declaration(
         name="op_is_not_distinct_from",
@@ -320,7 +319,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql="({0} IS TRUE)",
         takes_null=True,
         can_raise=False,
-        doc="NULL as false",
     ),
     Declaration(
         name="op_||",
@@ -331,14 +329,12 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql=_concat_sql,
         takes_null=True,
         can_raise=False,
-        doc="texts, arrays or objects one after the other",
     ),
     Declaration(
         name="op_<<",
         signatures=signatures("ip,text -> boolean"),
         row=in_network,
         arrow=lambda _arguments, _result: in_network_kernel,
-        doc="whether an address is in a CIDR block",
     ),
     *(
         Declaration(

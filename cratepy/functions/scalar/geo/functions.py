@@ -120,7 +120,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="distance",
         signatures=signatures("geo_point,geo_point -> double"),
         row=_distance,
-        doc="metres between two points",
     ),
     Declaration(
         name="vector_similarity",
@@ -135,7 +134,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         arrow=_within_arrow,
         is_costly=True,
         library="shapely",
-        doc="whether the second shape covers the first",
     ),
     Declaration(
         name="intersects",
@@ -143,13 +141,11 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_intersects_row,
         is_costly=True,
         library="shapely",
-        doc="whether two shapes share a point",
     ),
     Declaration(
         name="area",
         signatures=signatures("geo_shape -> double"),
         row=area,
-        doc="square degrees on the sphere",
     ),
     Declaration(name="geohash", signatures=signatures("geo_point -> text"), row=_geohash),
 )

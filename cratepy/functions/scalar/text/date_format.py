@@ -294,13 +294,11 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         ),
         row=_date_format_row,
         arrow=time_kernel(_date_format_kernel, -1),
-        doc="a timestamp by a pattern with MySQL's specifiers",
     ),
     Declaration(
         name="to_char",
         signatures=signatures("timestamp,text -> text", "timestamptz,text -> text", "interval,text -> text"),
         row_of=_to_char_row,
         arrow=time_kernel(_to_char_kernel, 0),
-        doc="a timestamp or interval by a pattern with PostgreSQL's templates",
     ),
 )

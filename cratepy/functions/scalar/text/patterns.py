@@ -447,7 +447,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("text,text,text -> text", "text,text,text,text -> text"),
         row=regexp_replace,
         arrow=lambda _arguments, _result: regexp_replace_kernel,
-        doc="the first match (all with flag g) replaced; $1 is a group",
     ),
     Declaration(
         name="regexp_count",

@@ -308,7 +308,6 @@ def _declare(
     arrow: Callable[..., Any] | None = None,
     aliases: tuple[str, ...] = (),
     can_raise: bool = True,
-    doc: str = "",
 ) -> Declaration:
     """Build the declaration of a string function."""
     texts = (types,) if isinstance(types, str) else types
@@ -321,7 +320,6 @@ def _declare(
         sql=sql,
         arrow=maker,
         can_raise=can_raise,
-        doc=doc,
     )
 
 
@@ -418,7 +416,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql=_substring_sql,
         arrow=lambda _arguments, _result: regex_substring_kernel,
         can_raise=_substring_can_raise,
-        doc="characters from a position, or the part that matches a pattern",
     ),
     _declare("left", "text,integer -> text", _left, sql=_as_view("left({0}, {1})"), can_raise=False),
     _declare("right", "text,integer -> text", _right, sql=_as_view("right({0}, {1})"), can_raise=False),
@@ -515,7 +512,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         sql=_concat_sql,
         takes_null=True,
         can_raise=False,
-        doc="arguments one after the other; NULL counts as empty",
     ),
     Declaration(
         name="_filled_up",
@@ -538,6 +534,5 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_array_to_string_row,
         arrow=lambda arguments, _result: array_to_string_kernel if arguments[0].element == TEXT else None,
         takes_null=True,
-        doc="the elements' texts joined by a separator",
     ),
 )

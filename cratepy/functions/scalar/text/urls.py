@@ -65,10 +65,6 @@ def _parse_url(text: str) -> dict[str, Any]:
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    Declaration(
-        name="parse_uri", signatures=signatures("text -> object"), row=_parse_uri, doc="the parts of a URI as an object"
-    ),
-    Declaration(
-        name="parse_url", signatures=signatures("text -> object"), row=_parse_url, doc="the parts of a URL as an object"
-    ),
+    Declaration(name="parse_uri", signatures=signatures("text -> object"), row=_parse_uri),
+    Declaration(name="parse_url", signatures=signatures("text -> object"), row=_parse_url),
 )
