@@ -55,7 +55,7 @@ from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.service import ShardServices
 from cratepy.shards.snapshots.locations import NO_LOCATIONS
-from cratepy.storage.segment.column_cache import ColumnCache
+from cratepy.storage.segment.column_cache import ColumnCache, to_numpy
 from cratepy.storage.store import ShardStore
 from cratepy.types.data_types import BIGINT
 from harness.processes import free_ports
@@ -87,13 +87,16 @@ class FakeShard:
 
 class FakeBlock:
     layout = SimpleNamespace(type_of=lambda source: BIGINT)
-    stored = SimpleNamespace(described=lambda source: None)
+    stored = SimpleNamespace(chunk_metadata=lambda source: None)
 
     def __init__(self, values):
         self.values, self.row_count = values, len(values)
 
     def column(self, source, places=None):
         return self.values if places is None else self.values.take(places)
+
+    def numbers(self, source, places):
+        return to_numpy(self.column(source, places))
 
 
 class FakeStore:
