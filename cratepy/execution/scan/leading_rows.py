@@ -44,7 +44,6 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
     output_columns,
 )
-from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
@@ -76,13 +75,20 @@ class _Demand:
 
 
 def select_leading_rows(
-    scan: Scan, fragment: Relation, shards: Sequence[Shard], ranges: Sequence[ColumnRange], context: StatementContext
+    scan: Scan,
+    parents: Sequence[Relation],
+    shards: Sequence[Shard],
+    ranges: Sequence[ColumnRange],
+    context: StatementContext,
 ) -> list[BlockRows] | None:
-    """Return, in scan order, a part of the scan's rows that has all those that the operator above it needs.
+    """Return, in scan order, a part of the scan's rows that has all those that the operators above it need.
 
-    Return None if that operator needs more than leading rows. Raise StaleRouting as :func:`list_block_rows` does.
+    ``parents`` are those operators, the nearest first. Return None if they need more than leading rows. Raise
+    StaleRouting as :func:`list_block_rows` does.
     """
-    demand = _find_demand(scan, fragment, context) if is_open(AccessPath.LEADING_ROWS, context.settings) else None
+    if context.calls_user_functions or not is_open(AccessPath.LEADING_ROWS, context.settings):
+        return None
+    demand = _find_demand(parents, context)
     if demand is None or not can_rank_blocks(demand.key) or not all(map(_can_group_by, demand.groups)):
         return None
     by_id = {column.id: column.source for column in scan.columns}
@@ -96,23 +102,18 @@ def select_leading_rows(
 # --- plans -----------------------------------------------------------------------------------------------------------
 
 
-def _find_demand(scan: Scan, fragment: Relation, context: StatementContext) -> _Demand | None:
-    """Return which leading rows of the scan the fragment needs, or None if it may need any row."""
-    steps = list(operators(fragment))
-    if context.calls_user_functions or sum(step is scan for step in steps) != 1:
-        return None
-    for step in steps:
-        match step:
-            case Limit(Sort(child, (key, *others))) if child is scan:
-                count = limit_end(step, context) or 0
-                is_skippable = all(_can_skip(one.expression) for one in others)
-                return _Demand(key, count) if is_skippable and 0 < count <= limits.LEADING_ROWS_MAX else None
-            case Aggregation(child, keys, aggregates) if child is scan:
-                first, *rest = [_order_of(item.expression) for item in aggregates] or [None]
-                if first is not None and all(one == first for one in rest):
-                    return _Demand(first, groups=tuple(item.expression for item in keys))
-            case Filter(WindowCalculation(child, (item,)), predicate) if child is scan:
-                return _demand_of_window(item, predicate)
+def _find_demand(parents: Sequence[Relation], context: StatementContext) -> _Demand | None:
+    """Return which leading rows the operators above a scan need, or None if they may need any row."""
+    match parents:
+        case [Sort(_, (key, *others)), Limit() as limit, *_] if all(_can_skip(one.expression) for one in others):
+            count = limit_end(limit, context) or 0
+            return _Demand(key, count) if 0 < count <= limits.LEADING_ROWS_MAX else None
+        case [Aggregation(_, keys, aggregates), *_]:
+            first, *rest = [_order_of(item.expression) for item in aggregates] or [None]
+            if first is not None and all(one == first for one in rest):
+                return _Demand(first, groups=tuple(item.expression for item in keys))
+        case [WindowCalculation(_, (item,)), Filter(_, predicate), *_]:
+            return _demand_of_window(item, predicate)
     return None
 
 

@@ -166,15 +166,17 @@ def _read_scan(scan: Scan, phase: Phase, context: StatementContext, sources: Loc
         return _read_matches(scan, reader.match_request, shards, limit, context)
     if not all(map(reader.bypasses_index, shards)):
         return FragmentInput(columns, [_read_shards(scan, reader, shards, limit)])
-    blocks = select_leading_rows(scan, phase.relation, shards, ranges, context)
+    parents = _list_parents(scan, phase.relation)
+    blocks = select_leading_rows(scan, parents, shards, ranges, context)
     if blocks is None:
         blocks = list_block_rows(scan, shards, ranges)
-    return _read_blocks(scan, phase.relation, blocks, ranges, context)
+    return _read_blocks(scan, phase.relation, parents, blocks, ranges, context)
 
 
 def _read_blocks(
     scan: Scan,
     fragment: Relation,
+    parents: Sequence[Relation],
     blocks: Sequence[BlockRows],
     ranges: Sequence[ColumnRange],
     context: StatementContext,
@@ -184,7 +186,6 @@ def _read_blocks(
     if blocks and is_open(AccessPath.ROW_SELECTION, context.settings):
         selection = ALL_ROWS if scan.filter is None else plan_row_selection(scan, blocks, context)
     if selection is not None and selection.remaining_filter is None:
-        parents = _list_parents(scan, fragment)
         limit = limit_end(parents[0], context) if parents and isinstance(parents[0], Limit) else None
         if (bound := bound_leading_groups(parents, blocks, selection, context)) is not None:
             blocks = [block for block in blocks if block.may_match(bound)]
