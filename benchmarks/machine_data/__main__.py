@@ -12,7 +12,7 @@ from benchmarks.machine_data.report import PARTS, Options, run
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.machine_data", description=__doc__)
     parser.add_argument(
-        "parts", nargs="*", choices=[*PARTS, []], help="the parts to run (default: all but growth and soak)"
+        "parts", nargs="*", choices=[*PARTS, []], help="the parts to run (default: all but history and soak)"
     )
     parser.add_argument("--hours", type=int, default=Options.hours, help="hours of metrics, 72,000 rows each")
     parser.add_argument("--data", type=lambda text: Path(text).resolve(), help="keep the loaded data here for reuse")

@@ -18,7 +18,7 @@ from benchmarks.regression import COMMIT
 from harness.processes import Cluster, Node
 
 FULL_HOURS: Final = 28
-#: The part ``growth`` stores this many times the hours.
+#: The part ``history`` stores this many times the hours.
 GROWTH: Final = 10
 #: A figure of the soak run counts as flat if it grows by at most this factor.
 FLAT: Final = 1.25
@@ -76,7 +76,7 @@ def _compare_cluster(nodes: list[Node], options: Options) -> Iterator[Claim]:
                 yield Claim(f"three nodes: {load.name}", three.cpu_us, one.cpu_us, "µs/row", "one node", 2, True)
 
 
-def _compare_growth(nodes: list[Node], options: Options) -> Iterator[Claim]:
+def _compare_history(nodes: list[Node], options: Options) -> Iterator[Claim]:
     """Compare the one-host queries of the newest hours in a table with ten times the history, and in the usual one."""
     assert options.data is not None
     usual, newest = range(options.hours), range((GROWTH - 1) * options.hours, GROWTH * options.hours)
@@ -167,6 +167,6 @@ PARTS: Final[dict[str, Callable[[list[Node], Options], Iterator[Claim]]]] = {
     "queries": _compare_queries,
     "size": _compare_size,
     "mixed": _compare_mixed,
-    "growth": _compare_growth,
+    "history": _compare_history,
     "soak": _soak,
 }
