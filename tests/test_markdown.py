@@ -8,8 +8,6 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
 LINE_LENGTH_MAX = 120
-#: Folders whose pages still have longer lines.
-EXEMPT = ("docs/architecture", "docs/decisions")
 
 
 def _long_prose_lines(text: str) -> Iterator[int]:
@@ -32,8 +30,7 @@ def test_only_prose_counts_as_too_long() -> None:
 def test_lines_of_prose_are_not_too_long() -> None:
     pages = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
     assert not [
-        f"{name}:{number}"
+        f"{page.relative_to(ROOT)}:{number}"
         for page in pages
-        if not (name := page.relative_to(ROOT).as_posix()).startswith(EXEMPT)
         for number in _long_prose_lines(page.read_text(encoding="utf-8"))
     ]
