@@ -176,7 +176,8 @@ def find_relation_name(context: StatementContext, relation: str | int) -> Relati
 def find_schema_name(context: StatementContext, schema: str | int) -> str | None:
     """Return the name of the schema with this oid, or None if there is none.
 
-    For a string, return its last part without checking that such a schema exists.
+    For a string, return its last part. Any name is accepted, because privileges can be granted on a schema before it
+    has a table.
     """
     if isinstance(schema, str):
         return split_qualified_name(schema)[-1]

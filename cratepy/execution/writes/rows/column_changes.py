@@ -34,6 +34,10 @@ def find_column_conflict(
     """Return a VersionConflict if the table's columns have changed in a way that invalidates the plan, otherwise None.
 
     That is so if a column that is written or read was dropped, or if one that is written or gets a default was renamed.
+    The default of a dropped column is simply not applied.
+
+    ``planned`` are the table's columns at planning time. The statement writes ``targets`` and the columns that
+    ``computed`` items are named after, and reads the columns in those items' expressions.
     """
     if planned is layout.columns:
         return None

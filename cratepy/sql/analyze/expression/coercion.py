@@ -459,7 +459,8 @@ _INFINITE: Final = float("inf")
 def _prefer_column_type(expressions: Sequence[Expression], target: DataType) -> DataType:
     """Return the type that the non-constant expressions share if all literals fit it, and otherwise ``target``.
 
-    Only an integer type or a type with a precision is preferred in this way.
+    Only an integer type or a type with a precision is preferred in this way. For example, ``id IN (1, 2)`` on a
+    smallint column is compared as smallint.
     """
     others = {e.type for e in expressions if not isinstance(e, Literal | Parameter)}
     if len(others) != 1:
