@@ -70,16 +70,25 @@ def _all_partitions(tables: _Tables) -> dict[str, Partitions]:
         if known is tables:
             return found
     known, found = last[0] if last else ({}, {})
-    gone, new = known.keys() - tables.keys(), tables.keys() - known.keys()
-    # A resized partition takes its mirror's uuid, which is not new; the change is detected because its old uuid is
-    # gone.
-    changed = {part.table_uuid for uuid in gone if (part := known[uuid].definition.partition) is not None}
-    changed |= {part.table_uuid for uuid in new if (part := tables[uuid].definition.partition) is not None}
+    changed = _tables_with_other_partitions(known, tables) | _tables_with_other_partitions(tables, known)
     if changed:
         found = {uuid: partitions for uuid, partitions in found.items() if uuid not in changed}
         found.update(_index_partitions(tables, changed))
     _RECENT_STATES[:] = [(tables, found), *last[: _RECENT_STATES_MAX - 1]]
     return found
+
+
+def _tables_with_other_partitions(tables: _Tables, others: _Tables) -> set[str]:
+    """Return the uuids of the tables that have a partition in ``tables`` which is missing or different
+    in ``others``.
+    """
+    changed = set()
+    for uuid, table in tables.items():
+        other = others.get(uuid)
+        if other is not table and (partition := table.definition.partition) is not None:
+            if other is None or other.definition.partition != partition or other.definition.oid != table.definition.oid:
+                changed.add(partition.table_uuid)
+    return changed
 
 
 def _index_partitions(tables: _Tables, table_uuids: set[str]) -> dict[str, Partitions]:

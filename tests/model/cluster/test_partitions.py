@@ -14,6 +14,7 @@ from cratepy.model.cluster.partitions import (
     full_definition,
     parse_key_string,
     partition_ident,
+    partitions_of,
     resolve_shard_key,
     shard_key_of_id,
     shard_key_of_row,
@@ -104,6 +105,13 @@ def test_a_shard_key_never_refers_to_a_later_partition_with_the_same_values() ->
     with pytest.raises(PartitionUnknown):
         resolve_shard_key(state, table, place)
     assert resolve_shard_key(state, table, shard_key_of_row(state, table, ("2",), "x"))[0].uuid == "again"
+
+
+def test_the_partitions_of_a_state_do_not_depend_on_the_state_that_was_seen_before() -> None:
+    """Unrelated states may use the same uuid, for example those of two clusters in one process."""
+    ddl = "CREATE TABLE t (day int) PARTITIONED BY (day)"
+    for day in "12":
+        assert partitions_of(_with_partitions(ddl, (day,)), "table-0").by_values == {(day,): "part-0"}
 
 
 def test_every_shard_has_exactly_one_shard_key() -> None:
