@@ -158,10 +158,10 @@ def test_every_scalar_can_be_computed_row_by_row() -> None:
 
 
 def test_every_function_has_a_name_for_regproc() -> None:
-    """``procedures.txt`` in ``model`` must list the declared functions, because the protocols cannot import the
+    """``procedures.txt`` in ``types`` must list the declared functions, because the protocols cannot import the
     registry.
     """
-    text = resources.files("cratepy.model").joinpath("procedures.txt").read_text(encoding="ascii")
+    text = resources.files("cratepy.types").joinpath("procedures.txt").read_text(encoding="ascii")
     assert text.split() == registry.function_names()
 
 

@@ -251,7 +251,7 @@ def test_overlapping_tie_ranges_are_not_used(tmp_path: Path) -> None:
 
 def test_a_view_follows_refreshes_and_removes_obsolete_files(tmp_path: Path) -> None:
     shard = several_segments(tmp_path)
-    threads = threading.active_count()
+    threads = set(threading.enumerate())
     directory = tmp_path / "s" / "view"
     for n in range(20):
         shard.write(insert({f"n{n}": (n, f"x new{n}")}))
@@ -267,7 +267,7 @@ def test_a_view_follows_refreshes_and_removes_obsolete_files(tmp_path: Path) -> 
     (room,) = directory.iterdir()
     kept = sorted(path.suffix for path in room.iterdir() if path.name.startswith("0"))
     assert kept == sorted([".del", *(f".{extension}" for extension in EXTENSIONS)]), "of one segment and its dead rows"
-    assert threading.active_count() == threads
+    assert set(threading.enumerate()) <= threads, "no new thread remains; those of earlier tests may end meanwhile"
     # A view consists of hard links and takes no space.
     linked = [path for path in room.iterdir() if path.name.startswith("0") and path.suffix != ".del"]
     assert all(path.stat().st_nlink == 2 for path in linked)
