@@ -162,10 +162,10 @@ def _format_float(value: Any, data_type: DataType, conversion: str, flags: str, 
         raise SQLParseError(f"precision {digits} exceeds the limit of {limits.PADDED_CHARS_MAX}")
     number = decimal.Decimal(value) if isinstance(value, str) else decimal.Decimal(repr(value))
     if conversion == "f":
-        wide = decimal.Context(prec=digits + 400, rounding=decimal.ROUND_HALF_UP)
-        rounded = abs(number).quantize(decimal.Decimal(1).scaleb(-digits), context=wide)
+        wide = decimal.Context(prec=digits + max(number.adjusted(), 0) + 2, rounding=decimal.ROUND_HALF_UP)
+        rounded = number.copy_abs().quantize(decimal.Decimal(1).scaleb(-digits), context=wide)
         return _add_sign(format(rounded, ",f" if "," in flags else "f"), number < 0, flags)
-    mantissa, _, exponent = format(abs(number), f".{digits}e").partition("e")
+    mantissa, _, exponent = format(number.copy_abs(), f".{digits}e").partition("e")
     return _add_sign(f"{mantissa}e{int(exponent):+03d}", number < 0, flags)
 
 
