@@ -15,7 +15,7 @@ from typing import Any, Final
 import psycopg
 import pytest
 
-from harness.processes import Cluster, Node
+from harness.processes import Cluster, Node, SqlError
 
 CLOSED: Final = "SET closed_access_paths = 'known_objects, direct_kernels, single_writes'"
 #: For each declared type, values that its key stores without an error.
@@ -208,3 +208,9 @@ def test_batches_without_a_key_reach_every_shard_and_are_found_by_their_ids(node
         assert node.sql("SELECT n FROM pooled WHERE _id = ?", [row_id])["rows"] == [[number]]
     counts = node.sql("SELECT num_docs FROM sys.shards WHERE table_name = 'pooled'")["rows"]
     assert [350 < count < 650 for (count,) in counts] == [True] * 6
+
+
+def test_an_array_argument_of_mixed_types_needs_a_cast(node: Node) -> None:
+    with pytest.raises(SqlError, match="values of mixed types; cast it"):
+        node.sql("SELECT * FROM unnest(?)", [[1, "x"]])
+    assert node.sql("SELECT * FROM unnest(?::text[])", [[1, "x"]])["rows"] == [["1"], ["x"]]
