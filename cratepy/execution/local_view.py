@@ -185,6 +185,8 @@ class LocalView:
     dangling_tables: Callable[[], Sequence[str]] = no_entries
     #: The number of cluster state changes queued on this node as master.
     pending_changes: Callable[[], int] = zero_count
+    #: The number of open connections to and from other nodes.
+    transport_connections: Callable[[], int] = zero_count
     #: The disk space reserved for future cluster states.
     state_reserve_bytes: Callable[[], int] = zero_count
     #: Lists the snapshots of a repository as pairs of a key and either the head or the error from reading it.

@@ -418,6 +418,7 @@ class ExecutionService:
             dangling_tables=self._dangling_tables,
             state_reserve_bytes=lambda: self._cluster.state_reserve_bytes,
             pending_changes=lambda: self._cluster.pending_changes,
+            transport_connections=lambda: self._cluster.transport.connection_count,
             snapshot_heads=self._shards.snapshots.list_snapshots,
         )
 

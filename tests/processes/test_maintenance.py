@@ -100,3 +100,7 @@ def test_sys_nodes_reports_the_disk_of_the_data_directory(cluster: Cluster) -> N
         assert size > 0
         assert path.endswith("/nodes/0")
         assert used > 0
+
+
+def test_each_node_counts_its_connections_to_and_from_the_others(cluster: Cluster) -> None:
+    assert _value(cluster.nodes[0], "SELECT min(connections['transport']['open']) FROM sys.nodes") >= 2

@@ -103,6 +103,7 @@ class Transport:
         self._actions: dict[str, Action] = {}
         self._decoders: dict[type, msgspec.msgpack.Decoder[Any]] = {}
         self._peers: dict[str, _Peer] = {}
+        self._incoming_count = 0
         self._streams = StreamRegistry()
         self._on_connect: list[Callable[[str], None]] = []
         self._on_disconnect: list[Callable[[str], None]] = []
@@ -333,6 +334,11 @@ class Transport:
         """The addresses of the peers that the transport keeps connections to, by node id."""
         return {node_id: peer.address for node_id, peer in self._peers.items()}
 
+    @property
+    def connection_count(self) -> int:
+        """The number of open connections to and from other nodes. It may be read on any thread."""
+        return self._incoming_count + sum(peer.connection is not None for peer in list(self._peers.values()))
+
     def keep_peers(self, addresses: Mapping[str, Address]) -> None:
         """Make exactly these nodes the peers: connect to new ones and disconnect from all others."""
         for node_id in [known for known in self._peers if known not in addresses]:
@@ -533,7 +539,11 @@ class Transport:
             incoming = IncomingConnection(
                 wire, peer_id=hello.node_id, actions=self._actions, streams=self._streams, now=self._clock.monotonic
             )
-            await incoming.run()
+            self._incoming_count += 1
+            try:
+                await incoming.run()
+            finally:
+                self._incoming_count -= 1
 
     async def _accept_handshake(self, wire: Wire) -> Hello | None:
         """Perform the accepting side of the handshake. Return the peer's Hello, or None after refusing the peer.

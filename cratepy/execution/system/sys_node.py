@@ -148,7 +148,7 @@ def _device(path: str) -> str:
 
 def _connections(local: LocalView) -> dict[str, Any]:
     """Return the number of open sessions for each protocol."""
-    counts: dict[str, int] = {}
+    counts = {"transport": local.transport_connections()}
     for session in local.sessions():
         counts[session.protocol] = counts.get(session.protocol, 0) + 1
     return {protocol: {"open": counts.get(protocol, 0)} for protocol in ("http", "psql", "transport")}
@@ -232,7 +232,7 @@ def _shard_metrics(shard: Shard) -> dict[str, Any]:
         "seq_no_stats": {
             "max_seq_no": stats.max_seq_no,
             "local_checkpoint": stats.local_checkpoint,
-            "global_checkpoint": stats.local_checkpoint,
+            "global_checkpoint": shard.replication.limit_to_global_checkpoint(stats.local_checkpoint),
         },
         "translog_stats": {
             "size": stats.translog_bytes,

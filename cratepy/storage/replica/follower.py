@@ -68,6 +68,11 @@ class ShardFollower:
         """Return the seq_no of the last operation logged on this copy."""
         return self._unapplied[-1].last_seq_no if self._unapplied else self._core.history.max_seq_no
 
+    @property
+    def global_checkpoint(self) -> int:
+        """Return the highest global checkpoint that a primary has reported, or -1."""
+        return self._known_global_checkpoint
+
     def load(self, following: PrimaryHistory) -> None:
         """Queue the logged operations that replay did not apply, and discard those that are not in the primary's
         history.

@@ -32,6 +32,13 @@ class ShardReplication:
         """Return True if the copy is a replica that applies a primary's operations."""
         return self._follower is not None and not self._was_promoted
 
+    def limit_to_global_checkpoint(self, seq_no: int) -> int:
+        """Return ``seq_no``, or the global checkpoint as this copy knows it if that is lower."""
+        if self._follower is not None and self.is_replica:
+            return min(seq_no, self._follower.global_checkpoint)
+        tracker = self._core.role.global_checkpoint
+        return seq_no if tracker is None else min(seq_no, tracker.seq_no)
+
     @property
     def checkpoint_at_open(self) -> int:
         """Return the last seq_no that was known to be on all in-sync copies when this copy was opened as primary."""

@@ -397,3 +397,15 @@ def test_a_copy_recovered_from_files_knows_which_operations_are_not_replicated(t
     replica.replication.replicate(None, primary_term=2, global_checkpoint=1)
     assert replica.replication.is_fully_replicated
     assert replica.replication.promote(3) == 1
+
+
+def test_each_copy_reports_the_global_checkpoint_that_it_knows(tmp_path: Path) -> None:
+    primary, replica = _primary(tmp_path / "1"), _replica(tmp_path / "2")
+    reader = primary.replication.log_reader(after=-1)
+    primary.write(insert({"a": (1, "x"), "b": (2, "y")}, primary_term=1))
+    assert primary.global_checkpoint is not None
+    primary.global_checkpoint.start_tracking(0)
+    replica.replication.replicate(_next(reader, 10**6), primary_term=1, global_checkpoint=-1)
+    assert [copy.replication.limit_to_global_checkpoint(1) for copy in (primary, replica)] == [0, -1]
+    primary.replication.set_global_checkpoint(None)
+    assert primary.replication.limit_to_global_checkpoint(1) == 1
