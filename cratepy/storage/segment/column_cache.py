@@ -125,11 +125,23 @@ def take_rows(array: pa.Array, positions: np.ndarray) -> pa.Array:
     kind = array.type
     if kind == pa.string_view():
         return take_string_views(array, positions)
+    if pa.types.is_list(kind):
+        return _take_lists(array, positions)
     if array.null_count or not is_fixed_width(kind):
         return array.take(positions)
     # Arrow's take kernel has a fixed overhead of 20 µs.
     values = np.frombuffer(array.buffers()[1], f"u{kind.byte_width}", len(array), array.offset * kind.byte_width)
     return pa.Array.from_buffers(kind, len(positions), [None, pa.py_buffer(values.take(positions))], 0)
+
+
+def _take_lists(array: pa.Array, positions: np.ndarray) -> pa.Array:
+    """Return the lists at ``positions``. Arrow's kernel cannot take lists of string views."""
+    offsets = array.offsets.to_numpy() if len(array) else np.zeros(1, np.int32)
+    starts, lengths = offsets[:-1].take(positions), np.diff(offsets).take(positions)
+    taken = np.concatenate([np.zeros(1, np.int64), np.cumsum(lengths, dtype=np.int64)])
+    elements = take_rows(array.values, np.repeat(starts - taken[:-1], lengths) + np.arange(taken[-1]))
+    is_null = array.is_null().take(positions) if array.null_count else None
+    return pa.ListArray.from_arrays(pa.array(taken, pa.int32()), elements, array.type, mask=is_null)
 
 
 def take_string_views(array: pa.Array, live: np.ndarray) -> pa.Array:

@@ -6,6 +6,8 @@ import math
 from collections.abc import Iterator
 from typing import Any
 
+import numpy as np
+import pyarrow as pa
 import pytest
 import trio
 from hypothesis import given, settings
@@ -22,9 +24,15 @@ from cratepy.execution.scan.sources import leaves
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.model.plan.relations import Relation, output_columns
 from cratepy.sql.plan.optimizer import optimize
+from cratepy.storage.segment.column_cache import take_rows
+from cratepy.types.arrow import to_arrow
+from cratepy.types.data_types import DataType, TypeKind, array_of
+from cratepy.types.registry import DEFINITIONS
 from tests.sql.analyze.helpers import analysis, with_tables
 
-STATE = with_tables("CREATE TABLE t (n int, s smallint, b bigint, x double, r real, w text, f boolean, ts timestamptz)")
+STATE = with_tables(
+    "CREATE TABLE t (n int, s smallint, b bigint, x double, r real, w text, f boolean, ts timestamptz, l text[][])"
+)
 #: Ordinary values, whose sums are exact in any order, and values at the edges of their types.
 PLAIN: dict[str, list[Any]] = {
     "s": [-32768, 0, 32767],
@@ -33,6 +41,7 @@ PLAIN: dict[str, list[Any]] = {
     "r": [-0.5, 0.0, 3.0],
     "w": ["", "a", "B", "ä", "a string that is not inlined"],
     "f": [False, True],
+    "l": [[], [["a", None], None, []], [["a string that is not inlined"]]],
     "ts": [-1, 0, 59_999, 60_000, 1_772_402_410_525],
 }
 EDGES = PLAIN | {
@@ -114,3 +123,11 @@ def test_an_error_and_a_long_sort_are_left_to_the_engine() -> None:
         ("SELECT n FROM t ORDER BY 1", limits.ARRAY_EXECUTOR_SORTED_ROWS_MAX + 1),
     ):
         assert try_run_on_arrays(*_plan(sql, [{}] * count), NO_STATEMENT) is None
+
+
+@pytest.mark.parametrize("kind", [kind for kind, definition in DEFINITIONS.items() if definition.arrow is not None])
+def test_rows_of_every_type_can_be_taken(kind: TypeKind) -> None:
+    for data_type in (DataType(kind), array_of(DataType(kind))):
+        for rows in (0, 3):
+            column = pa.concat_arrays([to_arrow([None] * rows, data_type)] * 2)
+            assert take_rows(column, np.arange(rows)).equals(column[:rows])
