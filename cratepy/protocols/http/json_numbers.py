@@ -24,18 +24,13 @@ _LONG_NUMBER: Final = re.compile(rb"[0-9.]{%d,}" % len(_LONGEST))
 
 def loads(data: bytes) -> Any:
     """Parse a JSON text, keeping long numbers exact. Raise orjson.JSONDecodeError if it is invalid."""
-    if not has_long_numbers(data):
+    if _LONG_RUN not in data.translate(_DIGITS_ALIKE) or not any(map(_may_lose_digits, _LONG_NUMBER.findall(data))):
         return orjson.loads(data)
     try:
         return _floats_in_objects(_EXACT.decode(data), depth=0)
     except (msgspec.DecodeError, UnicodeDecodeError):
         # Invalid JSON, or a number with thousands of digits. Let orjson raise, because clients know its messages.
         return orjson.loads(data)
-
-
-def has_long_numbers(data: bytes) -> bool:
-    """Return True if a JSON text may have a number that a double or a 64-bit integer does not hold."""
-    return _LONG_RUN in data.translate(_DIGITS_ALIKE) and any(map(_may_lose_digits, _LONG_NUMBER.findall(data)))
 
 
 def _may_lose_digits(digits: bytes) -> bool:

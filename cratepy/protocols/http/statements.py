@@ -17,7 +17,6 @@ from cratepy import limits
 from cratepy.errors import RequestError, SQLParseError
 from cratepy.functions.exact_values import has_large_integer
 from cratepy.protocols.http import json_numbers
-from cratepy.protocols.http.repeated_objects import parse_repeated_objects
 from cratepy.records import dataclass
 from cratepy.types.cast_rules import common_type
 from cratepy.types.data_types import (
@@ -50,19 +49,14 @@ class SqlRequest:
 
     text: str
     arguments: tuple[Any, ...]
-    bulk_rows: Sequence[Sequence[Any]] | None
+    bulk_rows: list[list[Any]] | None
 
 
-def parse_body(body: bytes, *, shares_objects: bool = False) -> SqlRequest:
-    """Parse and validate the JSON body of ``POST /_sql``. Raise SQLParseError or RequestError if it is invalid.
-
-    With ``shares_objects``, the rows of a bulk request may share the objects that they have in common.
-    """
+def parse_body(body: bytes) -> SqlRequest:
+    """Parse and validate the JSON body of ``POST /_sql``. Raise SQLParseError or RequestError if it is invalid."""
     if not body.strip():
         raise SQLParseError("Missing request body")
     reserve_for_parsing("the body of the request", body, b",[{")
-    if shares_objects and (repeated := parse_repeated_objects(body)) is not None:
-        return SqlRequest(text=repeated[0], arguments=(), bulk_rows=repeated[1])
     try:
         parsed = json_numbers.loads(body.removeprefix(b"\xef\xbb\xbf"))
     except orjson.JSONDecodeError as error:

@@ -8,7 +8,7 @@ converted here, once for all rows.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final
 
@@ -85,16 +85,11 @@ class BulkArguments:
     """
 
     def __init__(self, rows: Sequence[Sequence[Any]]) -> None:
-        columns: Iterable[Sequence[Any]]
-        if isinstance(rows, ParameterColumns):
-            columns = map(values_of_column, rows.columns)
-        elif len(set(map(len, rows))) == 1:
-            columns = zip(*rows, strict=True)
-        else:
+        if len(set(map(len, rows))) > 1:
             raise SQLParseError("mixed number of arguments inside bulk arguments")
         self._count = len(rows)
         build = _build_column if len(rows) >= _ARRAY_ROWS_MIN else _build_generic_column
-        read = [build(values) for values in columns]
+        read = [build(values) for values in zip(*rows, strict=True)]
         self._columns = [values for values, _ in read]
         self.types: tuple[DataType | None, ...] = tuple(data_type for _, data_type in read)
 

@@ -22,7 +22,6 @@ from cratepy import limits
 from cratepy.errors import CrateError, InternalError, NotJoined, ParsingError, Unauthorized, UnsupportedFeature
 from cratepy.execution.results import BulkItem, Result, run_length_encode
 from cratepy.model.catalog.roles import Access
-from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import (
     BodyRefused,
@@ -300,11 +299,10 @@ class HttpConnection:
                 session.finish()
                 return request.is_kept_alive
             body = await _decompress_body(request, self._settings.body_bytes_max)
-            shares_objects = is_open(AccessPath.KNOWN_OBJECTS, session.settings.changed_values)
             if len(body) <= limits.HTTP_INLINE_BODY_BYTES:
-                read = _parse_request(body, shares_objects)
+                read = _parse_request(body)
             else:
-                read = await trio.to_thread.run_sync(_parse_request, body, shares_objects)
+                read = await trio.to_thread.run_sync(_parse_request, body)
             return await reply.execute(*read) and request.is_kept_alive
         except BodyRefused as refused:
             self._refuse(refused.refusal, is_head=reply.is_head)
@@ -344,9 +342,9 @@ def state_header(services: SessionServices) -> str:
     return f"X-Cratepy-State-Version: {services.cluster.state.version}\r\n"
 
 
-def _parse_request(body: bytes, shares_objects: bool) -> tuple[SqlRequest, BulkArguments | None]:
+def _parse_request(body: bytes) -> tuple[SqlRequest, BulkArguments | None]:
     """Parse a request body. Return the request and, for a bulk request, its arguments as columns. Raises CrateError."""
-    request = parse_body(body, shares_objects=shares_objects)
+    request = parse_body(body)
     return request, BulkArguments(request.bulk_rows) if request.bulk_rows else None
 
 

@@ -40,3 +40,8 @@ def test_fractions_inside_objects_stay_doubles() -> None:
 def test_invalid_json_raises_orjsons_error(text: bytes) -> None:
     with pytest.raises(orjson.JSONDecodeError):
         loads(text)
+
+
+def test_invalid_utf8_beside_a_long_number_is_a_parse_error() -> None:
+    with pytest.raises(orjson.JSONDecodeError):
+        loads(b'["\xff", 9223372036854775808]')
