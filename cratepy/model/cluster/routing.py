@@ -158,15 +158,31 @@ class IdGenerator:
 
     def take(self, count: int) -> list[str]:
         """Return ``count`` new ids. Any thread may call this."""
-        with self._lock:
-            first = self._next
-            self._next += count
+        first = self._reserve(count)
         if count == 1:
             return [self._prefix + base64.urlsafe_b64encode(first.to_bytes(6, "big")).decode()]
-        numbers: Any = np.arange(first, first + count, dtype=">u8").view(np.uint8).reshape(-1, 8)[:, 2:]
-        tails = base64.urlsafe_b64encode(numbers.tobytes()).decode()
-        prefix = self._prefix
+        prefix, tails = self._prefix, _encode_counters(first, count).decode()
         return [prefix + tails[i : i + 8] for i in range(0, len(tails), 8)]
+
+    def take_array(self, count: int) -> pa.StringArray:
+        """Return ``count`` new ids as an array, without a Python string for each."""
+        characters: np.ndarray = np.empty((count, 20), dtype=np.uint8)
+        characters[:, :12] = np.frombuffer(self._prefix.encode(), np.uint8)
+        characters[:, 12:] = np.frombuffer(_encode_counters(self._reserve(count), count), np.uint8).reshape(count, 8)
+        offsets: np.ndarray = np.arange(0, characters.size + 1, 20, dtype=np.int32)
+        return pa.StringArray.from_buffers(count, pa.py_buffer(offsets), pa.py_buffer(characters))
+
+    def _reserve(self, count: int) -> int:
+        """Return the first of ``count`` unused counter values."""
+        with self._lock:
+            self._next += count
+            return self._next - count
+
+
+def _encode_counters(first: int, count: int) -> bytes:
+    """Return consecutive 48-bit numbers as 8 base64url characters each."""
+    numbers: Any = np.arange(first, first + count, dtype=">u8").view(np.uint8).reshape(-1, 8)[:, 2:]
+    return base64.urlsafe_b64encode(numbers.tobytes())
 
 
 # --- shards ----------------------------------------------------------------------------------------------------------

@@ -78,12 +78,22 @@ class RepeatedColumn:
 class RepeatedBinds:
     """The parameters of ``count`` repeated Binds, by column."""
 
-    columns: tuple[RepeatedColumn, ...]
-    count: int
+    buffer: bytes
+    #: The offset and the length of each value, indexed by parameter and then by Bind.
+    starts: np.ndarray
+    sizes: np.ndarray
+
+    @property
+    def count(self) -> int:
+        return int(self.starts.shape[1])
+
+    @property
+    def columns(self) -> tuple[RepeatedColumn, ...]:
+        return tuple(RepeatedColumn(self.buffer, *column) for column in zip(self.starts, self.sizes, strict=True))
 
     def rows(self) -> list[list[bytes | None]]:
         """Return the parameter bytes of each Bind, with None for NULL."""
-        if not self.columns:
+        if not len(self.starts):
             return [[] for _ in range(self.count)]
         return [list(row) for row in zip(*(column.items() for column in self.columns), strict=True)]
 
@@ -139,19 +149,45 @@ def locate_parameters(
     assert len(starts)
     at: Any = np.asarray(starts, dtype=np.int64) + skipped
     end: Any = np.asarray(ends, dtype=np.int64)
-    last = end - len(tail) - 4
     lengths = _unaligned_view(buffer, ">i4")
-    is_good: np.ndarray = np.ones(len(starts), dtype=bool)
-    found: list[tuple[np.ndarray, np.ndarray]] = []
-    for _ in range(parameter_count):
-        is_good &= at <= last
-        size = lengths[np.where(is_good, at, 0)].astype(np.int64)
-        is_good &= size >= -1
-        found.append((at + 4, size))
-        at = at + 4 + np.maximum(size, 0)
+    positions: np.ndarray = np.empty((parameter_count, len(starts)), dtype=np.int64)
+    sizes: np.ndarray = np.empty_like(positions)
+    for position, size in zip(positions, sizes, strict=True):
+        size[:] = lengths[np.minimum(at, len(lengths) - 1)]
+        np.add(at, 4, out=position)
+        at = position + np.maximum(size, 0)
+    is_good: np.ndarray = sizes.min(axis=0, initial=0) >= -1
     # Positions only grow, so all values are inside the frame if the last one ends where it should.
     is_good &= at + len(tail) == end
     for offset, expected in enumerate(tail):
         is_good &= np.frombuffer(buffer, np.uint8)[np.where(is_good, at + offset, 0)] == expected
     count = len(starts) if is_good.all() else int(is_good.argmin())
-    return RepeatedBinds(tuple(RepeatedColumn(buffer, where[:count], size[:count]) for where, size in found), count)
+    return RepeatedBinds(buffer, positions[:, :count], sizes[:, :count])
+
+
+def concat_binds(parts: Sequence[RepeatedBinds | Sequence[Sequence[bytes | None]]]) -> RepeatedBinds:
+    """Join groups of Binds, each either located or a list of rows, so that every column is decoded in one step.
+
+    Every group must have a row, and every row a value.
+    """
+    located = [part if isinstance(part, RepeatedBinds) else _locate_rows(part) for part in parts]
+    if len(located) == 1:
+        return located[0]
+    pieces, starts, size = [], [], 0
+    for part in located:
+        first, end = int(part.starts[0, 0]), int(part.starts[-1, -1]) + max(int(part.sizes[-1, -1]), 0)
+        pieces.append(memoryview(part.buffer)[first:end])
+        starts.append(part.starts + (size - first))
+        size += end - first
+    return RepeatedBinds(b"".join(pieces), np.hstack(starts), np.hstack([part.sizes for part in located]))
+
+
+def _locate_rows(rows: Sequence[Sequence[bytes | None]]) -> RepeatedBinds:
+    """Copy the values of Binds that were decoded as messages into one buffer."""
+    values = [value for row in rows for value in row]
+    sizes = np.array([-1 if value is None else len(value) for value in values], dtype=np.int64)
+    taken = np.maximum(sizes, 0)
+    starts = np.cumsum(taken) - taken
+    return RepeatedBinds(
+        b"".join(filter(None, values)), starts.reshape(len(rows), -1).T, sizes.reshape(len(rows), -1).T
+    )

@@ -25,7 +25,7 @@ from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import Bind
-from cratepy.protocols.postgres.repeated_binds import RepeatedBinds, RepeatedColumn
+from cratepy.protocols.postgres.repeated_binds import RepeatedBinds, RepeatedColumn, concat_binds
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
 from cratepy.server.postgres.results import write_notices
@@ -179,7 +179,10 @@ class ExecuteBatch:
             return ParameterColumns((), self.count)
         if self.count == 1:
             return [self.statement.decode_bind(self.bind)]
-        pieces = [*self._decoded_groups, *self._decode_groups(self._groups[len(self._decoded_groups) :])]
+        rest = [group for group in self._groups[len(self._decoded_groups) :] if group]
+        if any(isinstance(group, RepeatedBinds) for group in rest):
+            rest = [concat_binds(rest)]
+        pieces = [*self._decoded_groups, *self._decode_groups(rest)]
         pieces = [piece for piece in pieces if piece]
         return ParameterColumns([concat_column_chunks(parts) for parts in zip(*pieces, strict=True)], self.count)
 

@@ -172,10 +172,11 @@ def shred(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
 
 def _encode_if_repeated(objects: pa.Array) -> pa.DictionaryArray | None:
     """Return JSON strings as a dictionary array if so many of them repeat that this saves time, and otherwise None."""
-    if len(objects) - objects.null_count < _DISTINCT_ROWS_MIN or not pa.types.is_string(objects.type):
+    count = len(objects) - objects.null_count
+    if count < _DISTINCT_ROWS_MIN or not pa.types.is_string(objects.type):
         return None
     encoded = objects.dictionary_encode()
-    return encoded if len(encoded.dictionary) <= len(objects) * _DISTINCT_SHARE_MAX else None
+    return encoded if len(encoded.dictionary) <= count * _DISTINCT_SHARE_MAX else None
 
 
 def _repeat(values: pa.Array, indices: pa.Array) -> pa.Array:

@@ -42,7 +42,7 @@ class _TablePool:
         return _concatenate((ids[:count], hashes[:count]))
 
     def _refill(self, definition: TableDefinition, generator: IdGenerator) -> None:
-        ids = IdArray.of(generator.take(limits.ID_POOL_REFILL_IDS))
+        ids = IdArray(generator.take_array(limits.ID_POOL_REFILL_IDS))
         assert len(ids.hashes) == len(ids)  # They are computed once here, and each part carries its share.
         hashes = routing_hashes(ids.array)
         shards = shards_of_hashes(hashes, definition)

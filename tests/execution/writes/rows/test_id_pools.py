@@ -36,6 +36,11 @@ def test_batches_stay_together_and_the_shards_stay_even(shards: int) -> None:
     assert max(rows.values()) < 1.2 * min(rows.values())
 
 
+def test_ids_are_the_same_as_an_array_and_as_a_list() -> None:
+    one, other = IdGenerator(FakeClock()), IdGenerator(FakeClock())
+    assert one.take_array(5).to_pylist() + one.take(1) == other.take(1) + other.take(5)
+
+
 def test_tiny_and_large_batches_are_spread() -> None:
     definition, pools = table(key=(), shards=4), IdPools(IdGenerator(FakeClock()))
     for count in (limits.WRITE_INLINE_ROWS, limits.ID_POOL_IDS_MAX // 4 + 1):
