@@ -4,7 +4,7 @@ The engine needs about three milliseconds to plan a grouped and sorted query, wh
 thousand rows behind a dashboard's chart take a tenth of that here.
 
 Only the plain cases are computed: ``count``, ``min``, ``max``, ``sum`` and ``avg`` of finite numbers, and keys that are
-numbers, times or strings. Everything else is left to the engine, including every error. The corpus compares both.
+numbers, times or strings. Everything else is left to the engine, including every error. Tests compare both.
 """
 
 from __future__ import annotations
@@ -134,7 +134,7 @@ def _execute(relation: Relation, given: pa.RecordBatch, context: StatementContex
         case Aggregation():
             keys = [evaluate(item.expression) for item in relation.keys]
             groups, rows = _number_groups(keys, batch.num_rows)
-            members = np.zeros(rows, np.intp)
+            members: np.ndarray = np.zeros(rows, np.intp)
             members[groups] = np.arange(len(groups))
             arrays = [take_rows(key, members) for key in keys]
             for item in relation.aggregates:
@@ -181,7 +181,8 @@ def _sort_keys(values: pa.Array, key: SortKey) -> list[np.ndarray]:
 
 def _number_groups(keys: Sequence[pa.Array], rows: int) -> tuple[np.ndarray, int]:
     """Return the number of each row's group, and the number of groups. Without keys there is one, even of no rows."""
-    groups, count = np.zeros(rows, np.intp), 1
+    groups: np.ndarray = np.zeros(rows, np.intp)
+    count = 1
     for key in keys:
         distinct, codes = distinct_values(key)
         if count > 1:

@@ -24,8 +24,8 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.execution.batches import distinct_values
 from cratepy.execution.scan.block_rows import BlockRows, forces_optimizations, list_block_rows
-from cratepy.execution.scan.dictionaries import distinct_values
 from cratepy.execution.scan.row_selection import RowSelection, plan_row_selection
 from cratepy.execution.scan.top_k_pruning import best_rank, best_rank_within, can_rank_blocks, row_ranks
 from cratepy.functions.can_raise import may_fail

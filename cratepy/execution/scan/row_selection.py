@@ -178,7 +178,7 @@ def _test_numbers(block: LiveBlock, positions: np.ndarray | None, wanted: Column
     high: Any = wanted.maximum
     numbers, is_valid = block.numbers(wanted.source, positions)
     # Without a type of its own, a bound would be rounded to the column's single precision.
-    typed = np.float64 if numbers.dtype.kind == "f" else int
+    typed: Any = np.float64 if numbers.dtype.kind == "f" else int
     flags: np.ndarray
     if wanted.values:
         flags = _is_among(numbers, [typed(value) for value in wanted.values])

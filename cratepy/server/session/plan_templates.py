@@ -50,7 +50,7 @@ from cratepy.types.values import INTEGER_RANGES
 
 #: A string without backslashes, or a number without an exponent that is no part of a name or of a parameter.
 _LITERAL: Final = re.compile(
-    r"""(?=['0-9-])('(?:[^'\\\0\ud800-\udfff]++|'')*+' | (?<![\w.$])-?(?:[0-9]{1,15}\.[0-9]++|[0-9]{1,18})(?![\w.]))""",
+    r"""(?=['0-9-])('(?>[^'\\\0\ud800-\udfff]++|'')*+' | (?<![\w.$])-?(?:[0-9]{1,15}\.[0-9]++|[0-9]{1,18})(?![\w.]))""",
     re.VERBOSE,
 )
 _TIME_TYPE: Final = r"(?:date|timestamptz|timestamp(?:\s++with(?:out)?\s++time\s++zone)?)"
