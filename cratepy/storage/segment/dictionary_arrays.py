@@ -67,7 +67,7 @@ def concatenate(arrays: Sequence[pa.Array]) -> pa.Array:
 
 def drop_unused_values(array: pa.DictionaryArray) -> pa.DictionaryArray:
     """Return the same rows with a dictionary of only the values that they have."""
-    is_used = np.zeros(len(array.dictionary), bool)
+    is_used: np.ndarray = np.zeros(len(array.dictionary), bool)
     is_used[_valid_indices(array)] = True
     if is_used.all():
         return array
