@@ -145,7 +145,7 @@ def test_copy_to_stdout_is_rejected_over_http(node: Node) -> None:
         node.sql("COPY sys.cluster TO STDOUT")
 
 
-def test_a_partition_clause_selects_the_rows_sent_and_is_refused_for_rows_received(
+def test_a_partition_clause_selects_the_rows_sent_and_supplies_no_values_for_rows_received(
     client: psycopg.Connection[Any],
 ) -> None:
     client.execute(
@@ -166,6 +166,10 @@ def test_a_partition_clause_selects_the_rows_sent_and_is_refused_for_rows_receiv
     assert export("day = NULL, ok = false, o['k'] = 'x'") == [("3",)]
     with pytest.raises(psycopg.Error, match="No partition"):
         export("day = NULL, ok = true, o['k'] = 'x'")
-    with pytest.raises(psycopg.Error, match="does not support PARTITION"):
-        client.execute("COPY parted PARTITION (day = NULL, ok = false, o['k'] = 'x') FROM STDIN")
+    with pytest.raises(psycopg.Error, match="Send the partition column day with each row"):
+        client.execute("COPY parted PARTITION (day = NULL, ok = false, o['k'] = 'x') (id) FROM STDIN")
+    with client.cursor().copy("COPY parted PARTITION (day = NULL, ok = false, o['k'] = 'x') FROM STDIN") as copy:
+        copy.write_row((4, None, False, '{"k": "x"}'))
+    client.execute("REFRESH TABLE parted")
+    assert sorted(export("day = NULL, ok = false, o['k'] = 'x'")) == [("3",), ("4",)]
     client.execute("DROP TABLE parted")

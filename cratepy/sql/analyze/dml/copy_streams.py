@@ -13,6 +13,7 @@ import msgspec
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.copy_format import CopyFormat
@@ -48,15 +49,13 @@ def analyze_copy_stream(context: Context, node: statement_tree.CopyStreamNode) -
         if node.partition:
             text += f" WHERE {_format_partition_condition(context, node)}"
         return CopyStreamPlan(statement=text, is_from_client=False, format=copy_format)
-    if node.partition:
-        raise UnsupportedFeature(
-            "COPY FROM STDIN does not support PARTITION. Omit it: each row goes to the partition that its values name"
-        )
     table = context.catalog.table(node.name, "INSERT")
     if node.columns is None:
         names = tuple(column.name for column in table.columns if column.generated_sql is None)
     else:
         names = target_names(table, tuple(tree.Name((name,)) for name in node.columns))
+    if node.partition:
+        _require_partition_columns(table, names)
     for listed in (copy_format.force_not_null, copy_format.force_null):
         unknown = [name for name in listed if name not in names and listed != _ALL]
         if unknown:
@@ -74,6 +73,16 @@ def analyze_copy_stream(context: Context, node: statement_tree.CopyStreamNode) -
         columns=names,
         table=table.name.name,
     )
+
+
+def _require_partition_columns(table: TableDefinition, names: tuple[str, ...]) -> None:
+    """Raise UnsupportedFeature unless the rows of a COPY FROM STDIN determine their partition themselves."""
+    available = {*names, *(column.name for column in table.columns if column.generated_sql is not None)}
+    for name in table.partitioned_by:
+        if split_path(name)[0] not in available:
+            raise UnsupportedFeature(
+                f"COPY FROM STDIN does not take values from PARTITION. Send the partition column {name} with each row"
+            )
 
 
 def _format_partition_condition(context: Context, node: statement_tree.CopyStreamNode) -> str:
