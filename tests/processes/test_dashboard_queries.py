@@ -53,6 +53,7 @@ def duck():
         (BY_MINUTE.format("seen", "true", "DESC NULLS LAST LIMIT {n}"), 1000),
         (BY_MINUTE.format("seen", "x >= {n}", "DESC NULLS FIRST LIMIT 2"), 216_000),
         (BY_MINUTE.format("ts", "x * 4 > 99{n}", "DESC LIMIT 5"), 216_000),
+        ("SELECT host, count(x), max(seen) FROM m WHERE ts > '2026-03-01 1{n}:00' GROUP BY 1 ORDER BY 1", 116_000),
         ("SELECT ts, host, min(x) FROM m GROUP BY 1, 2 ORDER BY 1 DESC, 2 LIMIT {n}", 1000),
         ("SELECT ts, host, x FROM m WHERE x > 24{n}.5 AND host = 'host_3' ORDER BY ts", 500),
         (

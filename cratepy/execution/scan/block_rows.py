@@ -85,10 +85,18 @@ class BlockRows:
     def column(self, source: str) -> pa.Array:
         if source.startswith(MATCH_SOURCE_PREFIX):
             return pa.repeat(True, self.row_count)  # A MATCH column is only requested for matching rows.
+        if self._is_long_run() and not source.startswith("_"):
+            assert self.positions is not None
+            return self.block.column(source).slice(int(self.positions[0]), len(self.positions))
         if source != ROW_NUMBER:
             return self.block.column(source, self.positions)
         first = self.number << POSITION_BITS
         return pa.array(np.arange(first, first + self.row_count))
+
+    def _is_long_run(self) -> bool:
+        """Return True if many adjacent rows are selected, as at the end of a time range. They need not be copied."""
+        rows = self.positions
+        return rows is not None and len(rows) >= _SHORT_BATCH_ROWS and int(rows[-1]) - int(rows[0]) + 1 == len(rows)
 
     def codes(self, source: str) -> Codes | None:
         """Return the dictionary codes of a column for the selected rows, or None if it is not stored as codes."""
