@@ -173,7 +173,9 @@ def concat_binds(parts: Sequence[RepeatedBinds | Sequence[Sequence[bytes | None]
     located = [part if isinstance(part, RepeatedBinds) else _locate_rows(part) for part in parts]
     if len(located) == 1:
         return located[0]
-    pieces, starts, size = [], [], 0
+    pieces: list[memoryview] = []
+    starts: list[np.ndarray] = []
+    size = 0
     for part in located:
         first, end = int(part.starts[0, 0]), int(part.starts[-1, -1]) + max(int(part.sizes[-1, -1]), 0)
         pieces.append(memoryview(part.buffer)[first:end])
