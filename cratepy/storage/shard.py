@@ -407,13 +407,12 @@ class Shard:
         core = self._core
         core.raise_if_unusable()
         core.layout.type_of(source)
-        blocks = []
+        of_segments = []
         for live in core.state.segments:
-            found = live.segment.statistics(source)
-            if found is None:
+            if (found := live.segment.bounds(source)) is None:
                 return None
-            blocks.extend(found)
-        return combine_bounds(blocks)
+            of_segments.append(found)
+        return combine_bounds(of_segments)
 
     # --- durability --------------------------------------------------------------------------------------------------
 

@@ -170,7 +170,7 @@ class _Search:
 
     def run(self) -> list[BlockRows] | None:
         """Return the rows that are not behind the cutoff, or None if a search cannot find them faster than a scan."""
-        cutoff, found = self._cutoff, []
+        cutoff, found = self._cutoff, list[tuple[int, int, BlockRows, np.ndarray | None]]()
         self._waiting = sorted((cutoff.rank_shard(shard), at, -1, None) for at, shard in enumerate(self._shards))
         while self._waiting and not cutoff.excludes_all(self._waiting[0][0]):
             bound, at, first, block = heapq.heappop(self._waiting)
@@ -305,7 +305,8 @@ class _GroupCutoffs:
 
 def _group_rows(block: LiveBlock, sources: Sequence[str]) -> tuple[tuple[np.ndarray, list[Any]] | None, int]:
     """Number the groups of a block. Return what :meth:`_GroupCutoffs._list_groups` does, and its size."""
-    numbers, columns = np.zeros(0, np.intp), list[pa.Array]()
+    numbers: np.ndarray = np.zeros(0, np.intp)
+    columns: list[pa.Array] = []
     for source in sources:
         codes = block.codes(source)
         if codes is not None and codes.dictionary is not None:

@@ -36,13 +36,13 @@ from cratepy.records import dataclass
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry
-from cratepy.storage.operations import ColumnRange
+from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.blocks import ID
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding, is_fixed_width
 from cratepy.storage.segment.numeric_take import BlockPositions, NumberColumn
-from cratepy.storage.segment.statistics import BlockStatistics, may_match
+from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock, StoredColumns
 from cratepy.types.data_types import TEXT
 
@@ -109,6 +109,7 @@ class Segment:
     """
 
     __slots__ = (
+        "_bounds",
         "_columns",
         "_filter",
         "_filter_shift",
@@ -177,6 +178,8 @@ class Segment:
         #: By source: the numeric column reader and a flag per block for a verified checksum, or None if the column is
         #: not numeric.
         self._numbers: dict[str, tuple[NumberColumn, np.ndarray] | None] = {}
+        #: The results of :meth:`bounds` so far, by source.
+        self._bounds: dict[str, Bounds | None] = {}
         #: The numeric column whose values, as strings, are the ids of all rows, if there is one.
         self.key_source = self._key_source()
         #: A lower and an upper bound of the ids in string order, or None if unknown.
@@ -242,6 +245,13 @@ class Segment:
             # The column was added later.
             return [BlockStatistics(None, None, block.row_count, block.row_count) for block in self.blocks]
         return None
+
+    def bounds(self, source: str) -> Bounds | None:
+        """Return a column's min/max and NULL count over all blocks, or None if they are unknown."""
+        if source not in self._bounds:
+            blocks = self.statistics(source)
+            self._bounds[source] = None if blocks is None else combine_bounds(blocks)
+        return self._bounds[source]
 
     def may_match(self, index: int, ranges: Iterable[ColumnRange]) -> bool:
         """Return False if the statistics prove that no row of block ``index`` is in all the ranges, otherwise True."""

@@ -91,8 +91,8 @@ def _string_upper_bound(text: str) -> str | None:
     return None
 
 
-def combine_bounds(blocks: Iterable[BlockStatistics]) -> Bounds | None:
-    """Combine the statistics of several blocks. Return None if a block with values has no minimum or maximum."""
+def combine_bounds(blocks: Iterable[BlockStatistics | Bounds]) -> Bounds | None:
+    """Combine the statistics of blocks or segments. Return None if one with values has no minimum or maximum."""
     minimum: Scalar = None
     maximum: Scalar = None
     nulls = rows = 0
