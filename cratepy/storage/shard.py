@@ -154,9 +154,9 @@ class Shard:
 
     @property
     def is_sealed(self) -> bool:
-        """Return True if the table is sealed for a resize.
+        """Return True if the table is sealed for a resize, which changes its number of shards.
 
-        The new shards may have taken over, so writes and reads by key are not allowed.
+        The new shards may have taken over, so neither writes nor reads by key are allowed.
         """
         return self._core.layout.is_sealed
 
@@ -239,9 +239,10 @@ class Shard:
     # --- reading -----------------------------------------------------------------------------------------------------
 
     def get(self, ids: Sequence[str], sources: Sequence[str]) -> list[tuple[Any, ...] | None]:
-        """Return the SQL values of ``sources`` for each id in real time, or None where there is no row.
+        """Return the SQL values of the columns ``sources`` for each id, or None where there is no row.
 
-        See :mod:`cratepy.storage.read.lookup`.
+        ``sources`` are storage names, such as ``c3``. Rows that are not refreshed yet are included. See
+        :mod:`cratepy.storage.read.lookup`.
         """
         core = self._core
         core.raise_if_unusable()
@@ -264,12 +265,11 @@ class Shard:
             raise core.health.fail_with(error) from error
 
     def position_to_await(self, ids: Sequence[str]) -> int | None:
-        """Return the translog position to wait for before replying with what :meth:`get` just read for these ids, or
-        None.
+        """Return the translog position to wait for before replying with what :meth:`get` just read for these ids.
 
-        A row, or its absence, may depend on a write that is not yet durable or replicated, and could be lost after the
-        reply. Costs 0.1 µs if no write is pending, otherwise one lookup per id. With ``translog.durability`` ASYNC,
-        local durability is not awaited.
+        None means that there is no need to wait. A row, or its absence, may depend on a write that is not yet durable
+        or replicated, and could be lost after the reply. Costs 0.1 µs if no write is pending, otherwise one lookup per
+        id. With ``translog.durability`` ASYNC, local durability is not awaited.
         """
         core = self._core
         log, tracker = core.log, core.role.global_checkpoint
@@ -291,10 +291,11 @@ class Shard:
         return stores_large_integer(state, self._live_blocks(state.segments, ()), source, core.layout)
 
     def scan(self, sources: Sequence[str], *, ranges: Sequence[ColumnRange] = ()) -> list[pa.RecordBatch]:
-        """Return the live rows as of the last refresh, one batch per block, in execution representation with columns
-        named by source.
+        """Return the live rows of the columns ``sources``, one batch per block, in execution representation.
 
-        Blocks whose statistics rule out ``ranges`` are skipped. The caller filters the rows of the others.
+        ``sources`` are storage names, such as ``c3``, and name the batches' columns. The rows are as of the last
+        refresh; a search-idle shard is refreshed first (see :meth:`prepare_for_search`). Blocks whose statistics rule
+        out ``ranges`` are skipped. The caller filters the rows of the others.
         """
         return [block.batch(sources) for block in self.blocks(ranges)]
 
@@ -422,8 +423,10 @@ class Shard:
         return self._core.layout.is_synchronous
 
     def may_acknowledge(self, position: int) -> bool:
-        """Return True if the writes up to this translog position are durable and replicated enough to
-        be acknowledged.
+        """Return True if the writes up to this translog position are durable and replicated enough to acknowledge.
+
+        In-sync replicas must have every logged operation, even those after ``position``. With ``translog.durability``
+        ASYNC, the local translog need not be synced.
         """
         core = self._core
         tracker = core.role.global_checkpoint
@@ -599,7 +602,8 @@ class Shard:
     def refresh(self) -> bool:
         """Make all rows written before the call visible to scans. Return False if there was nothing new.
 
-        Raises DiskFull, in which case the rows wait for the next refresh. Call on a worker thread.
+        Afterwards, merge segments if the shard has too many. Raises DiskFull, in which case the rows wait for the next
+        refresh. Call on a worker thread.
         """
         is_changed = self._maintainer.refresh()
         self._merger.enforce_segment_limit()
@@ -628,10 +632,10 @@ class Shard:
     def optimize(
         self, max_num_segments: int | None = None, only_expunge_deletes: bool = False, flush: bool = True
     ) -> None:
-        """Run OPTIMIZE TABLE: merge down to ``max_num_segments``, or expunge deletes, or run all merges that the policy
-        wants.
+        """Run OPTIMIZE TABLE: merge down to ``max_num_segments``, expunge deletes, or run the policy's merges.
 
-        Raises DiskFull. Call on a worker thread; it can take as long as rewriting the shard.
+        Refreshes first, and flushes afterwards if ``flush`` is True. Raises DiskFull. Call on a worker thread; it can
+        take as long as rewriting the shard.
         """
         self._maintainer.refresh()
         self._merger.optimize(segments_max=max_num_segments, only_expunge_deletes=only_expunge_deletes)

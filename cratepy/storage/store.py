@@ -80,10 +80,11 @@ class ShardStore:
         following: PrimaryHistory | None = None,
         is_wanted: Callable[[], bool] = lambda: True,
     ) -> Shard:
-        """Open a shard copy and replay its translog. With ``create``, create an empty copy if none has this allocation
-        id.
+        """Open a shard copy and replay its translog, first closing the shard's open copy if there is one.
 
-        Any other open copy of the shard is closed first. Blocks during the replay, without affecting other shards.
+        With ``create``, create an empty copy if none has this allocation id. ``following`` is the primary's history if
+        the copy is opened as a replica. Blocks during the replay, without affecting other shards.
+
         ``is_wanted`` is called once no other thread is opening this shard; if it returns False, StaleRouting is raised.
         Also raises ShardFailed (corrupt or missing), OSError, and for a replica Diverged.
         """

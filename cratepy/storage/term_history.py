@@ -17,9 +17,10 @@ TERMS_KEPT: Final = 64
 
 
 def with_term(terms: Terms, first_seq_no: int, primary_term: int) -> Terms:
-    """Return the history extended by a term that starts at ``first_seq_no``.
+    """Return the history of primary terms extended by a term that starts at ``first_seq_no``.
 
-    A preceding term without operations is dropped.
+    The history is unchanged if ``primary_term`` is already its last term. A preceding term without operations is
+    dropped, and only the last ``TERMS_KEPT`` terms are kept.
     """
     if terms and terms[-1][1] == primary_term:
         return terms

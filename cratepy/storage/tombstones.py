@@ -108,7 +108,10 @@ def write_tombstones(files: FileSystem, directory: Path, entries: list[_Entry], 
 
 
 def read_tombstones(files: FileSystem, directory: Path, entry: FileEntry | None) -> list[_Entry]:
-    """Read the entries of a tombstones file. Raises ShardFailed if it is missing, corrupt or in a newer format."""
+    """Read the entries of a tombstones file, or return an empty list if ``entry`` is None.
+
+    Raises ShardFailed if the file is missing, corrupt or in a newer format.
+    """
     if entry is None:
         return []
     path = directory / entry.name

@@ -176,8 +176,10 @@ def from_arrow(array: pa.Array | pa.ChunkedArray, data_type: DataType) -> list[A
 
 
 def decimal_text(value: decimal.Decimal, data_type: DataType) -> str:
-    """Return the canonical string of a numeric: all digits of its scale, or no trailing zeros if the
-    type has no scale.
+    """Return the canonical string of a numeric, without an exponent.
+
+    The value keeps its digits if the type declares a precision; otherwise trailing zeros after the point are removed.
+    Nothing is rounded or padded to the type's scale.
     """
     text = format(value, "f")
     if data_type.precision is None and "." in text:

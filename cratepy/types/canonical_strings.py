@@ -104,7 +104,11 @@ def spell_non_finite(value: Any) -> Any:
 
 
 def jsonb_text(document: Any, *, indent: int = 0) -> str:
-    """Serialize a Python value as ``jsonb``: shorter keys first, and a space after each comma and colon."""
+    """Serialize a Python value as ``jsonb``: shorter keys first, and a space after each comma and colon.
+
+    A positive ``indent`` spreads the text over lines indented by that many spaces. Raises StatementTooComplex if the
+    value is nested too deeply.
+    """
     return msgspec.json.format(_ENCODER.encode(_normalize_jsonb(document, 0)), indent=indent).decode()
 
 

@@ -118,14 +118,19 @@ def common_type(left: DataType, right: DataType) -> DataType:
 def stored_common_type(left: DataType, right: DataType) -> DataType:
     """Return the type for a new column that receives values of both types.
 
-    This is their common type, except that very large integers mixed with fractions become double precision.
+    This is their common type, except that a numeric without a declared precision, as results from very large integers
+    mixed with fractions, becomes double precision.
     """
     common = common_type(left, right)
     return DOUBLE if common.kind == TypeKind.NUMERIC and common.precision is None else common
 
 
 def _common_key_type(left: DataType, right: DataType) -> DataType:
-    """Return the common type of a key that two object types both have. Numbers are promoted, so no fraction is lost."""
+    """Return the common type of a key that two object types both have.
+
+    Numbers are promoted, so no fraction is lost, and arrays and objects combine recursively. A mix of string, number
+    and boolean gives UNDEFINED, so that each object keeps its own JSON value. In any other case the result is ``left``.
+    """
     if left.element is not None and right.element is not None:
         return array_of(_common_key_type(left.element, right.element))
     if left.kind == right.kind == TypeKind.OBJECT or (left.is_numeric and right.is_numeric):

@@ -85,7 +85,11 @@ def _check_size(value: Any, source: DataType, target: DataType) -> None:
 
 
 def try_convert(value: Any, source: DataType, target: DataType) -> Any:
-    """Cast a value, returning None if the cast fails. The elements of an array are cast one by one in the same way."""
+    """Cast a value, returning None if the cast fails.
+
+    In a cast from array to array, only the elements that fail become None. CircuitBreaking is still raised if the
+    result is too large.
+    """
     if isinstance(value, list) and source.kind == TypeKind.ARRAY and target.kind == TypeKind.ARRAY:
         assert source.element is not None
         assert target.element is not None
@@ -352,7 +356,8 @@ def _has_other_form(data_type: DataType) -> bool:
 def cast_json_value(value: Any, target: DataType, *, is_implicit: bool = False) -> Any:
     """Cast a decoded JSON value to the SQL type ``target``, or raise ValueConversionError.
 
-    ``is_implicit`` has the same meaning as for :func:`convert`.
+    None stays None. The value is returned unchecked if ``target`` is undefined, or is an object type with untyped keys
+    and no declared fields. ``is_implicit`` has the same meaning as for :func:`convert`.
     """
     if value is None:
         return None

@@ -299,8 +299,9 @@ def numeric_of(text: str) -> DataType:
 
 
 def unbounded(data_type: DataType) -> DataType:
-    """Return the type without the known digit bounds of a numeric (or array of numerics), so it holds values of any
-    size.
+    """Return a numeric type, or an array of it, without the digit bounds that were inferred for its values.
+
+    A declared precision and scale are kept, and other types are returned unchanged.
     """
     if data_type.element is not None:
         return array_of(unbounded(data_type.element))

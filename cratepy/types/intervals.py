@@ -19,7 +19,7 @@ Interval = list[int]
 
 
 def make_interval(months: int, days: int, ticks: int) -> Interval:
-    """Build an interval, carrying whole days out of the ticks.
+    """Build the interval ``[months, days, ticks]``, carrying whole days out of the ticks (milliseconds).
 
     Raise RowOverflow if months or days exceed 32 bits.
     """
@@ -48,7 +48,7 @@ def multiply(value: Interval, factor: int) -> Interval:
 
 
 def between(left: int, right: int) -> Interval:
-    """Return the difference ``left - right`` of two timestamps as an interval of days and ticks."""
+    """Return the difference ``left - right`` of two timestamps as an interval of days and milliseconds."""
     return make_interval(0, 0, left - right)
 
 

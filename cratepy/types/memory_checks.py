@@ -74,9 +74,10 @@ def share_of_memory(fraction: int, bytes_max: int) -> int:
 def check_result(
     name: str, size: int, *, largest_argument: int = 0, work_bytes: int = 0, reserved_bytes: int = 0
 ) -> None:
-    """Raise CircuitBreaking if a function may not make a value of ``size`` bytes, using ``work_bytes`` to make it.
+    """Raise CircuitBreaking if a function may not use ``work_bytes`` to make a value of ``size`` bytes.
 
-    A result that is no larger than an argument is always allowed, so that a stored value can be processed.
+    A result that is no larger than ``largest_argument`` is exempt from the limit for one value, so that a stored value
+    can be processed, but the node must still have the memory; see :func:`reserve`. Small results are not checked.
     ``reserved_bytes`` is the part of a growing result that an earlier call has covered.
     """
     if size + work_bytes < limits.LARGE_VALUE_BYTES:
@@ -101,10 +102,11 @@ def reserve_for_parsing(name: str, text: bytes, separators: bytes) -> None:
 
 
 def reserve(name: str, size: int, *, work_bytes: int = 0) -> None:
-    """Raise CircuitBreaking if the node lacks the memory for results of ``size`` bytes plus ``work_bytes`` of
-    temporaries.
+    """Raise CircuitBreaking if the node lacks memory for results of ``size`` bytes plus ``work_bytes``.
 
-    Under :func:`call_on_event_loop`, raises TooLargeForEventLoop once the budget is used up.
+    Nothing is held, so nothing has to be released. The node's memory use is measured only once the requests since the
+    last measurement add up to ``MEMORY_MEASURE_BYTES``. Under :func:`call_on_event_loop`, raises TooLargeForEventLoop
+    once the budget is used up.
     """
     if (budget := _inline_budget.get()) is not None:
         budget[0] -= size + work_bytes
@@ -137,7 +139,11 @@ def release_free_memory() -> None:
 
 
 def call_on_event_loop(compute: Callable[[*_Arguments], _Result], *arguments: *_Arguments) -> _Result:
-    """Call ``compute``, but raise TooLargeForEventLoop before its functions process more than a few megabytes."""
+    """Call ``compute`` on the current thread with a budget that keeps it from blocking the event loop.
+
+    Raises TooLargeForEventLoop before its functions process more than a few megabytes, as counted by :func:`reserve`,
+    or if one calls :func:`require_worker_thread`.
+    """
     token = _inline_budget.set([limits.INLINE_VALUE_BYTES])
     try:
         return compute(*arguments)

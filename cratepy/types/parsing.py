@@ -117,7 +117,7 @@ _PLAIN_TIMESTAMP: Final = re.compile(
 
 
 def parse_timestamp(text: str, *, keeps_zone: bool, is_lenient: bool = False) -> int:
-    """Parse a timestamp into ticks since 1970. A bare integer is taken as ticks.
+    """Parse a timestamp into milliseconds since 1970. A bare integer is taken as milliseconds.
 
     A UTC offset in the text is ignored unless ``keeps_zone`` is true. ``is_lenient`` also accepts what is probably a
     mistake: a year of fewer than four digits (``01-02-24`` is in the year 1), a time after 24:00 and an impossible
@@ -249,15 +249,19 @@ _COMPONENT: Final = re.compile(
 
 
 def parse_interval(text: str) -> list[int]:
-    """Parse an interval for a cast, which carries whole days out of the time and drops a fraction of a tick."""
+    """Parse an interval for a cast into ``[months, days, milliseconds]``.
+
+    Whole days are carried out of the time, and a fraction of a millisecond is dropped.
+    """
     return intervals.make_interval(*parse_interval_fields(text, int))
 
 
 def parse_interval_fields(text: str, to_ticks: Callable[[_Amount], int] = round) -> list[int]:
-    """Parse an interval into ``[months, days, ticks]``, in which ``36 hours`` stays a time.
+    """Parse an interval into ``[months, days, milliseconds]``, in which ``36 hours`` stays a time.
 
     It may be in the format of standard SQL (``1-2 3 4:05:06``), PostgreSQL (``1 year 2 mons``) or ISO 8601
-    (``P1Y2M3DT4H``). A fraction of a month or a day is carried down, and ``to_ticks`` rounds the time.
+    (``P1Y2M3DT4H``). A fraction of a month or a day is carried down, and ``to_ticks`` rounds the time to whole
+    milliseconds.
     """
     period = _PERIOD.fullmatch(text.strip())
     if period is not None:

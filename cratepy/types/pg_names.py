@@ -58,7 +58,10 @@ _TYPMOD_HEADER: Final = 4
 
 
 def format_type(oid: int | None, typmod: int | None) -> str | None:
-    """Return PostgreSQL's name for the type with this oid, including its modifier, as in ``numeric(10,2)``."""
+    """Return PostgreSQL's name for the type with this oid, including its modifier, as in ``numeric(10,2)``.
+
+    The result is None if ``oid`` is None, ``-`` for 0, and ``???`` for an unknown oid.
+    """
     if oid is None:
         return None
     element = _ARRAY_OIDS.get(oid) if oid not in _POSTGRES_NAMES else None

@@ -43,7 +43,10 @@ def pg_type_facts() -> tuple[dict[str, Any], ...]:
 
 
 def procedure_oid(name: str) -> int:
-    """Return the oid of a function, as given by ``'name'::regproc`` and shown in pg_proc."""
+    """Return the oid of a function, as given by ``'name'::regproc`` and shown in pg_proc.
+
+    It is a hash of the name, so the function need not exist; see :func:`is_procedure`.
+    """
     return zlib.crc32(name.encode()) & 0x7FFF_FFFF
 
 

@@ -722,10 +722,10 @@ def http_type_id(data_type: DataType) -> int | list[object]:
 
 
 def type_oid(data_type: DataType) -> int:
-    """Return the type's PostgreSQL OID. Nested arrays and arrays of objects are json, as in CrateDB.
+    """Return the type's PostgreSQL OID.
 
-    An array of text is ``_text`` (CrateDB uses ``_varchar``): every client has a codec for it, and asyncpg has no
-    other.
+    As in CrateDB, nested arrays and arrays of shapes are ``json``, and arrays of objects are ``_json``. An array of
+    text is ``_text`` (CrateDB uses ``_varchar``): every client has a codec for it, and asyncpg has no other.
     """
     element = data_type.element
     if element is None or data_type == INT2VECTOR:

@@ -37,7 +37,10 @@ from cratepy.types.values import DATE_DAYS_MAX, DECIMAL_CONTEXT, INTEGER_RANGES,
 
 
 def to_boolean(value: Any, source: DataType, _target: DataType) -> bool:
-    """Cast a string or a number to boolean. Only positive numbers are true."""
+    """Cast a string or a number to boolean. A number is true only if it is positive.
+
+    A string is parsed as a boolean literal. Raises Unparsable for any other value.
+    """
     if source.kind in CHARACTER_KINDS:
         return parsing.parse_boolean(value)
     if source.kind in NUMERIC_KINDS:
@@ -57,7 +60,11 @@ def _truncate_to_integer(value: Any, source: DataType) -> int:
 
 
 def to_integer(value: Any, source: DataType, target: DataType) -> int:
-    """Cast a value to an integer type, truncating fractions. Raises Unparsable if it is out of range."""
+    """Cast a string, number, date, timestamp or catalog id to an integer type.
+
+    The fraction of a number is truncated, but a string must spell an integer. Raises Unparsable if the value is invalid
+    or out of range.
+    """
     if source.kind in CHARACTER_KINDS:
         number = parsing.parse_integer(value)
     elif source.kind in NUMERIC_KINDS or source.kind in DATETIME_KINDS or source.kind in CATALOG_ID_KINDS:
@@ -117,14 +124,21 @@ def fit_numeric(number: decimal.Decimal, target: DataType) -> str:
 
 
 def ticks_of_float(number: float) -> int:
-    """Return the time that a finite float means: seconds since 1970, or milliseconds if it is too large for that."""
+    """Convert a finite float to a timestamp in milliseconds since 1970, rounding down.
+
+    The float counts seconds if its magnitude is below ``FLOAT_SECONDS_MAX``, and milliseconds otherwise.
+    """
     if abs(number) < FLOAT_SECONDS_MAX:
         return math.floor(decimal.Decimal(repr(number)) * TICKS_PER_SECOND)
     return math.floor(number) * TICKS_PER_MILLISECOND
 
 
 def to_timestamp(value: Any, source: DataType, target: DataType) -> int:
-    """Cast a value to a timestamp in ticks since 1970. A float counts seconds, any other number ticks."""
+    """Cast a value to a timestamp in milliseconds since 1970.
+
+    A float counts seconds, unless it is too large for that (see :func:`ticks_of_float`). Any other number counts
+    milliseconds. A UTC offset in a string is applied only if the target has a time zone.
+    """
     if source.kind in CHARACTER_KINDS:
         return parsing.parse_timestamp(value, keeps_zone=target.kind == TypeKind.TIMESTAMPTZ)
     if source.kind in FLOAT_KINDS:

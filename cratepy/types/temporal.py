@@ -81,7 +81,7 @@ POSTGRES_EPOCH: Final = POSTGRES_EPOCH_DAYS * TICKS_PER_DAY
 
 
 def split_clock(ticks: int) -> tuple[int, int, int, int]:
-    """Split a non-negative duration into hours, minutes, seconds and the remaining ticks."""
+    """Split a non-negative number of milliseconds into hours, minutes, seconds and milliseconds."""
     seconds, fraction = divmod(ticks, TICKS_PER_SECOND)
     return seconds // 3600, seconds // 60 % 60, seconds % 60, fraction
 

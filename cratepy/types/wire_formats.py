@@ -95,7 +95,10 @@ def parse_vector(text: str) -> list[float]:
 
 
 def parse_date(text: str) -> int:
-    """Parse a date or a timestamp, and return the midnight of its day."""
+    """Parse a date or a timestamp, and return the midnight of its day in milliseconds since 1970.
+
+    A UTC offset is ignored.
+    """
     return parse_timestamp(text.strip(), keeps_zone=False, is_lenient=True) // TICKS_PER_DAY * TICKS_PER_DAY
 
 
@@ -143,7 +146,7 @@ def decode_byte(data: bytes) -> int:
 
 
 def decode_date(data: bytes) -> int:
-    """Decode a date from PostgreSQL's binary format to ticks since 1970."""
+    """Decode a date from PostgreSQL's binary format to milliseconds since 1970."""
     return int(unpack_one(">i", data)) * TICKS_PER_DAY + POSTGRES_EPOCH
 
 
@@ -164,7 +167,10 @@ def decode_numeric(data: bytes) -> str:
 
 
 def decode_timestamp(data: bytes) -> int:
-    """Decode a timestamp from PostgreSQL's binary format to ticks since 1970, refusing infinity."""
+    """Decode a timestamp from PostgreSQL's binary format to milliseconds since 1970, rounding down.
+
+    Raises ValueError for infinity.
+    """
     micros = unpack_one(">q", data)
     if micros in (2**63 - 1, -(2**63)):
         raise ValueError("infinity")
@@ -172,7 +178,7 @@ def decode_timestamp(data: bytes) -> int:
 
 
 def decode_interval(data: bytes) -> list[int]:
-    """Decode an interval from PostgreSQL's binary format to ``[months, days, ticks]``."""
+    """Decode an interval from PostgreSQL's binary format to ``[months, days, milliseconds]``."""
     micros, days, months = struct.unpack(">qii", data)
     return [months, days, micros // MICROS_PER_TICK]
 
@@ -209,12 +215,12 @@ def decode_bit(data: bytes) -> str:
 
 
 def encode_date(value: int) -> bytes:
-    """Encode a date, given in ticks since 1970, in PostgreSQL's binary format."""
+    """Encode a date, given in milliseconds since 1970, in PostgreSQL's binary format."""
     return pack_int4((value - POSTGRES_EPOCH) // TICKS_PER_DAY)
 
 
 def encode_interval(value: list[int]) -> bytes:
-    """Encode ``[months, days, ticks]`` in PostgreSQL's binary format for intervals."""
+    """Encode ``[months, days, milliseconds]`` in PostgreSQL's binary format for intervals."""
     return _INTERVAL(value[2] * MICROS_PER_TICK, value[1], value[0])
 
 
@@ -224,7 +230,10 @@ def out_of_range(value: int) -> ConversionError:
 
 
 def encode_timestamp(value: int) -> bytes:
-    """Encode ticks since 1970 in PostgreSQL's binary timestamp format, refusing values out of range."""
+    """Encode milliseconds since 1970 in PostgreSQL's binary timestamp format.
+
+    Raises ConversionError if the value is outside that format's range.
+    """
     if not TIMESTAMP_MIN <= value <= TIMESTAMP_MAX:
         raise out_of_range(value)
     return pack_int8((value - POSTGRES_EPOCH) * MICROS_PER_TICK)

@@ -36,7 +36,8 @@ def encode_envelope(magic: bytes, content: Any, *, is_compressed: bool) -> bytes
 def decode_envelope(magic: bytes, data: bytes, decoder: msgspec.msgpack.Decoder[T], *, name: str, bytes_max: int) -> T:
     """Verify and decode the bytes made by :func:`encode_envelope`.
 
-    Raises ObjectDamaged, or RepositoryFailed for a newer format.
+    Raises ObjectDamaged, or RepositoryFailed for a newer format or if the uncompressed content exceeds ``bytes_max``.
+    ``name`` is used only in error messages.
     """
     start = _HEADER.size + _CHECKSUM.size
     if len(data) < start or data[: len(magic)] != magic:

@@ -109,7 +109,7 @@ def head_key(name: str, snapshot_id: str) -> str:
 
 
 def snapshot_name_of(key: str) -> str:
-    """Return the snapshot name encoded in the key of its head."""
+    """Return the snapshot name encoded in the key of its head, the small object that describes a snapshot."""
     written = key.removeprefix(f"{HEADS}/").rpartition(".")[0]
     pieces = _ESCAPED.split(written)
     data = b"".join(bytes.fromhex(piece) if place % 2 else piece.encode() for place, piece in enumerate(pieces))
@@ -128,7 +128,10 @@ class SnapshotLibrary:
         self._is_compressed = is_compressed
 
     def head_keys(self) -> list[str]:
-        """Return the keys of all snapshot heads, sorted."""
+        """Return the sorted keys of all snapshot heads, the small objects that each describe one snapshot.
+
+        A repository that is read through its ``index`` object takes them from there, and has none if that is missing.
+        """
         if not self._is_indexed:
             return sorted(found.name for found in self.store.names(HEADS) if ".tmp-" not in found.name)
         try:
@@ -199,7 +202,7 @@ class SnapshotLibrary:
             raise
 
     def write_index(self) -> None:
-        """Rewrite the ``index`` object.
+        """Rewrite the ``index`` object, which lists the key of every snapshot's head.
 
         Call it after every change, for readers that access the repository through a web server.
         """

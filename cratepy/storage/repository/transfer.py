@@ -38,9 +38,9 @@ def shard_files(manifest: Manifest) -> list[ShardFile]:
 
 
 def missing_files(store: ObjectStore, manifest: Manifest) -> list[ShardFile]:
-    """Return the shard files that are missing or incomplete in the repository.
+    """Return the shard files that are absent from the repository or have another size there.
 
-    The result is valid only while a claim is held.
+    The result is valid only while a claim is held, which keeps a cleanup from removing the other files.
     """
     sizes = {found.name: found.size for found in store.names(shard_folder(manifest))}
     return [file for file in shard_files(manifest) if sizes.get(file.object) != file.entry.size]
@@ -83,7 +83,7 @@ def fetch_file(store: ObjectStore, file: ShardFile, copy: IncomingCopy, *, pace:
 
 
 def restored_manifest(manifest: Manifest, *, table_uuid: str) -> Manifest:
-    """Return a snapshot's manifest adapted to the restored table.
+    """Return a snapshot's manifest with the restored table's UUID and the local checkpoint at ``max_seq_no``.
 
     All its operations count as replicated, as there is no other copy.
     """

@@ -37,7 +37,10 @@ _FIXED: Final[dict[TypeKind, tuple[str, int]]] = {
 
 
 def cast_stored_column(column: pa.Array, wanted: pa.DataType) -> pa.Array:
-    """Cast a column that was written with an earlier type. Integers are rounded to the nearest floating-point value."""
+    """Cast a column that was written with an earlier type to ``wanted``.
+
+    A cast to a floating-point type rounds to the nearest value. Any other cast raises if it would lose data.
+    """
     return column.cast(wanted, safe=not pa.types.is_floating(wanted))
 
 
@@ -67,14 +70,20 @@ def cell_reader(array: pa.Array, data_type: DataType) -> CellReader:
 
 
 def _fixed_reader(array: pa.Array, format: Any, width: int) -> CellReader:
-    """Return a reader of fixed-width cells by row, ignoring NULLs. ``format`` is a memoryview format code."""
+    """Return a function from row position to fixed-width value. ``format`` is a memoryview format code.
+
+    It does not check for NULL, so a NULL row gives an arbitrary value.
+    """
     offset = array.offset * width
     view = memoryview(array.buffers()[1]).cast("B")[offset : offset + len(array) * width].cast(format)
     return view.__getitem__
 
 
 def _text_reader(array: pa.Array, *, is_json: bool) -> CellReader:
-    """Return a reader of string cells by row that ignores NULLs and, with ``is_json``, parses each as JSON."""
+    """Return a function from row position to string or, with ``is_json``, to the parsed JSON value.
+
+    It does not check for NULL, so the caller must not read NULL rows with it.
+    """
     buffers = array.buffers()
     first = array.offset * 4
     offsets = memoryview(buffers[1]).cast("B")[first : first + (len(array) + 1) * 4].cast("i")

@@ -40,7 +40,7 @@ SYSTEM_FIELDS: Final = (
 
 
 def _find_guessed_doubles(definition: TableDefinition) -> frozenset[str]:
-    """Return the sources of the columns and sub-columns whose inferred type is double precision, or an array of it."""
+    """Return the storage names of the columns and sub-columns inferred as double precision or an array of it."""
     found = set()
     for column in definition.columns:
         if column.is_guessed and innermost(column.type) == DOUBLE:
@@ -95,7 +95,11 @@ class Layout:
 
     @property
     def is_compacted(self) -> bool:
-        """Return True if the table is read-only and configured to be compacted into few, highly compressed segments."""
+        """Return True if writes to the table are blocked and ``merge.compact_read_only`` is set.
+
+        Such a table is to be compacted into few, highly compressed segments. This does not tell whether that has
+        happened.
+        """
         settings = self.definition.settings
         is_read_only = settings.get("blocks.write") is True or settings.get("blocks.read_only") is True
         return is_read_only and settings.get("merge.compact_read_only") is True
@@ -111,7 +115,7 @@ class Layout:
 
     @property
     def key_source(self) -> str | None:
-        """Return the source of the primary key column if the key has exactly one column.
+        """Return the storage name (``c<oid>``) of the primary key if it is one top-level column, otherwise None.
 
         ``_id`` is then its value as a string.
         """
@@ -120,7 +124,10 @@ class Layout:
         return None if column is None else f"c{column.oid}"
 
     def type_of(self, source: str) -> DataType:
-        """Return the SQL type of a source. Raise StaleRouting if this node does not know the column yet."""
+        """Return the SQL type of the column whose storage name is ``source``, such as ``c3``.
+
+        Raise StaleRouting if this node does not know the column yet.
+        """
         found = self.types.get(source)
         if found is None:
             # The caller planned with a newer definition than this node has applied.

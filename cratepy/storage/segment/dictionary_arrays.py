@@ -26,7 +26,7 @@ def listed_values(array: pa.Array) -> pa.Array:
 
 
 def expand(array: pa.Array) -> pa.Array:
-    """Return the array with a value for each row."""
+    """Decode a dictionary array to a plain array of its values. Return any other array unchanged."""
     return array.dictionary_decode() if is_dictionary(array) else array
 
 

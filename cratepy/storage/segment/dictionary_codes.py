@@ -31,7 +31,7 @@ class Codes:
     base: int = 0
 
     def take(self, positions: np.ndarray) -> Codes:
-        """Return the codes of the rows at the given positions."""
+        """Return the rows at the given positions, still as codes: indexes into a dictionary or offsets from a base."""
         return Codes(self.numbers.take(positions), self.count, self.type, self.dictionary, self.base)
 
     def decode(self) -> pa.Array:
@@ -44,14 +44,22 @@ class Codes:
 
 
 def has_codes(chunk: ColumnChunk, storage_type: pa.DataType) -> bool:
-    """Return True if the column chunk can be read as codes: it is a dictionary or a narrow frame-of-reference chunk."""
+    """Return True if the column chunk can be read as codes, small integers that stand for its values.
+
+    That holds for a dictionary chunk, and for a frame-of-reference chunk of a fixed-width type with a single base,
+    offsets of at most two bytes and no NULLs.
+    """
     if chunk.encoding is Encoding.FRAME:
         return is_fixed_width(storage_type) and chunk.width <= 2 and not chunk.step and not chunk.null_count
     return chunk.encoding is Encoding.DICTIONARY
 
 
 def read_codes(chunk: ColumnChunk, data: pa.Buffer, rows: int, storage_type: pa.DataType) -> Codes:
-    """Read the codes of a column chunk for which :func:`has_codes` is True. They are copied only if there are NULLs."""
+    """Read a column chunk as codes: each row's index into a dictionary, or its offset from a base.
+
+    :func:`has_codes` must be True for the chunk. The codes are copied only if there are NULLs, which get a dictionary
+    entry of their own.
+    """
     parts = SectionReader(data)
     validity = parts.validity(chunk, rows)
     if chunk.encoding is Encoding.FRAME:

@@ -155,9 +155,10 @@ def is_fixed_width(arrow_type: pa.DataType) -> bool:
 def encode(
     array: pa.Array, minimum: Scalar, maximum: Scalar, *, is_id: bool = False, key: tuple[str, pa.Array] | None = None
 ) -> tuple[ColumnChunk, bytes]:
-    """Encode one column of a block in its smallest encoding, and return the metadata and the bytes.
+    """Encode one column of a block in a compact encoding chosen by heuristics. Return the metadata and bytes.
 
-    The segment writer fills in offset, size and checksum. ``key`` is the column whose string form may equal ``_id``.
+    The segment writer fills in offset, size and checksum. ``is_id`` marks the ``_id`` column. ``key`` is then the name
+    and values of the column whose string form may equal ``_id``; if it does, only a reference to it is stored.
     """
     rows, nulls, arrow_type = len(array), array.null_count, array.type
     head = ColumnChunk(Encoding.NULL, nulls, minimum, maximum)
@@ -335,8 +336,9 @@ def _add_dictionary(
 
 
 def _build_dictionary(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | None:
-    """Return the index of each row (0 for NULL), the distinct values and the index width, or None if there are too many
-    values.
+    """Return the dictionary index of each row (0 for NULL), the distinct values and the index width in bytes.
+
+    Return None if there are too many distinct values, or none.
     """
     encoded = array.dictionary_encode()
     distinct = encoded.dictionary

@@ -110,8 +110,9 @@ class NumberColumn:
     # --- reading -----------------------------------------------------------------------------------------------------
 
     def numbers(self, rows: BlockPositions) -> np.ndarray | None:
-        """Return the rows' raw values as int64 or float64, ignoring NULLs, or None if a block cannot be
-        read in place.
+        """Return the rows' stored numbers as int64 or float64, or None if one of their blocks is compressed.
+
+        A NULL row gives an arbitrary number. :meth:`values` handles NULLs.
         """
         methods = self._method[rows.blocks]
         if len(methods) and (methods == methods[0]).all():
@@ -142,7 +143,7 @@ class NumberColumn:
         return values
 
     def _read(self, method: _ReadMethod, rows: BlockPositions) -> np.ndarray:
-        """Return the raw values of rows whose blocks all use the same read method."""
+        """Return the stored numbers of rows whose blocks all use ``method``. A NULL row gives an arbitrary number."""
         kind, width = method
         blocks, at = rows.blocks, rows.at
         if kind == _LINEAR:

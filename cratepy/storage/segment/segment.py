@@ -247,7 +247,11 @@ class Segment:
         return None
 
     def bounds(self, source: str) -> Bounds | None:
-        """Return a column's min/max and NULL count over all blocks, or None if they are unknown."""
+        """Return a column's min/max and NULL count over all blocks, or None if they are unknown.
+
+        Deleted rows count, and the bounds of long strings are shortened, so the range may be wider than the live
+        values.
+        """
         if source not in self._bounds:
             blocks = self.statistics(source)
             self._bounds[source] = None if blocks is None else combine_bounds(blocks)
@@ -272,7 +276,10 @@ class Segment:
     # --- rows by id --------------------------------------------------------------------------------------------------
 
     def find(self, id_hash: int, id: str) -> int:
-        """Return the row with this id, or -1. Takes about 1.5 µs for a million rows."""
+        """Return the position of the row with this id, even if it is deleted, or -1 if there is none.
+
+        ``id_hash`` is the id's stored 32-bit hash. Takes about 1.5 µs for a million rows.
+        """
         bucket = id_hash >> self._filter_shift
         if not self._filter[bucket >> 3] >> (bucket & 7) & 1:
             return -1
@@ -293,10 +300,10 @@ class Segment:
         return -1
 
     def find_many(self, sorted_hashes: np.ndarray, order: np.ndarray, ids: IdArray) -> tuple[np.ndarray, np.ndarray]:
-        """Return the positions in ``ids`` of the ids that exist here, and their rows (both int64, sorted by row).
+        """Return the positions in ``ids`` of the ids stored here, and their rows (both int64, sorted by row).
 
-        ``sorted_hashes`` are the ids' stored hashes and ``order`` their positions in ``ids``. Takes about 0.5 µs per
-        hit and 0.2 µs per miss.
+        Deleted rows are found too. ``sorted_hashes`` are the ids' stored hashes and ``order`` their positions in
+        ``ids``. Takes about 0.5 µs per hit and 0.2 µs per miss.
         """
         nothing: np.ndarray = np.empty(0, dtype=np.int64)
         buckets = sorted_hashes >> np.uint32(self._filter_shift)
@@ -348,6 +355,7 @@ class Segment:
     # --- many rows ---------------------------------------------------------------------------------------------------
 
     def locate_many(self, rows: np.ndarray) -> BlockPositions:
+        """Return the index of the block that holds each row, and each row's position in its block."""
         blocks: np.ndarray = np.asarray(self._starts.searchsorted(rows, side="right")) - 1
         return BlockPositions(blocks, rows - self._starts[blocks])
 
@@ -381,7 +389,10 @@ class Segment:
         return NumberColumn(self._columns.data, chunks, storage_type), np.zeros(len(self.blocks), dtype=bool)
 
     def _key_source(self) -> str | None:
-        """Return the numeric column that ``_id`` refers to in every block, or None."""
+        """Return the storage name of the numeric key column from which ``_id`` is derived in every block.
+
+        Return None if some block stores ``_id`` itself, or the key is not of a fixed-width type.
+        """
         position = self._columns.column_indexes[ID]
         source = self.blocks[0].chunks[position].source
         chunks = (block.chunks[position] for block in self.blocks)
@@ -437,6 +448,7 @@ class LiveSegment:
 
     @property
     def deleted(self) -> int:
+        """Return the number of deleted rows in the segment."""
         return 0 if self.deletes is None else len(self.deletes)
 
     @property
@@ -444,6 +456,7 @@ class LiveSegment:
         return self.segment.rows - self.deleted
 
     def is_dead(self, row: int) -> bool:
+        """Return True if the row at this position of the segment is deleted."""
         return self.deletes is not None and row in self.deletes
 
     def live_positions(self) -> np.ndarray:
@@ -495,6 +508,10 @@ def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache:
 
 
 def read_deletes(files: FileSystem, directory: Path, entry: SegmentEntry) -> BitMap | None:
+    """Read the positions of a segment's deleted rows, or return None if it has no deletes file.
+
+    Raises ShardFailed if the file is missing or corrupt.
+    """
     if entry.deletes is None:
         return None
     data = _map_checked(files, directory / segment_name(entry.number), entry.deletes)

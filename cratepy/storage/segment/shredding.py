@@ -132,9 +132,9 @@ def with_subcolumns(
 
 
 def extract_subcolumn(block: StoredRows, subcolumn: Subcolumn, live: np.ndarray | None) -> tuple[pa.Array, int]:
-    """Extract a sub-column that the block does not store.
+    """Extract a sub-column that the block does not store from the JSON of its object column.
 
-    Return its rows ``live`` in execution representation, and their memory.
+    Return the rows at the positions ``live`` (all rows if None) in execution representation, and their size in bytes.
     """
     base = block.column(subcolumn.base)
     if base is None:

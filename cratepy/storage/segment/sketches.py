@@ -34,8 +34,8 @@ _WORD: Final = 8
 def build_sketch(array: pa.Array, chunk: ColumnChunk, data: bytes) -> bytes:
     """Return the HyperLogLog sketch of a column chunk, given its values and its encoded form.
 
-    The result is empty for small blocks, for types other than numbers, times and strings, and if min/max allow at most
-    256 values.
+    The result is empty if there are few non-NULL values, for types other than numbers, times and strings, and for a
+    frame-of-reference chunk whose min/max allow at most 256 values.
     """
     is_narrow = chunk.encoding is Encoding.FRAME and chunk.width <= 1 and not chunk.step
     kind = listed_values(array).type

@@ -35,7 +35,11 @@ class BlockStatistics(msgspec.Struct, frozen=True, array_like=True):
 
 
 def value_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
-    """Return the minimum and maximum of an array as SQL values.
+    """Return a lower and an upper bound of an array's non-NULL values, as SQL values.
+
+    They are the exact minimum and maximum, except that long strings are shortened to looser bounds. Both are None if
+    there are no values, or for types other than integers, floats, timestamps, dates, booleans and strings. The upper
+    bound is also None if there is a NaN or no short string bound exists.
 
     Takes 15 to 50 µs for 64k numbers, and 1 ms for 64k strings.
     """
@@ -67,7 +71,7 @@ def value_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
 def _float_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
     """Return the minimum and maximum of a float array.
 
-    The maximum is None if there is a NaN, which sorts above all numbers.
+    The maximum is None if there is a NaN, which sorts above all numbers. The minimum is None if all values are NaN.
     """
     values = array.to_numpy(zero_copy_only=False) if array.null_count == 0 else array.drop_null().to_numpy()
     # Ten times faster than Arrow's kernel. A NaN anywhere makes both NaN.

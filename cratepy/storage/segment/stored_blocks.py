@@ -163,8 +163,9 @@ class StoredBlock:
         return None if column_index is None else self._decode_column(column_index)
 
     def execution_column(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[pa.Array, int]:
-        """Return the rows ``live`` of a column in execution representation, and the memory they use beyond the mapped
-        file.
+        """Return a column's rows at the positions ``live`` (all rows if None) in execution representation.
+
+        Also return the bytes of memory that they use beyond the mapped file.
         """
         column_index = self._columns.column_indexes[source]
         chunk = self._resolve_chunk(column_index)
@@ -195,8 +196,10 @@ class StoredBlock:
         return chunk.encoding is Encoding.PLAIN and len(positions) * _FEW_ROWS < self.row_count
 
     def codes(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[Codes | None, int]:
-        """Return the dictionary codes of the rows ``live`` (None if not stored as codes), and the memory they may use
-        beyond the mapped file.
+        """Return a column's rows at the positions ``live`` (all if None) as dictionary indexes or frame offsets.
+
+        The first result is None if the chunk is not stored that way, has an earlier type than ``data_type``, or holds
+        invalid UTF-8. The second is the memory in bytes that the result may use beyond the mapped file.
         """
         column_index = self._columns.column_indexes[source]
         chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
@@ -212,8 +215,9 @@ class StoredBlock:
         return codes, made + chunk.raw_size + VIEW_BYTES * chunk.count + _ENTRY_BYTES
 
     def _resolve_chunk(self, column_index: int) -> ColumnChunk:
-        """Return the verified chunk at a column index, or the key column's chunk if it is a SAME reference to a string
-        column.
+        """Return the chunk at a column index after verifying its checksum.
+
+        If it is a SAME reference to a string key column, return that column's verified chunk instead.
         """
         chunk = self._verified_chunk(column_index)
         if chunk.encoding is Encoding.SAME:
@@ -223,8 +227,9 @@ class StoredBlock:
         return chunk
 
     def _decode_column(self, column_index: int) -> pa.Array:
-        """Decode the column at an index in storage representation, resolving SAME references and repairing invalid
-        UTF-8.
+        """Decode the column at an index in storage representation, escaping any bytes that are invalid UTF-8.
+
+        A SAME chunk, which only refers to the key column, gives that column's values as strings.
         """
         chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
         if chunk.encoding is not Encoding.SAME:

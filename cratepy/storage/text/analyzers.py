@@ -106,14 +106,21 @@ class Analyzer:
         self._steps = [_as_token_filter(one) for one in filters] if self.mode == "tokens" else []
 
     def column_values(self, array: pa.Array) -> Sequence[Value | None]:
-        """Return the value to pass to tantivy for each row of a string column, or None if there is nothing to index."""
+        """Return the value to pass to tantivy for each row of a string column.
+
+        The value is None for NULL, and for a text whose analysis exceeds the limits.
+        """
         if self._is_plain_standard:
             return separate_column_words(array)
         make = self._bounded_value if self.may_be_costly else self._value
         return [None if text is None else make(text) for text in array.to_pylist()]
 
     def joined_value(self, texts: Sequence[str]) -> Value | None:
-        """Return the value to pass to tantivy for a row with several texts, separated by a position gap."""
+        """Return the value to pass to tantivy for a row with several texts, separated by a position gap.
+
+        If the analysis exceeds the limits, only the texts analyzed until then are included. The result is None only if
+        there is a single text and it exceeds them.
+        """
         if len(texts) == 1:
             return self._bounded_value(texts[0])
         tokens: list[Token] = []
@@ -243,5 +250,6 @@ def _word_by_word(native: tantivy.TextAnalyzer) -> Callable[[str], str | None]:
 
 
 def _to_pre_tokenized(tokens: Sequence[Token]) -> tantivy.PreTokenizedString:
+    """Wrap tokens in a value that tantivy indexes without analyzing it. All character offsets are 0."""
     # Offsets are only needed for highlighting, which is not supported.
     return tantivy.PreTokenizedString("", [tantivy.Token(token.text, token.position, 0, 0) for token in tokens])

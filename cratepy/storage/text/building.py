@@ -54,10 +54,10 @@ def build_text_index(
     known: Sequence[FieldMeta],
     check: Callable[[], None],
 ) -> tuple[FileEntry, ...]:
-    """Build a segment's text index and return the entries of its files, or none if the table has no text index.
+    """Build a segment's text index, write its files into the segment's directory, and return their entries.
 
-    ``known`` are the fields of the shard's other segments. ``check`` is called between blocks and may raise to abort.
-    Raises TextIndexFailed and OSError.
+    The result is empty if the table has no text index. ``known`` are the fields of the shard's other segments.
+    ``check`` is called between blocks and may raise to abort. Raises TextIndexFailed and OSError.
     """
     fields = text_fields(definition)
     if not fields:

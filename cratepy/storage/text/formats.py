@@ -115,7 +115,7 @@ class ViewSegment(msgspec.Struct, frozen=True):
 
     @property
     def stem(self) -> str:
-        """Return the base name of the segment's files in the view."""
+        """Return the base name of the segment's files in the directory that tantivy opens as the shard's index."""
         return f"{self.number:032x}"
 
     @property
@@ -125,7 +125,10 @@ class ViewSegment(msgspec.Struct, frozen=True):
 
 
 def encode_view_meta(segments: list[ViewSegment], meta: TextMeta, *, opstamp: int) -> bytes:
-    """Return the contents of a view's ``meta.json``. ``meta`` must come from the segment with the most fields."""
+    """Return the ``meta.json`` that makes tantivy open the given segments as one index.
+
+    ``meta`` must come from the segment with the most fields.
+    """
     listed: list[dict[str, Any]] = []
     for segment in segments:
         stem = segment.stem

@@ -36,7 +36,7 @@ BestHit = tuple[float, int, int]
 def hit_count(group: SearchableGroup, query: Any) -> int:
     """Return the number of matching documents, in a hundredth of the time of listing them.
 
-    Deleted rows count unless the group honours deletes.
+    Deleted rows count unless the group's searcher skips them (``honours_deletes``).
     """
     return int(group.searcher.search(query, limit=1).count)
 
@@ -77,10 +77,11 @@ def matching_rows(
 def rows_within(
     group: SearchableGroup, query: Any, ordinal: int, start: int, end: int, *, is_common: bool
 ) -> np.ndarray:
-    """Return the matching rows of a segment in [start, end), relative to ``start``. Deleted rows may be included.
+    """Return the matching rows of a segment in [start, end), relative to ``start``.
 
-    The group must have tie bases. ``is_common`` means that most rows match, so the non-matching ones are fetched
-    instead.
+    Deleted rows may be included. The group must have ``tie_bases``, the first value of each segment's consecutive row
+    numbers in ``TIE_FIELD``. ``is_common`` says that most rows match, so it is faster to fetch the others and invert
+    them.
     """
     segment_index = group.ordinals.index(ordinal)
     first = group.tie_bases[segment_index] + start
@@ -116,7 +117,7 @@ def scored_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: 
 
 
 def top_k_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: Any, limit: int) -> list[BestHit]:
-    """Return the ``limit`` best-scoring live rows, best first."""
+    """Return the ``limit`` best-scoring live rows as (negated score, segment ordinal, row), best first."""
     documents = group.documents
     dead = 0 if group.honours_deletes else sum(segments[ordinal].deleted for ordinal in group.ordinals)
     # tantivy allocates for the full limit even if there are fewer documents, and a huge limit aborts the process.
@@ -132,7 +133,10 @@ def top_k_rows(group: SearchableGroup, segments: Sequence[LiveSegment], query: A
 
 
 def _hit_rows(group: SearchableGroup, query: Any, count: int) -> dict[int, np.ndarray]:
-    """Return the rows of all hits by segment ordinal. Deleted rows are included unless the group honours deletes."""
+    """Return the ascending rows of up to ``count`` hits by segment ordinal, omitting segments without any.
+
+    Deleted rows are included unless the group's searcher skips them (``honours_deletes``).
+    """
     if group.has_distinct_ties:
         values = _tie_values(group, query, count)
         found: dict[int, np.ndarray] = {}

@@ -39,9 +39,10 @@ class Matches:
         self._whole: set[int] = set()
 
     def add(self, group: SearchableGroup | None, ordinals: Sequence[int], query: BuiltQuery) -> None:
-        """Run the query on the segments ``ordinals`` and add their matches.
+        """Run the query on the segments ``ordinals``, record their matches and add their number to ``count``.
 
-        ``group`` is None for segments without an index.
+        If there are many matches, they are only counted now, and :meth:`positions` lists them later. ``group`` is None
+        for segments without an index; all their live rows then match, unless the query is NOTHING.
         """
         if query is NOTHING:
             return
@@ -60,9 +61,9 @@ class Matches:
         self.count += count
 
     def positions(self, block: LiveBlock) -> np.ndarray | None:
-        """Return the ascending positions of a block's matching live rows, or None if all match.
+        """Return the ascending positions of the matches among a block's live rows, or None for all of them.
 
-        Raises TextIndexFailed.
+        None is returned only if the query matches the whole segment without a search. Raises TextIndexFailed.
         """
         ordinal = self._ordinals[id(block.live)]
         if ordinal in self._whole:

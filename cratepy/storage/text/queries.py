@@ -87,9 +87,9 @@ class QueryBuilder:
     _costs: dict[TextQuery, int] = field(default_factory=dict)
 
     def make(self, query: TextQuery) -> BuiltQuery:
-        """Return the cached or newly built tantivy query.
+        """Return the cached or newly built tantivy query, or the constant NOTHING or EVERYTHING if none is needed.
 
-        Raises StaleRouting for an unknown source and BadRequest for an invalid query.
+        Raises StaleRouting if the table has no text index of that name, and BadRequest for an invalid query.
         """
         built = self._cache.get(query)
         if built is None:
@@ -100,7 +100,10 @@ class QueryBuilder:
         return built
 
     def _make(self, query: TextQuery) -> BuiltQuery:
-        """Translate a match, terms or prefix query into a tantivy query, or NOTHING if it cannot match."""
+        """Translate a match, terms or prefix query into a tantivy query.
+
+        Return NOTHING if it cannot match, and EVERYTHING if it matches every row.
+        """
         match query:
             case MatchQuery():
                 return self._match(query)

@@ -39,7 +39,11 @@ _names: Final = itertools.count(1)
 
 @contextlib.contextmanager
 def build_directory(files: FileSystem, directory: Path, *, bytes_expected: int) -> Iterator[Path]:
-    """Yield an empty directory for an index build and remove it afterwards. ``directory`` is the shard's directory."""
+    """Yield an empty scratch directory for an index build and remove it afterwards.
+
+    ``directory`` is the shard's directory. If ``bytes_expected`` is small, the scratch directory is in ``/dev/shm``
+    where possible.
+    """
     root = _root_for(files.real_path(directory), bytes_expected)
     path = root / f"{next(_names)}"
     path.mkdir(parents=True)
@@ -50,7 +54,10 @@ def build_directory(files: FileSystem, directory: Path, *, bytes_expected: int) 
 
 
 def view_directory(files: FileSystem, directory: Path) -> Path:
-    """Create and return an empty directory for a view. The caller removes it."""
+    """Create and return an empty directory in which a shard's segments can be linked into one tantivy index.
+
+    ``directory`` is the shard's directory. The caller removes the result.
+    """
     real = files.real_path(directory)
     root = (_temporary_root(None) if real is None else real) / VIEW
     path = root / f"{next(_names)}"

@@ -35,8 +35,10 @@ QueryBuilders = Sequence[tuple[SearchableGroup | None, QueryBuilder]]
 def search_segments(
     view: TextView, builders: QueryBuilders, request: SearchRequest, layout: Layout
 ) -> list[pa.RecordBatch]:
-    """Run a search on a view and return record batches, as described in
-    :class:`~cratepy.storage.operations.SearchRequest`.
+    """Run a full-text search on the segments of ``view`` and return the requested columns as record batches.
+
+    With a limit, the best-scoring rows come in one batch. Otherwise all result rows come in scan order, one batch per
+    block. See :class:`~cratepy.storage.operations.SearchRequest`.
     """
     search = _Search(view, builders, request, layout)
     if request.limit is not None:
@@ -136,7 +138,7 @@ class _Search:
         return list(zip(*self._values(hits), strict=True)) if self._request.sources else [()] * len(hits)
 
     def _top_k_hits(self, limit: int) -> list[BestHit]:
-        """Return the ``limit`` best hits over all segments, best first."""
+        """Return the ``limit`` best hits over all segments as (negated score, segment ordinal, row), best first."""
         hits: list[BestHit] = []
         for part in self._groups:
             query, constant = self._score_query(part)
@@ -170,9 +172,10 @@ class _Search:
         return columns
 
     def _top_k_of_all_rows(self, part: _Group, limit: int) -> list[BestHit]:
-        """Return a group's top hits by scoring every result row.
+        """Return the ``limit`` best hits of each segment in a group, by scoring every result row.
 
-        Used when rows that match no query can be in the result.
+        The caller must sort the hits and cut them to the limit. Used when rows that match no query can be in the
+        result.
         """
         hits: list[BestHit] = []
         for ordinal, found in self._result_rows(part, with_scores=True).items():

@@ -42,7 +42,10 @@ _open_views: Final[weakref.WeakSet[ShardText]] = weakref.WeakSet()
 
 
 def _register_view(newcomer: ShardText) -> None:
-    """Register a shard as having a view, and close the least recently searched views beyond ``TEXT_VIEWS_MAX``."""
+    """Register a shard as having an open text searcher, called a view.
+
+    Close the least recently searched views beyond ``TEXT_VIEWS_MAX``.
+    """
     with _open_lock:
         _open_views.add(newcomer)
         excess = len(_open_views) - limits.TEXT_VIEWS_MAX
@@ -71,9 +74,10 @@ class ShardText:
     def add_index(
         self, segment: Segment, layout: Layout, other_segments: Sequence[LiveSegment], *, check: Callable[[], None]
     ) -> None:
-        """Build the text index of an unpublished segment. ``other_segments`` are the shard's current segments.
+        """Build the text index of an unpublished segment, and add its files to the segment's manifest entry.
 
-        Raises TextIndexFailed and OSError, in which case the caller removes the segment.
+        Does nothing if the table has no text index. ``other_segments`` are the shard's current segments. ``check`` may
+        raise to abort. Raises TextIndexFailed and OSError, in which case the caller removes the segment.
         """
         if not text_fields(layout.definition):
             return
@@ -158,9 +162,10 @@ class ShardText:
     def short_search(
         self, segments: tuple[LiveSegment, ...], request: SearchRequest, layout: Layout, damaged: CorruptionHandler
     ) -> ShortSearch | None:
-        """Prepare a top-k search if the view is current and the query's cost is known, otherwise return None.
+        """Prepare a top-k search that is cheap to start and of known cost, or return None if this one is not.
 
-        See :meth:`Shard.short_search`.
+        The text index must already be open for exactly these segments and this layout, every segment must have the
+        default codec, and the request must qualify for :func:`top_k_query`. See :meth:`Shard.short_search`.
         """
         made = self._cached_builders
         if made is None or made[0].segments is not segments or made[1] is not layout:
@@ -190,7 +195,10 @@ class ShardText:
         return made[2]
 
     def _view_of(self, segments: tuple[LiveSegment, ...]) -> TextView:
-        """Return the view of exactly these segments, creating it if necessary."""
+        """Return the open text searchers (the view) for exactly these segments, creating them if necessary.
+
+        Creating a view may close those of the least recently searched shards.
+        """
         self.searched = next(_searches)
         view = self._view
         if view is not None and view.segments is segments:
@@ -225,7 +233,10 @@ class ShardText:
         return self._maker.view_failure
 
     def close(self) -> None:
-        """Close the current view. Running searches continue, and the next search creates a new view."""
+        """Release the open text searchers and delete their directory of links.
+
+        Running searches continue, and the next search opens new searchers.
+        """
         with _open_lock:
             _open_views.discard(self)
         with self._lock:

@@ -32,8 +32,10 @@ _NO_COLUMNS: Final = frozenset({"_docid", "_doc", "_raw", "_match_0"})
 def top_k_query(
     makers: Sequence[tuple[SearchableGroup | None, QueryBuilder]], request: SearchRequest
 ) -> tuple[SearchableGroup, BuiltQuery] | None:
-    """Return the segment group and the tantivy query if the request qualifies for the top-k fast path,
-    otherwise None.
+    """Return the segment group and the tantivy query if the request qualifies for the top-k fast path.
+
+    That needs a single required query, default scoring, one searcher that covers all segments and skips deleted rows,
+    and no requested column in ``_NO_COLUMNS``. Otherwise, or if the query builds to NOTHING or EVERYTHING, return None.
     """
     if len(makers) != 1 or request.required != 1 or len(request.queries) != 1 or request.scored is not None:
         return None

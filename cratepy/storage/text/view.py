@@ -94,9 +94,10 @@ class ViewMaker:
         self.view_failure: str | None = None
 
     def make(self, segments: tuple[LiveSegment, ...]) -> TextView:
-        """Return a view of the segments, falling back to one searcher per segment.
+        """Open the segments' text indexes for searching, with a single searcher if possible.
 
-        Raises SegmentDamaged, TextIndexFailed and OSError.
+        Otherwise use one searcher per segment and record the reason in ``view_failure``. Raises SegmentDamaged,
+        TextIndexFailed and OSError.
         """
         metas: dict[int, TextMeta] = {}
         for ordinal, live in enumerate(segments):
@@ -124,6 +125,7 @@ class ViewMaker:
             self._checked.pop(number, None)
 
     def close(self) -> None:
+        """Release the combined tantivy index and delete its directory of links. The maker remains usable."""
         if self._view_directory is not None:
             self._view_directory.close()
             self._view_directory = None
@@ -219,7 +221,10 @@ def _tie_bases(searcher: Any, rows: Sequence[int]) -> tuple[int, ...]:
 
 
 def _are_distinct(bases: Sequence[int], rows: Sequence[int]) -> bool:
-    """Return True if there are tie bases and the segments' ranges of tie values do not overlap."""
+    """Return True if the segments' ranges of ``TIE_FIELD`` values do not overlap. False if ``bases`` is empty.
+
+    ``bases`` holds the first value of each segment and ``rows`` the number of its values.
+    """
     ordered = sorted(zip(bases, rows, strict=False))
     return bool(bases) and all(base + count <= after for (base, count), (after, _) in itertools.pairwise(ordered))
 

@@ -118,7 +118,11 @@ class LogFeed:
         self._schemas: dict[int, tuple[pa.Schema, bytes]] = {}
 
     def add(self, last_seq_no: int, ordinal: int, schema: pa.Schema | None, record: bytes) -> None:
-        """Append the next translog record."""
+        """Append the next translog record to the in-memory feed for replicas.
+
+        If the feed then exceeds ``LOG_FEED_BYTES_MAX``, the older half of its records is dropped. ``ordinal`` is the
+        number of ``schema`` in the translog.
+        """
         with self._lock:
             self._ends.append(last_seq_no)
             self._records.append((ordinal, schema, record))

@@ -48,8 +48,10 @@ class LogCursor:
             self._generation, self._offset, self._schemas = self._generation + 1, HEADER_BYTES, {}
 
     def _read_generation(self, end: int | None, bytes_max: int) -> LogBatch | None:
-        """Return the next operations from the current translog file, reading no further than offset
-        ``end``, or None.
+        """Return the next operations from the current translog file and move past them, or None if there are none.
+
+        Reads no further than offset ``end``, or to the end of the file if that is None. Raises HistoryTrimmed if the
+        file is gone or lacks the next operation.
         """
         path = self._directory / translog_name(self._generation)
         try:
@@ -123,9 +125,10 @@ class LogReader:
         return self._advance(frame)
 
     def read(self, bytes_max: int) -> LogBatch | None:
-        """Return the next operations from the translog files, or None if there are none.
+        """Return the next operations from the translog files and move past them, or None if there are none.
 
-        Raises HistoryTrimmed if they are gone and the replica needs file-based recovery. May raise OSError.
+        Only durable operations are read, so the translog is synced if none of those are left. Raises HistoryTrimmed if
+        they are gone and the replica needs file-based recovery. May raise OSError.
         """
         if self._cursor is None:
             self._cursor = LogCursor(self._files, self._directory, self._log, after=self.after)
@@ -136,7 +139,7 @@ class LogReader:
         return self._advance(frame)
 
     def _advance(self, frame: LogBatch | None) -> LogBatch | None:
-        """Move past a batch, and return it in the format that the replica reads."""
+        """Move past a batch, and return it in the format that the replica reads. None is returned unchanged."""
         if frame is None:
             return None
         self.after = frame.last_seq_no

@@ -67,7 +67,7 @@ class Replay:
 
     @property
     def is_past_first(self) -> bool:
-        """Return True if replay has moved past the oldest translog generation."""
+        """Return True if replay has read at least one translog generation to its end."""
         return self._last is not None
 
     def operations(self, ends: Collection[int] = ()) -> Iterator[Operation]:
@@ -167,7 +167,10 @@ class Replay:
 
 
 def _repair_utf8(rows: pa.RecordBatch, path: str) -> pa.RecordBatch:
-    """Return the rows with invalid UTF-8 strings repaired. Earlier versions logged such strings from COPY FROM."""
+    r"""Return the rows with each invalid UTF-8 byte replaced by an escape such as ``\xe9``, and log warnings.
+
+    Earlier versions logged such strings from COPY FROM. ``path`` is used only in the warnings.
+    """
     bad = [index for index, array in enumerate(rows.columns) if not is_utf8(array)]
     for index in bad:
         array, name = rows.column(index), rows.schema.names[index]

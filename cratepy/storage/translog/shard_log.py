@@ -202,7 +202,10 @@ class ShardLog:
         return self._last_with_ids
 
     def _schema_ordinal(self, schema: pa.Schema) -> int:
-        """Return the ordinal of a schema in this generation, logging the schema first if it is new."""
+        """Return the ordinal of a schema in this generation.
+
+        Unless it equals one of the last two schemas, it is first logged under a new ordinal.
+        """
         schemas = self._schemas
         # A table's rows alternate between the schemas with and without ids, so check the last two.
         for ordinal in range(len(schemas) - 1, max(len(schemas) - 3, -1), -1):
@@ -233,7 +236,8 @@ class ShardLog:
         """Start the next generation, and return the number of operations in the older ones.
 
         The old generation is made durable before the new one is created, so only the newest can have a torn tail. If
-        there is no space for a new file, the old one stays in use.
+        there is no space for a new file, the OSError is raised and the old file stays in use. After any other OSError
+        the log is unusable.
         """
         self.sync()
         with self._lock:

@@ -153,7 +153,10 @@ class TranslogWriter:
         self._allocated = self._reserved if self._file.reserve(self._reserved) else 0
 
     def seal(self) -> None:
-        """Release the preallocated space and sync the file. Nothing may be appended afterwards."""
+        """Write the buffered records, release the preallocated space and sync the file.
+
+        Call it when no more records are expected.
+        """
         self._write_buffered()
         if self._reserved > self.end:
             self._file.truncate(self.end)
@@ -175,6 +178,7 @@ class TranslogWriter:
         return end
 
     def close(self) -> None:
+        """Close the file without writing buffered records or syncing. Call :meth:`sync` first to keep them."""
         self._file.close()
 
 

@@ -56,7 +56,11 @@ def decide_all_new(count: int) -> Decision:
 
 
 def decide_distinct(batch: WriteBatch, locations: RowLocations) -> Decision:
-    """Decide a batch in which no id repeats. Its rows are independent, so they are decided with array operations."""
+    """Decide which rows of a write batch to accept or refuse, their new versions, and the rows they replace.
+
+    No id may repeat in the batch. Its rows are then independent, so they are decided with array operations. Nothing is
+    written.
+    """
     exists = locations.holder_of >= 0
     #: Indexes into ``_REFUSALS``, or 0 for an accepted row.
     refused: np.ndarray = np.zeros(len(exists), dtype=np.int8)
@@ -108,7 +112,11 @@ class _ExpectedVersions:
 
 
 def decide(batch: WriteBatch, locations: Mapping[str, RowLocation], first_seq_no: int) -> Decision:
-    """Decide a batch row by row, given the current location of each existing id. Handles repeated ids."""
+    """Decide which rows of a write batch to accept or refuse, their new versions, and the rows they replace.
+
+    ``locations`` gives the current location of each existing id. Works row by row, so ids may repeat. Nothing is
+    written.
+    """
     accepted: list[int] = []
     failures: list[tuple[int, Refusal]] = []
     versions = [0] * len(batch.ids)

@@ -187,9 +187,10 @@ class ShardWriter:
             return core.log.position, seq_no, version
 
     def _begin_term(self, primary_term: int) -> None:
-        """Adopt a write's primary term.
+        """Check that the copy may accept a write of this primary term, and adopt the term if it is newer.
 
-        Raise StaleRouting if it is outdated, or the copy is not the primary, sealed or being handed over.
+        Raise StaleRouting if the term is outdated, or if the copy is not the primary, is sealed for a resize, or is
+        being handed over to another node. An expired handover block is cleared.
         """
         core = self._core
         if primary_term < core.history.primary_term or not core.role.is_primary:
