@@ -68,7 +68,10 @@ class CopyReports:
         self._changed.set()
 
     async def run(self) -> None:
-        """Start a task for each queued report, until cancelled."""
+        """Send the queued reports to the master in concurrent tasks, until cancelled.
+
+        Reports of started replicas that are queued together share one task.
+        """
         async with trio.open_nursery() as nursery:
             while True:
                 await self._changed.wait()
@@ -94,9 +97,10 @@ class CopyReports:
             await trio.sleep(limits.REPLICA_REPORT_RETRY_S)
 
     async def _send_stale(self, stale: CopyStale) -> None:
-        """Report a stale copy until the master has accepted the report.
+        """Report a stale copy until the master accepts the report, or the cluster state no longer tracks the copy.
 
-        It must not be repeated after that, because the state that removes the copy may also assign it to a node again.
+        It must not be repeated once accepted, because the state that removes the copy may also assign it to a node
+        again.
         """
         if stale.reason != MOVED:
             logger.warning("removing copy %s from the in-sync set: %s", stale.allocation_id, stale.reason)

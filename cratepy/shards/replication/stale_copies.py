@@ -55,7 +55,11 @@ class StaleCopyCleaner:
             await trio.sleep(limits.LEFTOVERS_WATCH_S)
 
     async def _examine(self, candidate: tuple[str, int, str]) -> None:
-        """Delete the copy if it is not needed, and stop watching it if it is deleted or in use."""
+        """Delete the copy if it is not needed.
+
+        Stop watching it once its deletion is attempted, if its table is dropped, or if it is open and assigned to this
+        node.
+        """
         state = self._cluster.state
         # The copies of a dropped table are deleted with it. The replicator adds an open copy again when it closes that
         # copy.

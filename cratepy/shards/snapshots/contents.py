@@ -38,7 +38,7 @@ class SnapshotHistory:
     dropped: dict[str, TableDefinition] = field(default_factory=dict)
 
     def record_drops(self, snapshot: RunningSnapshot, old: ClusterState, new: ClusterState) -> None:
-        """Remember the definitions that the new state no longer has."""
+        """Remember the definitions of the snapshot's tables that were dropped between ``old`` and ``new``."""
         if new.tables is not old.tables:
             for uuid in (old.tables.keys() - new.tables.keys()).intersection((*snapshot.relations, *snapshot.entries)):
                 self.dropped[uuid] = old.tables[uuid].definition
@@ -66,8 +66,10 @@ class SnapshotHistory:
 def gather_contents(
     snapshot: RunningSnapshot, history: SnapshotHistory, state: ClusterState, manifests: Sequence[Manifest]
 ) -> tuple[SnapshotContents, list[str]]:
-    """Return the contents of a snapshot whose shards have been uploaded, and a failure message for each lost table or
-    column.
+    """Return the contents of a snapshot whose shards are uploaded, and a message for each lost table or column.
+
+    A table is lost if it was dropped before all its shards were uploaded. A snapshot with global state also gets the
+    views, roles, analyzers, types, functions and persistent settings.
     """
     sent = {(manifest.table_uuid, manifest.shard) for manifest in manifests}
     kept: dict[str, TableDefinition] = {}

@@ -64,7 +64,10 @@ class SnapshotCreator:
         cluster.add_applier(self._on_state)
 
     def _on_state(self, old: ClusterState, new: ClusterState) -> None:
-        """Record the changes to the tables of running snapshots."""
+        """Keep a history for each snapshot in progress, and record in it the snapshot's tables that were dropped.
+
+        The histories of all other snapshots are discarded.
+        """
         running = [snapshot for snapshot in new.snapshots.values() if snapshot.state == "IN_PROGRESS"]
         self._histories = {one.id: self._histories.get(one.id) or SnapshotHistory(new) for one in running}
         for snapshot in running:
@@ -227,7 +230,10 @@ class SnapshotCreator:
         return sent
 
     async def _upload_shard(self, request: SendShard) -> Manifest | str:
-        """Ask the primary to upload one shard, with retries. Return its manifest, or the reason for the failure."""
+        """Ask the primary to upload one shard and wait for it, with retries.
+
+        Return the shard's manifest, or the reason for the failure.
+        """
         problem = ""
         for number in range(limits.SNAPSHOT_SHARD_ATTEMPTS):
             if number:
@@ -278,7 +284,10 @@ class SnapshotCreator:
         claim: Claim,
         sent: _UploadResult,
     ) -> tuple[SnapshotState, str]:
-        """Write the snapshot's metadata to the repository. Return its final state and a description of any failures."""
+        """Write the snapshot's metadata to the repository. Return its final state and a description of any failures.
+
+        If there are failures and no shard was saved, write nothing and return FAILED.
+        """
         state = self._cluster.state
         contents, failures = gather_contents(snapshot, history, state, sent.manifests)
         kept = {definition.uuid for definition in contents.tables}

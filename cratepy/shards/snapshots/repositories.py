@@ -51,7 +51,7 @@ class Repositories:
         self._transfer_threads = trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX)
 
     def get_library(self, name: str) -> SnapshotLibrary:
-        """Return the repository that the cluster state has under ``name``, and open it if it is new or was altered.
+        """Return the snapshot library of the named repository, opening it if the repository is new or was altered.
 
         Call on any worker thread. Raises RepositoryUnknown or RepositoryFailed.
         """

@@ -137,7 +137,11 @@ class RestoreWatcher:
         self._unassignable_since: dict[str, float] = {}
 
     async def run(self) -> None:
-        """Check the running restores after each change of the cluster state, until cancelled."""
+        """While this node is the master, record the end of each restore that completes or fails, until cancelled.
+
+        Restores are checked after each change of the cluster state. One fails if a shard stays unassignable for too
+        long.
+        """
         while True:
             state = self._cluster.state
             running = [one for one in state.restores.values() if one.is_running] if self._cluster.is_master else []

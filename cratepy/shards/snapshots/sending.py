@@ -83,7 +83,7 @@ class ShardSender:
             await trio.sleep_forever()
 
     def _on_state(self, old: ClusterState, new: ClusterState) -> None:
-        """Cancel the uploads of the snapshots that have ended or were aborted in the new cluster state."""
+        """Cancel the uploads of the snapshots that are no longer in progress in the new cluster state."""
         if new.snapshots is not old.snapshots and self._uploads:
             for request in [request for request in self._uploads if not _is_in_progress(new, request.snapshot_id)]:
                 self._uploads.pop(request).scope.cancel()

@@ -61,7 +61,10 @@ class RepositoryVerifier:
                     await self._repositories.run_in_thread(self._delete_test_object, repository, proof)
 
     def _write_test_object(self, repository: Repository, proof: str) -> None:
-        """Write the test object. For a read-only repository, list its snapshots instead."""
+        """Write a test object under the key ``proof``.
+
+        If ``proof`` is empty, as for a read-only repository, list the snapshots instead.
+        """
         library = self._repositories.open(repository)
         if proof:
             library.store.put(proof, [b"proof"], len(b"proof"))

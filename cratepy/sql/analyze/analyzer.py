@@ -56,7 +56,11 @@ def analyze(
     fold: Fold,
     new_id: Callable[[], str],
 ) -> Analysis:
-    """Resolve every name and type every expression of the statement. Raise a CrateError if it is invalid."""
+    """Resolve every name and type every expression of the statement. Raise a CrateError if it is invalid.
+
+    Privileges are checked too. A parameter whose type is neither declared nor inferred becomes text. If the analysis
+    fails, it is retried with the parameters declared as bytea taken as text.
+    """
     given: Sequence[DataType | None] = parameter_types[:PARAMETERS_MAX]
     try:
         for _ in range(2):

@@ -137,7 +137,8 @@ class CatalogView:
     def current_schema(self) -> str:
         """Return the schema in which new relations are created.
 
-        That is the first schema of the search path that is neither a system schema nor temporary.
+        That is the first schema of the search path that is neither a system schema nor temporary, or the default schema
+        if there is none.
         """
         for schema in self.search_path:
             if schema not in SYSTEM_SCHEMAS and not is_temporary(schema):
@@ -146,7 +147,10 @@ class CatalogView:
 
     @property
     def temporary_schema(self) -> str | None:
-        """Return the schema that ``pg_temp`` stands for, or None before the session's first temporary table."""
+        """Return the schema that ``pg_temp`` stands for.
+
+        Return None before the session's first temporary table, or if the current user lacks DDL on that schema.
+        """
         first = self.search_path[0] if self.search_path else ""
         return first if is_temporary(first) and self.access.may("DDL", first) else None
 
@@ -191,7 +195,10 @@ class CatalogView:
         return next(filter(None, by_schema), [])
 
     def user_type(self, parts: tuple[str, ...]) -> DataType | None:
-        """Return the first enum or composite type with this name in the search path that the user can see."""
+        """Return the first visible enum or composite type with this name in the search path, or None.
+
+        A qualified name is looked up in its own schema only. In a stored expression, it need not be visible.
+        """
         known = {user_type(kind).name: kind for kind in reversed(self.state.user_types())}
         found = (known[name] for name in self.candidates(parts) if name in known)
         return next((kind for kind in found if self._is_stored_name(parts) or self.sees_type(kind)), None)
@@ -242,7 +249,8 @@ class CatalogView:
     def relation(self, parts: tuple[str, ...], *, permission: Permission | None = "DQL") -> CatalogRelation:
         """Return the relation with this name, after checking that the user has the permission on it.
 
-        Raise RelationUnknown, SchemaUnknown or MissingPrivilege otherwise.
+        Raise RelationUnknown, SchemaUnknown or MissingPrivilege otherwise. With ``permission=None``, the relation only
+        has to be visible.
         """
         found = self.find(parts)
         if found is not None:
@@ -287,9 +295,10 @@ class CatalogView:
         return RelationName(schema if schema is not None else self.current_schema, name)
 
     def new_relation(self, parts: tuple[str, ...]) -> RelationName:
-        """Return the qualified name for a new table or view, after checking that the user may create it.
+        """Return the qualified name for a new table or view, after checking that the user has DDL on its schema.
 
-        Raise SchemaUnknown or MissingPrivilege otherwise.
+        Raise SchemaUnknown or MissingPrivilege otherwise. A temporary name resolves to the session's temporary schema,
+        and raises NoTemporarySchema if there is none. Whether the name is taken is not checked.
         """
         name = self.new_name(parts)
         if name.schema == PG_TEMP or is_temporary(name.schema):
@@ -305,7 +314,7 @@ class CatalogView:
         return self.search_path if "pg_catalog" in self.search_path else ("pg_catalog", *self.search_path)
 
     def _find_exact(self, name: RelationName) -> CatalogRelation | None:
-        """Return the user or system relation with this qualified name, without checking privileges."""
+        """Return the user or system relation with this qualified name, or None. Privileges are not checked."""
         found = self._index.relations.get(name)
         if found is not None:
             return found

@@ -17,7 +17,10 @@ from cratepy.sql.parse import statement_tree, tree
 
 
 def check_statement_privileges(context: Context, node: statement_tree.Statement) -> None:
-    """Raise MissingPrivilege if the user lacks a cluster-level privilege that this kind of statement requires."""
+    """Raise MissingPrivilege if the user lacks a cluster-level privilege that this kind of statement requires.
+
+    Only a superuser may run COPY TO into files. Privileges on relations and schemas are checked elsewhere.
+    """
     access = context.catalog.access
     if access.is_superuser:
         return

@@ -90,7 +90,11 @@ def _check_owner(context: Context, kind: str, name: str, *, if_exists: bool = Fa
 def _resolve_table_oids(
     context: Context, names: tuple[tuple[str, ...], ...], operation: str, *, is_dropped: bool = False
 ) -> tuple[int, ...]:
-    """Return the sorted oids of the named tables, after checking that the user may publish them."""
+    """Return the sorted oids of the named tables, after checking that the user may publish them.
+
+    With ``is_dropped``, the tables are being removed from a publication and need not be publishable. ``operation``
+    names the statement in errors.
+    """
     oids = set()
     for name in names:
         table = context.catalog.relation(name)

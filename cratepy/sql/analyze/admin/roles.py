@@ -85,7 +85,7 @@ def _create_role(context: Context, node: statement_tree.CreateRoleNode) -> Analy
 
 
 def _alter_role(context: Context, node: statement_tree.AlterRoleNode) -> AnalyzedStatement:
-    """Analyze ALTER ROLE or ALTER USER. Setting a new JWT issuer requires AL."""
+    """Analyze ALTER ROLE or ALTER USER. Setting a new JWT issuer requires the AL (administration) privilege."""
     password, jwt, settings = _analyze_options(context, node.options)
     role = context.catalog.state.roles.get(node.name)
     if jwt is not None and (role is None or role.jwt is None or role.jwt.iss != jwt.iss):
@@ -152,7 +152,10 @@ def _parse_jwt_option(value: Any) -> JwtIdentity | None:
 
 
 def _analyze_grant_or_revoke(context: Context, node: statement_tree.PrivilegesNode) -> Command:
-    """Analyze GRANT, DENY or REVOKE into a command that changes privileges or role memberships."""
+    """Analyze GRANT, DENY or REVOKE into a command that changes privileges or role memberships.
+
+    Raise MissingPrivilege for a privilege that the current user does not have.
+    """
     grantor, is_revoked = context.session.user, node.verb == "revoke"
     # If a role has the same name as a node permission, the name means the role.
     known = _PERMISSIONS | {

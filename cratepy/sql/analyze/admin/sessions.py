@@ -136,7 +136,7 @@ def _analyze_set(context: Context, node: statement_tree.SetStatement) -> tuple[A
 
 
 def _session_value(context: Context, node: tree.Node) -> Expression:
-    """Analyze and constant-fold the value of a session SET. An untyped value becomes text."""
+    """Analyze and constant-fold the value of a session SET. An untyped value is cast to text instead."""
     a = ExpressionAnalyzer(context, Scope(), clause="SET")
     expression = a.analyze(node)
     if expression.type.kind == TypeKind.UNDEFINED:

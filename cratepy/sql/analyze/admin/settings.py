@@ -97,7 +97,10 @@ def _parse_keyword(name: str, value: Any, words: tuple[str, ...]) -> str:
 
 
 def integer_value(name: str, value: Any, *, minimum: int | None = None) -> int:
-    """Convert a setting's value to a 32-bit integer of at least ``minimum``, or raise SQLParseError."""
+    """Convert a setting's value to a 32-bit integer of at least ``minimum``, or raise SQLParseError.
+
+    A number with a fraction is truncated.
+    """
     try:
         number = int(value)
     except (TypeError, ValueError, OverflowError):
@@ -130,7 +133,10 @@ def _parse_replicas(value: Any) -> str:
 
 
 def time_ms(name: str, value: Any) -> int:
-    """Parse a duration to milliseconds. It is a number of milliseconds, or a string with a unit such as ``5s``."""
+    """Parse a duration to milliseconds. It is a number of milliseconds, or a string with a unit such as ``5s``.
+
+    Raise SQLParseError if it is invalid, or if ``name`` is ``translog.sync_interval`` and it is below 100 ms.
+    """
     if isinstance(value, int | float) and not isinstance(value, bool):
         number = int(value)
     else:
@@ -198,7 +204,10 @@ def expand_setting_prefix(name: str) -> tuple[str, ...]:
 
 
 def parse_cluster_value(name: str, value: Any) -> SettingValue:
-    """Return a cluster setting's value in canonical form. Raise SQLParseError if it is invalid."""
+    """Return a cluster setting's value in canonical form. Raise SQLParseError if it is invalid.
+
+    A list is joined with commas. NULL gives None for a logger or a free-text setting.
+    """
     if isinstance(value, list):
         value = ",".join(text_value(item) for item in value)
     if name.startswith("logger"):

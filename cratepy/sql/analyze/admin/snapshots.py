@@ -105,7 +105,10 @@ def _create_repository(context: Context, node: statement_tree.CreateRepositoryNo
 
 
 def _alter_repository(context: Context, node: statement_tree.AlterRepositoryNode) -> PutRepositoryPlan:
-    """Analyze ALTER REPOSITORY. Changing the address while keeping stored credentials requires AL."""
+    """Analyze ALTER REPOSITORY.
+
+    Changing the address while keeping stored credentials requires the AL (administration) privilege.
+    """
     known = _get_repository(context, node.name)
     changes = _parse_repository_settings(context, known.type, node.settings)
     for name in node.resets:

@@ -46,7 +46,11 @@ replace = msgspec.structs.replace
 
 
 def change_table(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> Command:
-    """Return the ChangeTable command for an ALTER TABLE that replaces the table's whole definition."""
+    """Return the ChangeTable command for an ALTER TABLE that replaces the table's whole definition.
+
+    That covers dropping or renaming a column, dropping a constraint or NOT NULL, changing a type or default, OPEN and
+    CLOSE.
+    """
     match node.action:
         case "drop":
             changed = _drop_columns(node, table)
@@ -219,7 +223,11 @@ def _rename_index_paths(index: IndexDefinition, moved: Callable[[str], str]) -> 
 
 
 def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
-    """Return the definition without the named CHECK constraint. A primary key cannot be dropped."""
+    """Return the definition without the named CHECK constraint.
+
+    Raise SQLParseError if there is no such constraint, unless IF EXISTS is given. A primary key cannot be dropped, even
+    with IF EXISTS.
+    """
     (name,) = node.names
     if node.if_exists and table.primary_key and name == primary_key_name(table):
         raise UnsupportedFeature("A primary key cannot be dropped: it determines the shard of each row")
@@ -231,7 +239,7 @@ def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinit
 
 
 def _with_default(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
-    """Return the definition after SET DEFAULT or DROP DEFAULT."""
+    """Return the definition after SET DEFAULT or DROP DEFAULT. Either detaches a serial column from its sequence."""
     (path,) = node.paths
     shown = subcolumn_path(path[0], *path[1:])
     if not _path_exists(table, path):

@@ -97,7 +97,11 @@ def alter_table(
 def _change_settings(
     context: Context, node: statement_tree.AlterTableNode, table: TableDefinition, partition: str
 ) -> AlterTableSettings | ResizePlan:
-    """Return the command for SET or RESET, or a resize plan if existing shards have to change in number."""
+    """Return the command for SET or RESET, or a resize plan if it sets the number of existing shards.
+
+    Setting ``number_of_shards`` on a whole partitioned table gives a plain command. ``partition`` is the partition's
+    uuid, or empty if none was given.
+    """
     timeout_ms = None
     for name, written in node.options:
         if name != "timeout":

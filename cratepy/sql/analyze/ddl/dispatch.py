@@ -161,7 +161,10 @@ def _analyze_comment(context: Context, node: statement_tree.CommentNode) -> Plan
 def _resolve_table_uuids(
     context: Context, tables: tuple[statement_tree.TableReference, ...], operation: str
 ) -> tuple[str, ...]:
-    """Resolve table references to uuids: the partition's if there is a PARTITION clause, otherwise the table's."""
+    """Resolve table references to uuids: the partition's if there is a PARTITION clause, otherwise the table's.
+
+    Privileges are checked for ``operation``. Duplicates are dropped, and REFRESH skips system tables.
+    """
     found: dict[str, None] = {}
     for reference in tables:
         name = reference.name

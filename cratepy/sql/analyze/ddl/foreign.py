@@ -73,6 +73,10 @@ def _build_server(context: Context, node: ForeignNode) -> ForeignServer:
 
 
 def _build_user_mapping(context: Context, node: ForeignNode) -> UserMapping:
+    """Build the user mapping that the statement names, for the current user if it names none.
+
+    CREATE raises RoleUnknown for an unknown user.
+    """
     (user,) = node.names[0] or (context.session.user,)
     if node.action == "create" and user not in (SUPERUSER, "public", *context.catalog.state.roles):
         raise RoleUnknown(f"Role '{user}' does not exist")

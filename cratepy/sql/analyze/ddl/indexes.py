@@ -25,7 +25,10 @@ from cratepy.types.data_types import DataType, TypeKind, innermost
 
 
 def column_index(context: Context, written: statement_tree.ColumnDef, kind: DataType) -> tuple[str, str | None]:
-    """Return a column's index method and analyzer name. Raise SQLParseError if they do not suit its type."""
+    """Return a column's index method and analyzer name. Raise SQLParseError if they do not suit its type.
+
+    The method is "fulltext", "off", or "plain" for anything else. The analyzer is None unless the method is "fulltext".
+    """
     if written.index is None:
         return "plain", None
     if written.index == "off":

@@ -20,7 +20,10 @@ replace = msgspec.structs.replace
 def like_definition(
     context: Context, source: tuple[str, ...], name: RelationName, including: frozenset[str]
 ) -> TableDefinition:
-    """Return a copy of the source table's definition under a new name, with the properties named in ``including``."""
+    """Return a copy of the definition of the table ``source`` under a new name and uuid, for CREATE TABLE LIKE.
+
+    Optional properties, such as defaults, constraints and indexes, are kept only if ``including`` names them.
+    """
     found = context.catalog.relation(source)
     if not isinstance(found, TableDefinition):
         raise OperationOnInaccessibleRelation(

@@ -114,7 +114,10 @@ def plan_truncate_restart(context: Context, node: statement_tree.DeleteNode) -> 
 
 
 def nextval_sequence(context: Context, node: tree.Node) -> SequenceDefinition | None:
-    """Return the sequence if the node is a call ``nextval('name')``, and otherwise None."""
+    """Return the sequence if the node is a call ``nextval('name')``, and otherwise None.
+
+    Raise if the sequence is unknown or the user lacks DML on it.
+    """
     match node:
         case tree.Function((*_, "nextval"), (tree.StringLiteral(name) | tree.CastNode(tree.StringLiteral(name)),)):
             return _resolve_sequence(context, split_qualified_name(name), "DML")
@@ -143,7 +146,12 @@ def omitted_sequence_columns(context: Context, table: TableDefinition, targets: 
 def extract_sequence_columns(
     context: Context, table: TableDefinition, targets: tuple[str, ...], node: statement_tree.InsertNode
 ) -> tuple[statement_tree.InsertNode, SequencesByColumn]:
-    """Return the INSERT with NULL in place of each value that a sequence provides, and the sequences by column."""
+    """Return the INSERT with NULL in place of each value that a sequence provides, and the sequences by column.
+
+    Those values are ``nextval`` calls, and DEFAULT for a column with a sequence. The mapping also has the omitted
+    columns whose default is a sequence. Raise GeneratedAlways if a GENERATED ALWAYS column is given a value without
+    OVERRIDING SYSTEM VALUE.
+    """
     numbered = omitted_sequence_columns(context, table, targets)
     columns = {column.name: column for column in table.columns if has_sequence_default(column)}
     given: set[str] = set()

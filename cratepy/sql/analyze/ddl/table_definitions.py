@@ -128,7 +128,10 @@ def _with_indexes(
 def column_definition(
     context: Context, written: statement_tree.ColumnDef, oid: int, table: RelationName
 ) -> ColumnDefinition:
-    """Build a column's definition, except for its generated expression, which needs the other columns."""
+    """Build a column's definition, except for its generated expression, which needs the other columns.
+
+    PRIMARY KEY and CHECK constraints are also left to the caller. ``table`` is not used.
+    """
     check_new_column_name(written.name)
     if written.declares_both:
         raise SQLParseError(f'Column "{written.name}" is declared as NOT NULL, therefore, cannot be declared NULL')
@@ -274,7 +277,10 @@ def _inline_primary_keys(
 def _primary_key(
     node: statement_tree.CreateTableNode, definition: TableDefinition
 ) -> tuple[tuple[str, ...], str | None]:
-    """Return the columns of the primary key and the name of its constraint, if it has one."""
+    """Return the columns of the primary key, and the name of its constraint or None if it has none.
+
+    Raise an error for a column that is unknown, is repeated or has a type that cannot be in a key.
+    """
     written_keys = list(_inline_primary_keys(node.columns))
     key = [name for name, _ in written_keys]
     names = [column.primary_key_name for _, column in written_keys if column.primary_key_name]
@@ -387,7 +393,11 @@ def validate_shard_count(value: object) -> int:
 
 
 def _find_guessed(context: Context, relation: Relation) -> dict[int, ColumnDefinition]:
-    """Return the columns of files and tables with guessed types that the relation passes on, by their ids there."""
+    """Return the definitions of the table and file columns that the relation or its inputs pass on, by column id.
+
+    All table columns are included, whether or not their type is guessed (inferred from data rather than declared). A
+    file's column is included only if its type is guessed.
+    """
     found: dict[int, ColumnDefinition] = {}
     for child in children(relation):
         found |= _find_guessed(context, child)

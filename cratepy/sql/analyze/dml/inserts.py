@@ -153,13 +153,16 @@ def _target_type(table: TableDefinition, name: str) -> DataType:
 
 
 def _is_guessed(table: TableDefinition, name: str) -> bool:
-    """Return True if the column exists, has a guessed type, and stores its values without a cast."""
+    """Return True if the column's type was inferred from data, not declared, and values reach it without a cast.
+
+    Return False if the column does not exist.
+    """
     column = table.column(name)
     return column is not None and column.is_guessed and takes_raw_values(column)
 
 
 def _may_widen(table: TableDefinition, name: str) -> bool:
-    """Return True if the column has a guessed integer type, which a fractional value would widen."""
+    """Return True if the column has an integer type inferred from data, which a fractional value would widen."""
     return _is_guessed(table, name) and innermost(_target_type(table, name)).is_integer
 
 
@@ -169,7 +172,10 @@ def _is_unconstrained_numeric(kind: DataType) -> bool:
 
 
 def _values_decide_type(table: TableDefinition, name: str, kind: DataType) -> bool:
-    """Return True if the inserted values decide the column's type: it has none yet, or its guessed type differs."""
+    """Return True if the inserted values, of type ``kind``, decide the column's type.
+
+    They do if the column has no type yet, or if its type was inferred from earlier data and differs from ``kind``.
+    """
     known = _target_type(table, name)
     return known.kind == TypeKind.UNDEFINED or (_is_guessed(table, name) and kind != known)
 
@@ -177,7 +183,8 @@ def _values_decide_type(table: TableDefinition, name: str, kind: DataType) -> bo
 def _check_width(table: TableDefinition, targets: tuple[str, ...], width: int, sources: tuple[str, ...] | None) -> None:
     """Raise SQLParseError unless there are as many values as target columns.
 
-    If the targets are all columns of the table, VALUES may omit trailing generated columns.
+    If the targets are all columns of the table, VALUES may omit trailing generated columns. ``sources`` holds the
+    column names of an INSERT's query, and is None for VALUES.
     """
     is_all = targets == tuple(column.name for column in table.columns)
     if width == len(targets) or (
@@ -256,7 +263,10 @@ def _analyze_value(
     node: tree.Node,
     number: int,
 ) -> Expression:
-    """Analyze one element of a VALUES row for the column ``name``. ``number`` is the row number for errors."""
+    """Analyze one element of a VALUES row, and cast it to ``kind`` if the column ``name`` has a declared type.
+
+    DEFAULT becomes the column's default, or NULL. ``number`` is the row number for errors.
+    """
     if isinstance(node, tree.DefaultKeyword):
         column = table.column(name)
         default = None if column is None else stored_expressions.column_default(context, table, column)
@@ -312,7 +322,10 @@ def _analyze_source_query(
     types: list[DataType],
     written: tree.Query,
 ) -> AnalyzedQuery:
-    """Analyze the query of INSERT … SELECT, and cast its columns to the types of the target columns."""
+    """Analyze the query of INSERT … SELECT, and cast its columns to the types of the target columns.
+
+    For a target that is new or whose type was inferred from data, only casts that preserve the values are added.
+    """
     result = analyze_query(context, written, parent=None, with_names=context.with_names)
     names = tuple(column.name for column in result.columns)
     if len(names) != len(targets):
@@ -342,7 +355,11 @@ def _analyze_source_query(
 
 
 def _source_cast_type(target: ColumnDefinition | None, kind: DataType, source: DataType) -> DataType:
-    """Return the type to which a query's column is cast. For a guessed target no cast may change a value."""
+    """Return the type to which a query's column of type ``source`` is cast for a target column of type ``kind``.
+
+    ``target`` is None for a new column. If the target's type is inferred from data rather than declared, no cast may
+    change a value, so the result is often ``source`` itself.
+    """
     if source == kind:
         return source
     if target is not None and not takes_raw_values(target):

@@ -30,9 +30,10 @@ def convert_literal_columns(
     types: list[DataType],
     rows: LiteralRows,
 ) -> tuple[list[Any], ...]:
-    """Return one list of converted values for each target column.
+    """Convert the pre-scanned literals of a VALUES list, and return one list of values for each target column.
 
-    Raise ConversionError or NotNullViolation in the same cases as the general path.
+    Values are not cast for a column that is new or whose type is inferred from data. Raise ConversionError or
+    NotNullViolation in the same cases as the general path. ``context`` is not used.
     """
     del context
     columns: list[list[Any]] = []
@@ -49,9 +50,9 @@ def convert_literal_columns(
 
 
 def _raw_column(values: list[Any], kinds: frozenset[str], guessed: DataType) -> list[Any]:
-    """Return the literals without a cast, for a column whose type is guessed.
+    """Return the literals without a cast, for a column whose type is inferred from data rather than declared.
 
-    Decimals arrive as strings and are parsed.
+    Decimals arrive as strings. They are parsed to Decimal if ``guessed`` is numeric, and to float otherwise.
     """
     if "n" not in kinds:
         return values
@@ -60,7 +61,10 @@ def _raw_column(values: list[Any], kinds: frozenset[str], guessed: DataType) -> 
 
 
 def _convert_column(values: list[Any], kinds: frozenset[str], target: DataType) -> list[Any]:
-    """Convert one column of literals to the target type. ``kinds`` holds the scanner's codes for its literals."""
+    """Convert one column of literals to the target type. The result may be ``values`` itself.
+
+    ``kinds`` says which literals occur: "s" for strings, "b" for booleans, "i" for integers and "n" for decimals.
+    """
     kind = target.kind
     if kinds <= {"s"} and kind == TypeKind.TEXT and target.length is None:
         return values

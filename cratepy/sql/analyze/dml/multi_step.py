@@ -85,7 +85,10 @@ class _StepBuilder:
         self.changed: set[str] = set()
 
     def add(self, node: tree.Query | statement_tree.ChangeNode) -> None:
-        """Analyze a query or write and append it as the next step."""
+        """Analyze a query or write and append it as the next step.
+
+        Raise UnsupportedFeature if it reads a table that an earlier WITH item changes.
+        """
         context = self._context
         context.tables = {}
         match node:

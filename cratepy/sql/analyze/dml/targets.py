@@ -90,8 +90,10 @@ def check_new_column(table: TableDefinition, name: str) -> None:
 def dynamic_type(kind: DataType) -> DataType:
     """Return the type of a column that is added dynamically for an expression of type ``kind``.
 
-    Integers become bigint if they fit, and other numbers without a declared precision become double precision. The
-    result is undefined if only the values can decide. Raise UnsupportedFeature for a type that cannot be stored.
+    Integer types become bigint, and real becomes double precision. A numeric without a declared precision becomes
+    numeric(38) if it is known to be a whole number that fits, and double precision otherwise. Strings become text. The
+    result is undefined if only the values can decide. Raise UnsupportedFeature for a type that cannot be stored or has
+    to be declared.
     """
     if kind.kind == TypeKind.ARRAY:
         assert kind.element is not None
@@ -124,9 +126,9 @@ def has_fraction(expression: Expression) -> bool:
 
 
 def keep_raw_value(context: Context, expression: Expression, guessed: DataType) -> Expression:
-    """Prepare a value for a column or key with a guessed type, without casting it. The writer checks each value.
+    """Prepare a value for a column or key whose type, ``guessed``, was inferred from data, without casting it.
 
-    An untyped parameter is described to the client as having the guessed type.
+    The writer checks each value. An untyped parameter is described to the client as having the guessed type.
     """
     if isinstance(expression, Parameter):
         context.guessed_parameters.add(expression.index)
@@ -145,10 +147,10 @@ def cast_declared(
     *,
     table: TableDefinition,
 ) -> Expression:
-    """Cast the expression to ``kind``, the type at ``keys`` of the column, but leave guessed keys as they are.
+    """Cast the expression to ``kind``, the type at ``keys`` of the column, except for keys with inferred types.
 
-    If the table keeps conflicts, the writer decides about the declared keys of a parameter, and of a constant that
-    cannot be cast.
+    The values of those keys are left as they are. If the table keeps conflicts (values that do not fit their key's
+    type), the writer decides about the declared keys of a parameter, and of a constant that cannot be cast.
     """
     if expression.type == kind and not isinstance(expression, Parameter | Literal):
         return expression
@@ -167,10 +169,11 @@ def cast_declared(
 
 
 def _with_short_numerics(declared: DataType, kind: DataType, source: DataType) -> DataType:
-    """Return the declared type, extended by a double for each guessed number field whose source is a short numeric.
+    """Return ``declared`` plus a double field for each inferred number field whose source is a short numeric.
 
-    Inside an object a numeric is a string, which a guessed number field rejects. A double holds up to 15 digits
-    exactly.
+    ``kind`` is the target type including the fields inferred from data, and ``source`` is the value's type. Inside an
+    object a numeric is a string, which an inferred number field rejects. A double holds up to 15 digits exactly, so a
+    numeric of at most that many counts as short.
     """
     if declared.element is not None and kind.element is not None and source.element is not None:
         return array_of(_with_short_numerics(declared.element, kind.element, source.element))
@@ -188,7 +191,10 @@ def _with_short_numerics(declared: DataType, kind: DataType, source: DataType) -
 
 
 def _convert_undeclared_numerics(expression: Expression, declared: DataType) -> Expression:
-    """Convert the numerics under the undeclared keys of an object literal from strings to numbers."""
+    """Convert the numerics under the undeclared keys of an object literal from strings to numbers.
+
+    A numeric that would lose digits stays a string. Other expressions are returned unchanged.
+    """
     if not isinstance(expression, Literal) or not innermost(expression.type).fields:
         return expression
     return msgspec.structs.replace(expression, value=_numerics_to_numbers(expression.value, expression.type, declared))
@@ -222,7 +228,11 @@ def _keys_of(target: tree.Node) -> Keys:
 def analyze_assignment(
     context: Context, table: TableDefinition, a: ExpressionAnalyzer, target: tree.Node, node: tree.Node
 ) -> Item:
-    """Analyze ``column = value`` or ``o['a'] = value``, casting the value to the target's type."""
+    """Analyze ``column = value`` or ``o['a'] = value`` into an item that is named by the assigned path.
+
+    The value is cast to the target's declared type. It is not cast to a type that was inferred from data, and a new
+    column or key takes its type from the value. Raise an error if the target may not be updated.
+    """
     name, kind, column = _resolve_assignment_target(context, table, target)
     if column is not None:
         _check_updatable(table, column.name, name)
@@ -265,7 +275,8 @@ def analyze_assignment(
 def _check_updatable(table: TableDefinition, name: str, shown: str) -> None:
     """Raise ColumnValidation if the assignment would change a primary key, routing or partition column.
 
-    ``name`` is the top-level column, and ``shown`` is the assigned path: that column or one of its sub-columns.
+    That includes a column from which a partition column is generated. ``name`` is the top-level column, and ``shown``
+    is the assigned path: that column or one of its sub-columns.
     """
     if any(_assignment_changes_key(name, shown, key) for key in table.primary_key):
         raise ColumnValidation(f"Validation failed for {name}: Updating a primary key is not supported")

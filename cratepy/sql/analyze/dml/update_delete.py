@@ -109,7 +109,9 @@ def _build_find_query(
 ) -> AnalyzedQuery:
     """Build the query that finds the rows to change.
 
-    It returns their version columns, then every column that the statement's expressions read.
+    It returns their ``_id``, ``_seq_no`` and ``_primary_term``, then the columns that the ``needed`` expressions read
+    and the results of the subqueries in ``values``, the analyzer of the SET clause. A row that joins several rows is
+    returned once.
     """
     context.tables.setdefault(table.uuid)
     source.partition_columns = stored_expressions.partition_columns(context, table)

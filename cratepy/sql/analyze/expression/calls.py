@@ -199,7 +199,11 @@ def _misplaced_aggregate_error(a: ExpressionAnalyzer, name: str, node: tree.Func
 def _resolve_aggregate(
     a: ExpressionAnalyzer, name: str, arguments: list[Expression], node: tree.Function
 ) -> tuple[registry.Resolution, list[Expression]]:
-    """Return the aggregate's overload for the arguments, and the arguments adapted to it."""
+    """Return the aggregate's overload for the arguments, and the arguments, which are not yet cast to it.
+
+    Only float literals and untyped subscripts may be retyped, as in :func:`resolve_overload`. Raise FunctionUnknown if
+    no overload fits.
+    """
     types = [argument.type for argument in arguments]
     try:
         return resolve_overload(partial(registry.resolve_aggregate, name, is_distinct=node.is_distinct), arguments)
@@ -272,7 +276,11 @@ def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over:
 def _resolve_window(
     a: ExpressionAnalyzer, name: str, arguments: list[Expression], node: tree.Function
 ) -> tuple[registry.Resolution, list[Expression]]:
-    """Return the window function's overload for the arguments, and the arguments adapted to it."""
+    """Return the window function's overload for the arguments, and the arguments, which are not yet cast to it.
+
+    Only float literals and untyped subscripts may be retyped, as in :func:`resolve_overload`. Raise FunctionUnknown if
+    no overload fits.
+    """
     types = [argument.type for argument in arguments]
     try:
         return resolve_overload(partial(registry.resolve_window, name), arguments)

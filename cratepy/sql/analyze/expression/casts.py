@@ -97,9 +97,10 @@ _BY_CATALOG: Final = {
 
 
 def _with_dimensions(target: DataType, text: str) -> DataType:
-    """Return the array type with as many dimensions as the array literal has.
+    """Return the array type with dimensions added to match the nesting of the array literal ``text``.
 
-    In PostgreSQL, ``int[]`` stands for an array with any number of dimensions.
+    In PostgreSQL, ``int[]`` stands for an array with any number of dimensions. No dimension is removed, and an array of
+    objects is returned unchanged.
     """
     text = strip_array_bounds(text)
     braces = text[: len(text) - len(text.lstrip("{ "))].count("{")
@@ -120,7 +121,10 @@ def _merge_object_fields(source: DataType, target: DataType) -> DataType:
 
 
 def _resolve_regclass(a: ExpressionAnalyzer, text: str) -> Expression:
-    """Resolve ``'schema.table'::regclass`` to the relation's oid. Raise RelationUnknown if there is none."""
+    """Resolve ``'schema.table'::regclass`` to the oid of the relation or sequence.
+
+    Raise RelationUnknown if there is none. An integer in the text is taken as the oid itself, without a lookup.
+    """
     if text.isascii() and text.removeprefix("-").isdigit():
         return cast_to(a.context, Literal(text, TEXT), REGCLASS)
     found = a.context.catalog.find(split_qualified_name(text))

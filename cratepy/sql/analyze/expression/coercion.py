@@ -125,7 +125,11 @@ def _subcolumn_type(context: Context, column: ColumnDef) -> DataType:
 
 
 def cast_to(context: Context, expression: Expression, target: DataType) -> Expression:
-    """Implicitly cast the expression to ``target``. Raise ConversionError or SQLParseError if that is impossible."""
+    """Implicitly cast the expression to ``target``. Raise ConversionError or SQLParseError if that is impossible.
+
+    A literal is converted at once. An untyped parameter takes the type, which is recorded in ``context``. An undefined
+    ``target`` adds no cast.
+    """
     source = expression.type
     if source.kind == TypeKind.UNDEFINED and isinstance(expression, Call) and expression.function == "subscript":
         # The value of an undeclared key is read as the type that its context requires.
@@ -171,10 +175,10 @@ def _read_as(expression: Expression, target: DataType) -> Expression:
 def resolve_overload(
     resolve: Callable[[list[DataType]], registry.Resolution], arguments: Sequence[Expression]
 ) -> tuple[registry.Resolution, list[Expression]]:
-    """Choose a function's overload with ``resolve``, and return it with the arguments adapted to it.
+    """Choose a function's overload with ``resolve``, and return it with the arguments, which are not cast to it.
 
-    An untyped subscript that is passed to a parameter of any type becomes ANY_JSON. That can change the result type,
-    for example to an array of JSON values.
+    Float literals become numerics if another argument is a numeric. An untyped subscript that is passed to a parameter
+    of any type becomes ANY_JSON. That can change the result type, for example to an array of JSON values.
     """
     known = floats_to_numerics(arguments)
     types = [UNDEFINED if argument.type == ANY_JSON else argument.type for argument in known]
@@ -207,7 +211,11 @@ def to_exact_numeric(literal: Literal) -> Literal:
 
 
 def _is_wider(source: DataType, target: DataType) -> bool:
-    """Return True if every value of ``source`` is valid for ``target`` unchanged, as ``varchar(3)`` is for ``text``."""
+    """Return True if ``source`` needs no conversion to ``target``, as ``varchar(3)`` needs none to ``text``.
+
+    That holds only if both are of kind ``integer``, or if both are text and the target has no length limit. It does not
+    hold for ``integer`` and ``bigint``.
+    """
     if source.kind == target.kind == TypeKind.INTEGER:
         return True
     return source.kind == target.kind == TypeKind.TEXT and target.length is None
@@ -286,7 +294,10 @@ def merge_types(left: DataType, right: DataType) -> DataType:
 
 
 def find_common_type(types: Sequence[DataType]) -> DataType:
-    """Return the common type to which all of the types are implicitly cast."""
+    """Return the common type to which all of the types are implicitly cast, or UNDEFINED for an empty list.
+
+    Incompatible types raise no error here; the later cast reports it.
+    """
     result = UNDEFINED
     #: The last type that left the result unchanged. Lists of thousands of literals have only one or two types.
     settling: DataType | None = None
@@ -300,7 +311,11 @@ def find_common_type(types: Sequence[DataType]) -> DataType:
 def cast_to_common_type(
     context: Context, expressions: Sequence[Expression], *, keeps_column: bool = False
 ) -> tuple[Expression, ...]:
-    """Cast all expressions to their common type. With ``keeps_column``, constants that fit take the column's type."""
+    """Cast all expressions to their common type.
+
+    ``keeps_column`` is for comparisons: constants that fit take the type of an integer or numeric column, and strings
+    that meet a ``character(n)`` are padded to its length.
+    """
     expressions = floats_to_numerics(expressions)
     target = find_common_type([expression.type for expression in expressions])
     if target.kind == TypeKind.UNDEFINED:
@@ -397,7 +412,10 @@ def pad_constant(context: Context, constant: Expression, target: DataType) -> Ex
 
 
 def _narrow_literal(operand: Expression, literal: Expression) -> Literal | None:
-    """Return the literal converted to the operand's integer or numeric type, or None if it does not fit exactly."""
+    """Return the literal converted to the operand's integer or numeric type, or None if it does not fit exactly.
+
+    Also return None if ``literal`` is not a number literal, or if the operand is a literal too or has another type.
+    """
     kind = operand.type.kind
     if not isinstance(literal, Literal) or isinstance(operand, Literal):
         return None
@@ -445,9 +463,9 @@ _CONCATENATED_KINDS: Final = frozenset(
 
 
 def coerce_concat_operand(operand: Expression, other: Expression) -> Expression:
-    """Return an operand of ``||``.
+    """Return an operand of ``||``, giving an untyped NULL the type of an array of ``other`` where that applies.
 
-    An untyped NULL becomes an array if ``other`` is not a string, array, object or JSON.
+    It applies if ``other`` is not a string, array, object or JSON. Any other operand is returned unchanged.
     """
     is_null = isinstance(operand, Literal) and operand.type == UNDEFINED
     return Literal(None, array_of(other.type)) if is_null and other.type.kind not in _CONCATENATED_KINDS else operand

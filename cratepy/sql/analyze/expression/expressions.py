@@ -211,7 +211,8 @@ class ExpressionAnalyzer:
 def _types_with_untyped_strings(name: str, arguments: list[Expression]) -> list[DataType]:
     """Return the argument types, with string literals untyped in calls that take an array or a JSON path.
 
-    This follows PostgreSQL, and allows for example ``coalesce(names, '{}')``.
+    That is a call with an array argument, a JSON path or key operator, or a ``jsonb_`` function. This follows
+    PostgreSQL, and allows for example ``coalesce(names, '{}')``.
     """
     if not name.startswith(("op_#>", "op_#-", "op_?", "jsonb_")) and not any(
         e.type.kind == TypeKind.ARRAY for e in arguments
@@ -272,7 +273,11 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
 def _infer_operand_types(
     a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression
 ) -> tuple[Expression, Expression]:
-    """Return both operands, giving an untyped parameter the type of the other side (except in ``array || element``)."""
+    """Return both operands of a binary operator, giving an untyped parameter the type of the other side.
+
+    It stays untyped next to an interval or a date, to the right of a timestamp, and if both sides are untyped. For
+    ``||`` the only change is that two untyped operands become text.
+    """
     if not isinstance(left if left.type.kind == TypeKind.UNDEFINED else right, Parameter):
         return left, right
     if operator == "||":

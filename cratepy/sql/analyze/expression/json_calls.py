@@ -19,7 +19,11 @@ JSON_CALLS: Final = frozenset({*_AGGREGATES, "to_json", "to_jsonb", "row_to_json
 
 
 def rewrite_json_call(node: tree.Function, scope: Scope) -> tree.Function:
-    """Rewrite a call of one of ``JSON_CALLS`` in terms of registered functions."""
+    """Rewrite a call of one of ``JSON_CALLS`` in terms of registered functions.
+
+    An argument that names a relation becomes an object of its columns. A JSON aggregate becomes a scalar function over
+    ``array_agg``.
+    """
     name = node.name[-1]
     arguments = tuple(_expand_whole_row(argument, scope) for argument in node.arguments)
     if name not in _AGGREGATES:

@@ -113,7 +113,10 @@ def analyze_interval(_a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expr
 
 
 def _parse_interval(text: str) -> list[int]:
-    """Parse interval text into ``[months, days, ticks]``. Raises ConversionError if it is invalid."""
+    """Parse interval text into ``[months, days, ticks]``, where a tick is a millisecond.
+
+    Raises ConversionError if it is invalid.
+    """
     try:
         value: list[int] = convert(text, TEXT, INTERVAL)
     except CrateError as error:
@@ -122,7 +125,11 @@ def _parse_interval(text: str) -> list[int]:
 
 
 def _truncate_interval(value: list[int], last: str) -> list[int]:
-    """Return [months, days, ticks] without the fields that are less significant than the unit ``last``."""
+    """Return the interval without the fields that are less significant than the unit ``last``.
+
+    Both the value and the result are ``[months, days, ticks]``, where a tick is a millisecond. Fractions of a second
+    are always kept for the unit ``second``.
+    """
     months, days, ticks = value
     level = _INTERVAL_FIELD_ORDER[last]
     if level == 0:

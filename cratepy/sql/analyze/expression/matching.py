@@ -136,7 +136,10 @@ def _add_fulltext_match(
     options: tuple[tuple[str, str], ...],
     late: tuple[tuple[str, Expression], ...],
 ) -> Expression:
-    """Add the virtual column for a MATCH over full-text indexes of one table, and return it."""
+    """Add the virtual column for a MATCH over full-text indexes of one table, and return it.
+
+    ``kind`` is the match type. ``options`` are the constant options, and ``late`` those given as parameters.
+    """
     shown = ", ".join(f"{t.name} {_boost_text(t.boost)}" for t in targets)
     settings = ", ".join(f"{name}={v if isinstance(v, str) else expression_text(v)}" for name, v in (*options, *late))
     is_late = any(isinstance(t.boost, Expression) for t in targets)
@@ -272,7 +275,11 @@ def _find_in_source(
 def _column_type_and_index(
     definition: TableDefinition, column: ColumnDefinition, path: tuple[str, ...]
 ) -> tuple[DataType, str | None]:
-    """Return the type of a column or sub-column, and the physical name of its index (None without one)."""
+    """Return the type of a column or sub-column, and the physical name of its full-text or vector index.
+
+    The name is None without such an index. Raise ColumnUnknown for an unknown sub-column, and SQLParseError for a text
+    column with INDEX OFF.
+    """
     name = subcolumn_path(column.name, *path)
     kind = column.type
     for part in path:

@@ -17,7 +17,9 @@ from cratepy.sql.parse import tree
 def extract_session_calls(context: Context, query: tree.Query) -> tuple[tree.Query, tuple[tuple[int, str], ...]]:
     """Replace each session-level call in the select list by a JSON array of its arguments.
 
-    Return the rewritten query, and the select list index and function name of each replaced call.
+    These are calls of ``nextval``, ``setval``, ``pg_cancel_backend`` and ``pg_terminate_backend``. Only whole items
+    before any ``*`` are replaced, and none in a SELECT DISTINCT or a set operation. Return the rewritten query, and the
+    select list index and function name of each replaced call.
     """
     select = query.body
     if not isinstance(select, tree.Select) or select.is_distinct:

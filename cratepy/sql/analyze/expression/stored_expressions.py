@@ -40,7 +40,11 @@ _IDENTIFIER: Final = re.compile(r'[^\W\d][\w@$]*|"(?:[^"]|"")*"')
 
 
 def to_stored_sql(context: Context, text: str) -> str:
-    """Return the expression's text as it is stored: with column names quoted, and without line comments."""
+    """Return the expression's text as it is stored: with column names quoted, and without line comments.
+
+    User-defined functions and types are qualified with their schemas. Parentheses around the whole text are removed
+    unless it has a string literal.
+    """
     text = strip_line_comments(text)
     pieces: list[str] = []
     copied_to = 0

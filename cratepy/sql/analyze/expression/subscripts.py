@@ -169,10 +169,11 @@ def _build_subscript(a: ExpressionAnalyzer, base: Expression, index: Expression,
 
 
 def _key_arguments(a: ExpressionAnalyzer, base: Expression, key: Expression, part: DataType) -> tuple[Expression, ...]:
-    """Return the arguments of a subscript by key, with a third one if the key may hold a value of another type.
+    """Return the arguments of a subscript by key, with a third one, TRUE, if the key may hold another type.
 
-    An object can reach the subscript through views, subqueries and functions. It is therefore recognized by the name
-    and the type of the key, among the tables of the statement that may hold conflicts.
+    That happens in tables that may hold conflicts: values that were kept although they do not fit their key's type. An
+    object can reach the subscript through views, subqueries and functions. It is therefore recognized by the name and
+    the type of the key, among such tables of the statement.
     """
     tables = a.context.tables_with_conflicts.values()
     if not tables or not isinstance(key, Literal) or part.kind == TypeKind.UNDEFINED:

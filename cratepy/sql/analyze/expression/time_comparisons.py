@@ -23,12 +23,18 @@ _FLOATS: Final = (TypeKind.REAL, TypeKind.DOUBLE)
 
 
 def align_with_time(context: Context, left: Expression, right: Expression) -> tuple[Expression, Expression]:
-    """Return both sides of a comparison; a number, or an array of numbers, is cast if the other side is a time."""
+    """Return both sides of a comparison, converting a number or array of numbers that meets a timestamp or date.
+
+    :func:`cast_to_time` decides which numbers are converted.
+    """
     return cast_to_time(context, left, innermost(right.type)), cast_to_time(context, right, innermost(left.type))
 
 
 def align_list_with_time(context: Context, operand: Expression, items: list[Expression]) -> list[Expression]:
-    """Return the operand and the items of an IN list, with each number that meets a time cast to one."""
+    """Return the operand and the items of an IN list, converting numbers if one of them is a timestamp or date.
+
+    :func:`cast_to_time` decides which numbers are converted.
+    """
     time = next((one.type for one in (operand, *items) if _is_time(one.type)), None)
     if time is None:
         return [operand, *items]
@@ -36,7 +42,12 @@ def align_list_with_time(context: Context, operand: Expression, items: list[Expr
 
 
 def cast_to_time(context: Context, number: Expression, other: DataType) -> Expression:
-    """Return ``number`` as a time if it is compared with a value of the time type ``other``, and otherwise as it is."""
+    """Cast a number, or an array of numbers, that is compared with a timestamp or date of type ``other``.
+
+    The result is a timestamp, or a date for a constant at midnight that is compared with a date. ``number`` is returned
+    unchanged if ``other`` is neither, or if it is not an integer or float. So is an integer expression that reads
+    columns, a float that is computed from a time, and a constant too large to be read as seconds or to be converted.
+    """
     if not _is_time(other):
         return number
     element = innermost(number.type)
@@ -77,7 +88,7 @@ def _is_constant_seconds(number: Expression) -> bool:
 
 
 def _is_time(data_type: DataType) -> bool:
-    """Return True for timestamp and date types."""
+    """Return True for timestamp and date types, but not for a time of day."""
     return data_type.is_timestamp or data_type.kind == TypeKind.DATE
 
 

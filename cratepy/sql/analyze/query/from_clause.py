@@ -115,7 +115,7 @@ def _analyze_next_table(context: Context, table: tree.TableNode, scope: Scope) -
 
 
 def _check_alias(scope: Scope, added: Source) -> None:
-    """Raise SQLParseError if the FROM clause already has a relation with the new source's name."""
+    """Raise SQLParseError if the FROM clause already has a relation with the schema and name of ``added``."""
     if added.alias is None:
         return
     if any((source.schema, source.alias) == (added.schema, added.alias) for source in scope.sources):

@@ -30,7 +30,10 @@ def column_names(table: tree.FunctionTable, declared: list[str]) -> list[str]:
 def analyze_lateral_function(
     context: Context, table: tree.TableNode, scope: Scope
 ) -> tuple[DerivedSource, tuple[Item, ...]] | None:
-    """Return the source and the ProjectSet items for a lateral table function, or None for any other FROM item."""
+    """Return the FROM item and the ProjectSet items for a table function whose arguments refer to earlier tables.
+
+    Return None for any other FROM item, and if the arguments contain a subquery or another table function.
+    """
     if not isinstance(table, tree.FunctionTable) or not isinstance(written := table.call, tree.Function):
         return None
     if not registry.is_table_function(".".join(written.name)) or not column_references(written):

@@ -99,7 +99,12 @@ def _is_match(node: msgspec.Struct) -> bool:
 def needs_materializing(name: str, relation: Relation, readers: WithReaders, *, is_requested: bool) -> bool:
     """Return True if the WITH query has to be evaluated once for all of its readers.
 
-    Raises UnsupportedFeature if it has to be, but depends on the row of an outer query.
+    That is so if it is volatile and read several times or in a loop, or if it depends on row order and is read several
+    times. It is also so if it is read several times and ``is_requested`` (MATERIALIZED) is set or the statement has
+    several steps, unless the statement has a MATCH.
+
+    A query that depends on the row of an outer query is never materialized. Raise UnsupportedFeature if such a query
+    calls a volatile built-in function and is read several times.
     """
     expressions = [expression for operator in operators(relation) for expression in expressions_of(operator)]
     if any(map(is_volatile, expressions)):

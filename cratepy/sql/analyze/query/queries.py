@@ -84,7 +84,10 @@ def analyze_query(
 def bind_with(
     query: tree.Query, around: dict[str, WithBinding], parent: Scope | None, readers: WithReaders
 ) -> dict[str, WithBinding]:
-    """Return the names that are visible around the query, together with those of its own WITH clause."""
+    """Return the WITH queries that are visible in the query, by name: those in ``around`` and its own.
+
+    Its own are not analyzed yet. Raise SQLParseError if it defines a name twice.
+    """
     names = dict(around)
     seen: set[str] = set()
     for item in query.with_items:

@@ -180,6 +180,7 @@ class DerivedSource:
         return [self.hidden[name]] if name in self.hidden else []
 
     def relation(self) -> Relation:
+        """Return the relation that produces this FROM item's rows."""
         return self.built
 
 
@@ -221,7 +222,8 @@ class Scope:
     def resolve(self, parts: tuple[str, ...], shown: str | None = None) -> Expression:
         """Return the column that a name refers to, searching enclosing scopes too.
 
-        Raise ColumnUnknown, RelationUnknown or AmbiguousColumn if there is not exactly one.
+        A column of an enclosing scope is returned as an OuterColumn. Raise ColumnUnknown, RelationUnknown or
+        AmbiguousColumn if there is not exactly one. ``shown`` replaces the name in a ColumnUnknown error.
         """
         if self.excluded is not None and parts[:-1] == ("excluded",):
             return self._resolve_excluded(parts[-1])
@@ -265,7 +267,11 @@ class Scope:
         return found[0] if found else None
 
     def resolve_doc_subscript(self, qualifier: tuple[str, ...], name: str) -> Expression | None:
-        """Return the column that ``_doc['name']`` refers to, or None unless exactly one user table is in question."""
+        """Return the column that ``_doc['name']`` refers to, or None if it cannot be read directly.
+
+        That requires that ``qualifier``, or the scope if it is empty, selects exactly one FROM item, which is a user
+        table with this column.
+        """
         candidates = [source for source in self.sources if not qualifier or matches_qualifier(source, qualifier)]
         if len(candidates) != 1 or candidates[0].find("_doc"):
             return None
@@ -276,8 +282,9 @@ class Scope:
         return found[0] if len(found) == 1 else None
 
     def qualify_name(self, parts: tuple[str, ...]) -> str:
-        """Return a column's name for error messages: qualified by its relation, and by the schema unless that is
-        aliased.
+        """Return a column's name for error messages, qualified by its relation and, without an alias, by its schema.
+
+        Return the bare name if no relation has the column.
         """
         scope: Scope | None = self
         while scope is not None:

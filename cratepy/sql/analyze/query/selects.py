@@ -407,7 +407,10 @@ def _ungrouped_column_error(name: str) -> GroupingError:
 
 
 def _dependent_columns(clauses: Clauses, grouped: set[int]) -> dict[int, Column]:
-    """Return, by id, the columns of tables whose whole primary key is grouped. They are constant within a group."""
+    """Return, by id, the referenced columns of each table whose whole primary key is among the ids ``grouped``.
+
+    They are constant within a group.
+    """
     found: dict[int, Column] = {}
     for source in clauses.source.scope.sources:
         if isinstance(source, TableSource) and isinstance(source.definition, TableDefinition):

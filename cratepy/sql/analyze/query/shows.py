@@ -80,7 +80,11 @@ def _show_columns(context: Context, node: statement_tree.ShowStatement) -> Analy
 def _query_information_schema(
     context: Context, table: str, columns: tuple[str, ...], conditions: list[Node], node: statement_tree.ShowStatement
 ) -> AnalyzedQuery:
-    """Build and analyze ``SELECT columns FROM information_schema.<table> WHERE …``, ordered by the first column."""
+    """Build and analyze ``SELECT columns FROM information_schema.<table> WHERE …``, ordered by the first column.
+
+    The statement's LIKE, which applies to the first column, and its WHERE are appended to ``conditions``. A single
+    column is selected with DISTINCT.
+    """
     if node.like is not None:
         conditions.append(tree.Like(tree.Name((columns[0],)), tree.StringLiteral(node.like), None, False, False))
     if node.where is not None:
@@ -176,7 +180,10 @@ def _quoted_path(path: str) -> str:
 def _column_text(
     column: ColumnDefinition, part_indexes: Mapping[str, IndexDefinition], rules: Mapping[str, str]
 ) -> str:
-    """Return the definition of a column as SHOW CREATE TABLE prints it."""
+    """Return the definition of a column as SHOW CREATE TABLE prints it.
+
+    ``part_indexes`` has the full-text indexes of sub-columns, and ``rules`` their DEFAULT and NOT NULL text, by path.
+    """
     text = f"{quoted_name(column.name)} {type_text(column.type, 1, column.name, part_indexes, rules)}"
     if column.default_sql is not None:
         text += f" DEFAULT {strip_line_comments(column.default_sql)}"
@@ -213,8 +220,8 @@ def type_text(
 ) -> str:
     """Format a type as DDL, indented to ``depth``.
 
-    ``path`` is the path of the column or sub-column. It is used to look up the constraints and indexes of nested
-    fields.
+    ``path`` is the path of the column or sub-column. It is used to look up the nested fields' full-text indexes in
+    ``part_indexes``, and their DEFAULT and NOT NULL text in ``rules``.
     """
     if kind.kind == TypeKind.ARRAY:
         assert kind.element is not None
