@@ -43,9 +43,11 @@ class Sequences:
         self._reserved: dict[str, _Reservation] = {}
 
     async def allocate(self, sequence: SequenceDefinition, count: int, last_values: dict[str, int] | None) -> list[int]:
-        """Return the next ``count`` values of a sequence, and record the last one in the session's map ``last_values``.
+        """Return the next ``count`` values of a sequence, and record the last in the session's ``last_values``.
 
-        Raises SequenceExhausted, and the errors of a cluster state command.
+        Values come from a range that this node has reserved, so they are not ordered across nodes and may have gaps.
+        Nothing is recorded if ``last_values`` is None. Raises SequenceExhausted, and the errors of a cluster state
+        command.
         """
         reservation = self._reservation_for(sequence.key)
         async with reservation.lock:
@@ -63,9 +65,10 @@ class Sequences:
     async def set(
         self, sequence: SequenceDefinition, value: int, last_values: dict[str, int], *, is_taken: bool
     ) -> None:
-        """Set a sequence's current value (``setval``).
+        """Set a sequence's current value in the cluster state (``setval``).
 
-        If ``is_taken`` is False, the next allocation returns ``value`` itself.
+        If ``is_taken`` is False, the next allocation returns ``value`` itself. Otherwise ``value`` is recorded in the
+        session's map ``last_values``. Raises NumericOverflow if it is outside the sequence's bounds.
         """
         low, high = sequence.options.minimum, sequence.options.maximum
         if not low <= value <= high:
@@ -94,7 +97,8 @@ class Sequences:
     async def _reserve(self, sequence: SequenceDefinition, reservation: _Reservation, count: int) -> None:
         """Reserve at least ``count`` values in the cluster state, retrying on conflicts with other nodes.
 
-        The number of extra values reserved doubles each time, up to a limit.
+        The new range replaces that of ``reservation``. The number of extra values reserved doubles each time, up to a
+        limit. Raises SequenceExhausted if too few values are left, and VersionConflict after too many conflicts.
         """
         options, step = sequence.options, sequence.options.increment
         end = options.maximum if step > 0 else options.minimum

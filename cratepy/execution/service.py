@@ -209,8 +209,9 @@ class ExecutionService:
     ) -> Result:
         """Execute a statement in the caller's task and return its result.
 
-        A streaming Result owns the job until it is drained, fails or is closed. Raises the CrateError that ended the
-        statement. Cancelling the caller stops the statement on all nodes.
+        A COPY that does not wait for completion is only started, as a background job without a timeout. A streaming
+        Result owns the job until it is drained, fails or is closed. Raises the CrateError that ended the statement.
+        Cancelling the caller stops the statement on all nodes.
         """
         rows = self._fast_path.answer_inline(compiled.plan, context)
         if rows is not None:
@@ -236,7 +237,7 @@ class ExecutionService:
     def _copy_in_background(self, compiled: CompiledStatement, context: StatementContext) -> Result:
         """Start a COPY as a background job and return immediately.
 
-        Its outcome appears in sys.jobs_log and the node's log.
+        Its outcome appears in sys.jobs_log and the node's log. Raises TooManyRequests if too many are running.
         """
         if self._fast_path.nursery is None or self._background_copies >= limits.BACKGROUND_COPIES_MAX:
             raise TooManyRequests(
@@ -394,7 +395,7 @@ class ExecutionService:
         await self._runs.wait_ended()
 
     def cancel(self, job_id: str, reason: CrateError | None = None) -> bool:
-        """Stop a statement whose handler is this node. Return False if it is not running."""
+        """Stop a statement that a client submitted to this node. Return False if it is not running."""
         return self._jobs.cancel(job_id, reason)
 
     def local_view(self) -> LocalView:

@@ -56,7 +56,10 @@ def make_character_padder(length: int | None) -> Callable[[Any], str]:
 
 
 def has_length_limit(column: ColumnDefinition) -> bool:
-    """Return True if the column has a length limit for `enforce_length` to check."""
+    """Return True if `enforce_length` has anything to check for the column.
+
+    That is so for a declared length, for the byte limit of an indexed string, and for any geo point or float vector.
+    """
     kind = column.type.kind
     if kind in (TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.BIT):
         return column.type.length is not None or _is_keyword(column)
@@ -64,8 +67,11 @@ def has_length_limit(column: ColumnDefinition) -> bool:
 
 
 def enforce_length(array: pa.Array, column: ColumnDefinition, errors: dict[int, CrateError]) -> pa.Array:
-    """Return the array with values truncated or padded to the column's length, adding rows that do not fit to
-    ``errors``.
+    """Return the array with strings fitted to the column's length, and add invalid rows to ``errors``.
+
+    Only excess spaces may be cut off, and ``character`` values are padded. A row also fails if its indexed text has too
+    many bytes, if its bit string, vector or geo point has the wrong length, or if its vector or geo point has a NULL
+    element. Failed rows stay in the array.
     """
     length = column.type.length
     match column.type.kind:

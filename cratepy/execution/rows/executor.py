@@ -97,10 +97,11 @@ def try_run_in_python(
     *,
     values_max: int = VALUES_MAX,
 ) -> Rows | None:
-    """Run the relation in Python and return its rows, or None if it needs the engine or more than ``values_max``
-    evaluated values.
+    """Run the relation in Python over its single input and return its rows, or None if it cannot be run here.
 
-    Raise the error of an expression that fails.
+    That is the case if it needs the engine or more than ``values_max`` evaluated values, if its values are too large
+    for the event loop, if there is not exactly one input, if the input has unread blocks or files, or if the
+    ``FEW_ROWS`` access path is disabled. Raise the error of an expression that fails.
     """
     if len(inputs) != 1 or not is_open(AccessPath.FEW_ROWS, context.settings):
         return None
@@ -166,7 +167,7 @@ def _expression_cost(expressions: Sequence[Expression], rows: int) -> float:
 def _needs_engine(expression: Expression) -> bool:
     """Return True if the expression has an outer column, an aggregate, a window or a non-deterministic call.
 
-    The engine's threads also make the call that has to import a library.
+    Also return True for a call that has to import a library, because the engine's threads must make that call.
     """
     for part in subexpressions(expression):
         match part:

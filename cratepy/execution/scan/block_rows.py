@@ -83,6 +83,11 @@ class BlockRows:
         return batch_of(self.schema, arrays, self.row_count)
 
     def column(self, source: str) -> pa.Array:
+        """Read one column of the selected rows, given its name in storage.
+
+        A MATCH flag column is true in every row, and ``ROW_NUMBER`` is computed from the block's number and each row's
+        index in the selection.
+        """
         if source.startswith(MATCH_SOURCE_PREFIX):
             return pa.repeat(True, self.row_count)  # A MATCH column is only requested for matching rows.
         if self._is_long_run() and not source.startswith("_"):
@@ -107,6 +112,7 @@ class BlockRows:
         return BlockRows(self.block, columns, schema, self.number, self.positions)
 
     def with_positions(self, positions: np.ndarray) -> BlockRows:
+        """Return a selection of the block's rows at ``positions``, which replace the current positions."""
         return BlockRows(self.block, self.columns, self.schema, self.number, positions)
 
     def values(self, column: ScanColumn) -> list[Any]:
@@ -182,7 +188,7 @@ def _read_column(blocks: Sequence[BlockRows], column: ScanColumn, kind: pa.DataT
 def forces_optimizations(context: StatementContext) -> bool:
     """Return True if scan optimizations apply whatever the input size.
 
-    Tests use this to reach them with small tables. Closing ``short_fragments`` implies it, as it always has.
+    Tests use this to reach them with small tables. Disabling the ``short_fragments`` access path implies it.
     """
     settings = context.settings
     return settings.get(FORCE_OPTIMIZATIONS) == "on" or not is_open(AccessPath.SHORT_FRAGMENTS, settings)
@@ -207,7 +213,11 @@ def list_block_rows(
 def search_column_indexes(
     blocks: Sequence[BlockRows], ranges: Sequence[ColumnRange], context: StatementContext
 ) -> Sequence[BlockRows]:
-    """Return the rows that the column indexes leave for the ranges. Only whole blocks are searched."""
+    """Narrow the blocks to the rows that their column indexes report as candidates for the ranges.
+
+    Blocks without candidates are dropped. A block that is already narrowed, or that no index can narrow, is kept
+    unchanged, so the result may have rows outside the ranges.
+    """
     if not ranges or not is_open(AccessPath.COLUMN_INDEX, context.settings):
         return blocks
     search = IndexSearch(ranges, is_forced=forces_optimizations(context))

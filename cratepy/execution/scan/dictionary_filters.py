@@ -40,9 +40,11 @@ RowTest = Callable[[int], np.ndarray | None]
 
 
 async def filter_by_codes(step: Filter, ranges: Sequence[ColumnRange], steps: PreExecution) -> Relation:
-    """Apply a filter's conditions to the dictionary codes of the scan directly below it, if that is worthwhile.
+    """Drop rows from the scan directly below a filter by testing dictionary values, if that is worthwhile.
 
-    Return the filter without the conditions that were fully applied, or only its child if none remain.
+    Single-column conditions are evaluated once for each value in the column's dictionary, not for each row. Rows
+    outside the numeric ``ranges`` are dropped too. The scan's input in ``steps`` is replaced. Return the filter without
+    the conditions that were fully applied, or only its child if none remain.
     """
     leaf = step.child
     assert isinstance(leaf, ExchangeInput)
@@ -103,9 +105,9 @@ def may_have_dictionary(kind: DataType) -> bool:
 
 
 def mask_by_codes(dictionary: ScanDictionary, passing: np.ndarray, block_index: int) -> np.ndarray | None:
-    """Return a mask of one block's rows whose dictionary value passes, or None if all do.
+    """Return a mask of one block's rows whose dictionary value passes, or None if all its dictionary values do.
 
-    ``passing`` has a flag for each value of the dictionary.
+    ``passing`` has a flag for each value of the scan's dictionary.
     """
     table, numbers = dictionary.remap(passing, block_index), dictionary.codes[block_index].numbers
     intervals = list(islice(_true_intervals(table.tobytes()), _INTERVALS_MAX + 1))
@@ -155,8 +157,8 @@ def _group_by_column(conditions: Sequence[Expression], steps: PreExecution) -> d
 def _mask_by_range(blocks: Sequence[BlockRows], wanted: ColumnRange, block_index: int) -> np.ndarray | None:
     """Return a mask of one block's rows that are within the range, or None if all rows should be kept.
 
-    NULLs may pass. A block without min/max statistics is not tested: it contains NaN, which NumPy compares differently
-    from the engine.
+    NULLs may pass. Only numeric bounds are tested. A block without min/max statistics is not tested: it contains NaN,
+    which NumPy compares differently from the engine.
     """
     known = blocks[block_index].statistics(wanted.source)
     if known is None or not isinstance(known.minimum, int | float) or not isinstance(known.maximum, int | float):

@@ -290,7 +290,10 @@ def _search_with_ties(shard: Shard, best: SearchRequest, wanted: int) -> list[pa
 
 
 def _exact_index_queries(scan: Scan, context: StatementContext) -> list[TextQuery]:
-    """Return index queries for the filter's conjuncts that an exact index of the table can answer."""
+    """Return index queries for the filter's ``=``, IN and LIKE conjuncts on text columns with an exact index.
+
+    A query may find more rows than its conjunct accepts, since only the fixed prefix of a LIKE pattern is looked up.
+    """
     if not scan.exact_indexes or scan.filter is None or not is_open(AccessPath.TEXT_INDEX, context.settings):
         return []
     by_source = dict(scan.exact_indexes)

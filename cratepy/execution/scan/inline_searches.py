@@ -50,9 +50,10 @@ class InlineSearches:
         return type(plan) is QueryPlan and self._search_of(plan) is not None
 
     def try_search(self, plan: QueryPlan, context: StatementContext) -> list[tuple[Any, ...]] | None:
-        """Run the search inline and return its rows, or return None if it is too expensive or is not a top-k search.
+        """Run the search on the calling thread and return its rows, or return None if it must run the ordinary way.
 
-        Raise CrateError if the search is invalid.
+        That is the case if it is too expensive, is not a top-k search on shards that are open here, or has a NULL
+        search string or an unusable LIMIT or OFFSET. Raise CrateError if the search is invalid.
         """
         search = self._search_of(plan)
         if search is None:

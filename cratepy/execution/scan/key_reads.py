@@ -200,13 +200,16 @@ class KeyReads:
     def single_id(self, plan: QueryPlan, context: StatementContext) -> str | None:
         """Return the row id that the plan looks up, if it has one single-column key that is an integer or string.
 
-        Otherwise return None.
+        Otherwise return None, as also for a partitioned table or a lookup that must ask all shards.
         """
         return self._single_id(self._prepare(plan), context)
 
     @staticmethod
     def _single_id(prepared: _PreparedLookup, context: StatementContext) -> str | None:
-        """Return the row id of a single-key lookup, or None unless its one key value is an integer or string."""
+        """Return the row id of a single-key lookup, or None unless its one key value is an integer or string.
+
+        Also return None for a partitioned table or a lookup that must ask all shards.
+        """
         if not prepared.is_single:
             return None
         (value,) = evaluate_constants(prepared.key_expressions, context)
@@ -253,7 +256,10 @@ class KeyReads:
         return prepared
 
     def _evaluate_keys(self, prepared: _PreparedLookup, context: StatementContext) -> _Keys:
-        """Evaluate the plan's keys into row ids and their shards, skipping duplicates and keys that contain NULL."""
+        """Evaluate the plan's keys into row ids and their shards, skipping duplicates and keys that contain NULL.
+
+        If a key does not determine its shard, its id is listed once for every shard.
+        """
         leaf, definition = prepared.leaf, prepared.definition
         values = (
             evaluate_constants(prepared.key_expressions, context)

@@ -71,7 +71,9 @@ async def reduce_by_filter(step: Filter, leaf: ExchangeInput, steps: PreExecutio
 async def reduce_to_top_k(limit: Limit, leaf: ExchangeInput, steps: PreExecution, peers: TopKPeers | None) -> None:
     """Reduce the leaf's input to the rows that may be within the limit.
 
-    A sort, and optionally a filter, lie between the two.
+    A sort, and optionally a filter, lie between the two. With ``peers``, sort keys are exchanged with the other nodes,
+    to keep only the rows within the limit overall. Do nothing if the limit is too large or late materialization cannot
+    be used.
     """
     assert isinstance(limit.child, Sort)
     count = limit_end(limit, steps.context) or 0

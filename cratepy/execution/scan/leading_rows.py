@@ -81,10 +81,12 @@ def select_leading_rows(
     ranges: Sequence[ColumnRange],
     context: StatementContext,
 ) -> list[BlockRows] | None:
-    """Return, in scan order, a part of the scan's rows that has all those that the operators above it need.
+    """Return, in scan order, a subset of the scan's rows that has all those that the operators above it need.
 
-    ``parents`` are those operators, the nearest first. Return None if they need more than leading rows. Raise
-    StaleRouting as :func:`list_block_rows` does.
+    This applies if they need only leading rows, those that come first in some order: for ORDER BY with LIMIT, min or
+    max, or the first row of each group. ``parents`` are those operators, the nearest first. Return None if they need
+    other rows too, or if such a search is disabled, impossible or no faster than a scan. Raise StaleRouting as
+    :func:`list_block_rows` does.
     """
     if context.calls_user_functions or not is_open(AccessPath.LEADING_ROWS, context.settings):
         return None
@@ -143,7 +145,7 @@ def _can_skip(expression: Expression) -> bool:
 
 
 def _can_group_by(key: Expression) -> bool:
-    """Return True if the key is a column of a type that names series."""
+    """Return True if the key is a plain column of an integer, text or UUID type."""
     return isinstance(key, Column) and (key.type.is_integer or key.type.kind in (TypeKind.TEXT, TypeKind.UUID))
 
 
@@ -169,7 +171,11 @@ class _Search:
         self._rows_left = _SPARE_BLOCKS * limits.SEGMENT_BLOCK_ROWS
 
     def run(self) -> list[BlockRows] | None:
-        """Return the rows that are not behind the cutoff, or None if a search cannot find them faster than a scan."""
+        """Read blocks, best sort key first, and return in scan order the rows that may be among the leading ones.
+
+        Rows that sort after the cutoff, the last row needed so far, are dropped. Blocks reached after the work budget
+        is spent are returned whole and unfiltered. Return None if a search cannot find the rows faster than a scan.
+        """
         cutoff, found = self._cutoff, list[tuple[int, int, BlockRows, np.ndarray | None]]()
         self._waiting = sorted((cutoff.rank_shard(shard), at, -1, None) for at, shard in enumerate(self._shards))
         while self._waiting and not cutoff.excludes_all(self._waiting[0][0]):
@@ -185,6 +191,7 @@ class _Search:
         return [block for block in kept if block.row_count]
 
     def _list_blocks(self, at: int) -> None:
+        """Queue the blocks of shard number ``at`` by their best sort key, and add to the budget of rows to read."""
         self._rows_left += limits.SEGMENT_BLOCK_ROWS
         for block in list_block_rows(self._scan, [self._shards[at]], self._ranges, self._schema):
             # As a float, the bound of a large integer is rounded like the ranks of the rows.
@@ -201,7 +208,11 @@ class _Search:
         return forces_optimizations(self._context) or self._cutoff.is_promising(blocks)
 
     def _read(self, block: BlockRows) -> _RankedRows:
-        """Return the block's rows that pass the filter and may lead, and move the cutoff up to them."""
+        """Return the block's rows that pass the filter and may be among the leading rows, and their ranks.
+
+        The cutoff is tightened with these rows, and the work is charged to the budget. The ranks are None if the rows
+        were not ranked.
+        """
         if self._selection is not None:
             self._rows_left -= self._selection.cost_rows(block)
             block = self._selection.select(block)
@@ -223,16 +234,19 @@ class _Cutoff:
         return float(best_rank_within(shard.bounds(self._source), self.key))
 
     def is_promising(self, blocks: Sequence[BlockRows]) -> bool:
+        """Return True: with a single cutoff, the search is always worth trying."""
         return True
 
     def excludes_all(self, bound: float) -> bool:
+        """Return True if rows whose best rank is ``bound`` all sort after the cutoff, so the search can stop."""
         return bound > self._rank
 
     def excludes(self, block: LiveBlock, bound: float) -> bool:
+        """Return True if a block whose best rank is ``bound`` sorts wholly after the cutoff and can be skipped."""
         return bound > self._rank
 
     def add(self, block: BlockRows) -> _RankedRows:
-        """Move the cutoff up to the block's rows, and return those that are not behind it."""
+        """Tighten the cutoff with the block's rows, and return those that do not sort after it, with their ranks."""
         ranks = row_ranks(block, self._source, self.key)
         self._best = np.concatenate([self._best, ranks[ranks <= self._rank]])
         if len(self._best) >= self._count:
@@ -253,6 +267,7 @@ class _GroupCutoffs:
         self._ranks: dict[Any, float] = {}
 
     def rank_shard(self, shard: Shard) -> float:
+        """Return minus infinity, so that no shard is skipped."""
         return -math.inf  # Any shard may hold a group that the others lack.
 
     def is_promising(self, blocks: Sequence[BlockRows]) -> bool:
@@ -263,13 +278,19 @@ class _GroupCutoffs:
         return any(best_rank(one, self.key) > worst for one in blocks) and self._list_groups(largest) is not None
 
     def excludes_all(self, bound: float) -> bool:
+        """Return False: the search cannot stop early, because any remaining block may hold a new group."""
         return False
 
     def excludes(self, block: LiveBlock, bound: float) -> bool:
+        """Return True if every group in the block already has a row that ranks better than ``bound``."""
         groups = self._list_groups(block)
         return groups is not None and max(map(self._ranks.get, groups[1], repeat(math.inf))) < bound
 
     def add(self, block: BlockRows) -> _RankedRows:
+        """Tighten each group's cutoff with the block's rows, and return those not after it, with their ranks.
+
+        If the block has too many groups, return it unchanged, with None for the ranks.
+        """
         if (groups := self._list_groups(block.block)) is None:
             return block, None
         if block.positions is None:
@@ -284,15 +305,20 @@ class _GroupCutoffs:
         return _drop_behind(block, ranks, cutoffs.take(numbers))
 
     def trim(self, block: BlockRows, ranks: np.ndarray) -> BlockRows:
+        """Return the rows from :meth:`add` that do not sort after the final cutoff of their group."""
         groups = self._list_groups(block.block)
         assert groups is not None, "the rows were ranked"
         return _drop_behind(block, ranks, self._cutoffs_of(groups[1]).take(groups[0].take(block.positions)))[0]
 
     def _cutoffs_of(self, values: Sequence[Any]) -> np.ndarray:
+        """Return the best rank seen so far for each of these group values, or infinity for a new group."""
         return np.fromiter(map(self._ranks.get, values, repeat(math.inf)), float, len(values))
 
     def _find_leaders(self, block: BlockRows, numbers: np.ndarray, values: Sequence[Any]) -> tuple[np.ndarray, int]:
-        """Return the positions of the rows that lead their groups within a whole block, and the size of that array."""
+        """Return the positions of the rows that sort first in their groups within a whole block.
+
+        Also return the size in bytes of their cache entry.
+        """
         ranks, best = row_ranks(block, self._source, self.key), np.full(len(values), math.inf)
         np.fmin.at(best, numbers, ranks)
         positions = np.flatnonzero(~(ranks > best.take(numbers)))
@@ -304,7 +330,10 @@ class _GroupCutoffs:
 
 
 def _group_rows(block: LiveBlock, sources: Sequence[str]) -> tuple[tuple[np.ndarray, list[Any]] | None, int]:
-    """Number the groups of a block. Return what :meth:`_GroupCutoffs._list_groups` does, and its size."""
+    """Return each row's group number and each group's value, or None if there are too many groups.
+
+    The rows are grouped by the columns named ``sources``. The result is paired with its size in bytes, for the cache.
+    """
     numbers: np.ndarray = np.zeros(0, np.intp)
     columns: list[pa.Array] = []
     for source in sources:

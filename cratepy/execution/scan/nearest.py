@@ -120,8 +120,9 @@ class _KnnSearch:
         return batches
 
     def _prefilter(self, block: LiveBlock) -> np.ndarray | None:
-        """Return a mask of the block's rows that pass the scan's other conditions, or None if there are no such
-        conditions.
+        """Return a mask of the block's rows that pass the scan's other conditions.
+
+        Return None if there are no such conditions, or they refer to no column.
         """
         if self._condition is None or not (ids := column_ids(self._condition)):
             return None

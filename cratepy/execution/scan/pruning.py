@@ -106,7 +106,8 @@ _NOT_NULL: Final = _Interval()
 def column_ranges(scan: Scan | ExternalScan, context: StatementContext) -> tuple[ColumnRange, ...]:
     """Return the column ranges that contain every row for which the scan's filter is true.
 
-    Takes about 20 µs per comparison.
+    The result is empty if there is no filter or pruning by block statistics is disabled. Takes about 20 µs per
+    comparison.
     """
     if scan.filter is None or not is_open(AccessPath.BLOCK_STATISTICS, context.settings):
         return ()
@@ -176,8 +177,10 @@ class _ConstraintBuilder:
         self._stored = {column.id: column.source for column in scan.columns if _has_statistics(column.source)}
 
     def constraints(self, expression: Expression, *, is_negated: bool) -> _Constraints:
-        """Return the column constraints that hold for every row where the expression is true (or false, if
-        ``is_negated``).
+        """Return the column constraints that hold for every row where the expression is true.
+
+        With ``is_negated``, they hold where it is false. An empty dict means that nothing is known, and None that no
+        row can match.
         """
         match expression:
             case Call(function="op_and" | "op_or" as function):
@@ -232,7 +235,10 @@ class _ConstraintBuilder:
         return _range_of(operand, operator, [bound[0] for bound in bounds])
 
     def _from_comparison(self, operator: str, one: Expression, other: Expression) -> _Constraints:
-        """Return the constraints implied by comparing a column with a constant, on either side."""
+        """Return the constraints implied by comparing a column with a constant, on either side.
+
+        An empty dict means that nothing is known, and None that no row can match.
+        """
         if not has_columns(one):
             one, other, operator = other, one, _MIRRORED[operator]
         if (bucket := as_time_bucket(one)) is not None and bucket.column.id in self._sources:
@@ -254,7 +260,11 @@ class _ConstraintBuilder:
         return {operand.source: _Interval(minimum, maximum)}
 
     def _from_in_list(self, one: Expression, values: Sequence[Any] | None, *, is_negated: bool) -> _Constraints:
-        """Return the constraints implied by ``one IN (values)``, or by NOT IN if ``is_negated``."""
+        """Return the constraints implied by ``one IN (values)``, or by NOT IN if ``is_negated``.
+
+        ``values`` is None if they are unknown. An empty dict means that nothing is known, and None that no row can
+        match.
+        """
         operand = self._operand(one)
         if operand is None or values is None:
             return {}
@@ -271,7 +281,11 @@ class _ConstraintBuilder:
         return {operand.source: _Interval(min(lows), max(highs), values=frozenset(lows))}
 
     def _from_like(self, column: Column, pattern: Expression, escape: Sequence[Expression]) -> _Constraints:
-        """Return the constraints implied by the fixed prefix of a LIKE pattern."""
+        """Return the constraints implied by the fixed prefix of a LIKE pattern.
+
+        An empty dict means that nothing is known, and None that no row can match, because the pattern or escape is
+        NULL.
+        """
         operand = self._operand(column)
         values = self._try_evaluate([pattern, *escape])
         if operand is None or operand.kind != TypeKind.TEXT or values is None:
@@ -322,7 +336,10 @@ class _ConstraintBuilder:
 
 
 def _range_of(operand: _Operand, operator: str, values: Sequence[Any]) -> ColumnRange | None:
-    """Return the inclusive range for a comparison with one value, or for equality with any of several."""
+    """Return the inclusive range for a comparison with one value, or for equality with any of several.
+
+    Return None for a comparison of text other than equality.
+    """
     if operator == "op_=":
         return ColumnRange(operand.source, min(values), max(values), is_null=False, values=frozenset(values))
     if operand.kind == TypeKind.TEXT:
@@ -342,14 +359,14 @@ def _is_constant(expression: Expression) -> bool:
 
 
 def _combine_and(one: _Constraints, other: _Constraints) -> _Constraints:
-    """Combine the constraints of two conditions joined by AND."""
+    """Combine the constraints of two conditions joined by AND. None means that no row can match."""
     if one is None or other is None:
         return None
     return one | {source: demand.intersect(one.get(source, demand)) for source, demand in other.items()}
 
 
 def _combine_or(one: _Constraints, other: _Constraints) -> _Constraints:
-    """Combine the constraints of two conditions joined by OR."""
+    """Combine the constraints of two conditions joined by OR. None means that no row can match."""
     if one is None or other is None:
         return one if other is None else other
     return {source: demand.union(other[source]) for source, demand in one.items() if source in other}

@@ -125,7 +125,8 @@ class RowReader:
     def _local_primary(self, definition: TableDefinition, shard: int) -> Shard | None:
         """Return the shard's primary if it is open on this node and may be read, or else None.
 
-        Raise ShardUnavailable if the shard has no primary.
+        Raise ShardUnavailable if the shard has no primary and none is being opened, and RelationUnknown if the table is
+        gone and was not replaced by a resize.
         """
         state = self._cluster.state
         try:

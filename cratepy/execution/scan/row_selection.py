@@ -57,7 +57,8 @@ class RowSelection:
     def apply(self, blocks: Sequence[BlockRows], limit: int | None) -> list[BlockRows] | None:
         """Return the rows of the blocks that are in all ranges, or None if testing them here does not pay.
 
-        The blocks after the first ``limit`` such rows are left out.
+        Once ``limit`` such rows are found, the remaining blocks are left out, so the result may have more than
+        ``limit`` rows.
         """
         undecided = [self._undecided_ranges(block) for block in blocks]
         total = sum(block.row_count for block, ranges in zip(blocks, undecided, strict=True) if ranges)
@@ -87,6 +88,7 @@ class RowSelection:
         return block.row_count // (_CODES_PER_NUMBER if self.uses_codes else 1)
 
     def _undecided_ranges(self, block: BlockRows) -> list[ColumnRange]:
+        """Return the ranges that the block's statistics do not prove for all its rows, without the proven bounds."""
         return [one for wanted in self.ranges if (one := _undecided(block, wanted))]
 
     def _select(self, block: BlockRows, ranges: Sequence[ColumnRange]) -> BlockRows:
@@ -102,6 +104,10 @@ class RowSelection:
         return block if positions is None else block.with_positions(positions)
 
     def _find_in_postings(self, block: LiveBlock, wanted: ColumnRange) -> np.ndarray | None:
+        """Look up the range's strings in the block's index of rows by value, and return the rows' positions.
+
+        Return None if that index is not used, so that the rows must be tested.
+        """
         if self.uses_postings and _is_text(wanted) and _has_dictionary(block, wanted.source):
             return find_in_postings(block, wanted.source, wanted.values, is_forced=self.is_forced)
         return None

@@ -139,7 +139,10 @@ class _IntegerKeys:
             self._keys.sort()
 
     def mask_block(self, blocks: Sequence[BlockRows], source: str, block_index: int) -> np.ndarray:
-        """Return a mask of the rows of one block whose column value is one of the keys."""
+        """Return a mask of the rows of one block whose column value is one of the keys.
+
+        NULL is treated as 0, so it may pass.
+        """
         block = blocks[block_index]
         if not len(self._keys) or not block.may_match(ColumnRange(source, *self._bounds)):
             return np.zeros(block.row_count, bool)

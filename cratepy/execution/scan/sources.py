@@ -97,7 +97,10 @@ def leaves(relation: Relation) -> list[Leaf]:
 def resolve_shards(
     copies: SearchableCopies, phases: Sequence[Phase], node_id: str
 ) -> tuple[dict[tuple[str, int], Shard], list[str]]:
-    """Return the open shards that the phases read on this node, and the names of those that are missing here."""
+    """Return the open shards that the phases read on this node, and those that are missing here.
+
+    The open shards are keyed by (table uuid, shard number), and the missing ones are named ``uuid/number``.
+    """
     found: dict[tuple[str, int], Shard] = {}
     missing: list[str] = []
     for phase in phases:
@@ -141,7 +144,10 @@ def _partitioned_scans(phase: Phase) -> list[Scan]:
 
 
 def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, sources: LocalSources) -> FragmentInput:
-    """Return the input for a local leaf. Raise ShardFailed, or the error of a system table."""
+    """Return the input for a scan of a table, system table or materialized result on this node.
+
+    Large table scans are read lazily. Raise ShardFailed, or the error of a system table.
+    """
     columns = output_columns(leaf)
     if isinstance(leaf, MaterializedScan):
         return sources.materialized[leaf.number].read(leaf)
@@ -181,7 +187,11 @@ def _read_blocks(
     ranges: Sequence[ColumnRange],
     context: StatementContext,
 ) -> FragmentInput:
-    """Return the input for a scan of blocks, with the rows that its simple conditions and the column indexes leave."""
+    """Return the input for a scan of blocks, with the rows that its simple conditions and column indexes leave.
+
+    If conditions were applied here, the input's ``remaining_scan`` is the scan with the rest of the filter and only the
+    columns still needed.
+    """
     selection, limit = None, None
     if blocks and is_open(AccessPath.ROW_SELECTION, context.settings):
         selection = ALL_ROWS if scan.filter is None else plan_row_selection(scan, blocks, context)
@@ -213,7 +223,10 @@ def _list_parents(scan: Scan, fragment: Relation) -> list[Relation]:
 
 
 def _narrow_scan(scan: Scan, remaining_filter: Expression | None, fragment: Relation) -> Scan:
-    """Return the scan with a part of its filter, and without the columns that the fragment then does not use."""
+    """Return the scan with ``remaining_filter`` as its filter, and without the columns that are then unused.
+
+    At least one column is kept.
+    """
     rest = msgspec.structs.replace(scan, filter=remaining_filter)
     used = used_column_ids(map_relations(fragment, lambda operator: rest if operator is scan else operator))
     # The engine cannot represent rows without columns, so keep a narrow one.

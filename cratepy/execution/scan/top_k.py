@@ -118,7 +118,7 @@ class TopKSearch:
     def read_sequentially(self) -> None:
         """Read shards one after another until all are read or the time budget is used up.
 
-        Call this on a worker thread.
+        Their rows are kept for the merge; :meth:`finish` reads the shards that are left. Call this on a worker thread.
         """
         until = self._clock.monotonic() + limits.SEARCH_ALONE_S
         while self.unread_shards:

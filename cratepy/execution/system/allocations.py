@@ -57,7 +57,8 @@ def _row(
 def _explain_assigned(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place: Placement) -> _Explanation:
     """Explain whether an assigned shard copy is moving, or should move and cannot.
 
-    Return the explanation and the per-node decisions.
+    Return the explanation, or None if there is nothing to explain, and the per-node decisions, which are None unless no
+    node may take the copy.
     """
     if copy.replaces:
         return "it takes the place of a copy on another node when it is complete", None
@@ -76,7 +77,10 @@ def _explain_assigned(state: ClusterState, routing: ShardRouting, copy: ShardCop
 
 
 def _explain_unassigned(state: ClusterState, routing: ShardRouting, copy: ShardCopy, place: Placement) -> _Explanation:
-    """Explain why a shard copy is unassigned. Return the explanation and the per-node decisions."""
+    """Explain why a shard copy is unassigned.
+
+    Return the explanation and the per-node decisions, which are None if the reason does not depend on the nodes.
+    """
     if copy.failed_attempts >= place.retries_max:
         return (
             (

@@ -137,7 +137,10 @@ def _check_same_version(state: ClusterState) -> Check:
 
 
 def redundancy_checks(state: ClusterState, visible: ClusterState, missing: Sequence[MissingNode]) -> tuple[Check, ...]:
-    """Return the checks for missing nodes and replicas. They name only the tables that are in ``visible``."""
+    """Return the checks for missing nodes, fault tolerance and replicas.
+
+    The checks of tables cover only those in ``visible``, the state that the user may see.
+    """
     data_nodes = sum(node.is_data for node in state.nodes.values())
     tables = list(entries_with_shards(visible))
     return (
@@ -219,7 +222,11 @@ def node_checks(
     dangling: int,
     reserved: int,
 ) -> tuple[Check, ...]:
-    """Run all checks of one node: its disk (sizes in bytes), its shard count and its dangling directories."""
+    """Run all checks of one node: its disk, shard count and leftover table directories.
+
+    ``disk_total``, ``disk_free`` and ``reserved``, the space held for the cluster state, are in bytes. ``problem`` is
+    the disk probe's failure, if any, and ``dangling`` the number of directories of tables that do not exist.
+    """
     return (
         *_check_watermarks(state, total=disk_total, free=disk_free),
         _check_shard_count(state, node_id),
@@ -284,7 +291,10 @@ def _check_dangling(count: int) -> Check:
 
 
 def _check_state_reserve(reserved: int) -> Check:
-    """Check that the disk space reserved for the cluster state is still held."""
+    """Check that at least half of the disk space reserved for the cluster state is still held.
+
+    ``reserved`` is the number of bytes held.
+    """
     text = (
         "The disk should have the space that is reserved for the cluster state; "
         "without it tables cannot be dropped when the disk is full. Free some space, and it is taken again."

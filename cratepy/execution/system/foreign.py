@@ -38,7 +38,7 @@ def _row(known: CatalogObject) -> Row:
 
 
 def _object_rows(kind: type[Any], view: SystemView) -> Iterator[Row]:
-    """Return one row for each catalog object of the class ``kind``."""
+    """Return one row for each foreign server, foreign table or user mapping, whichever class ``kind`` is."""
     return map(_row, view.state.objects_of_kind(kind))
 
 

@@ -119,7 +119,7 @@ def _subscription_relations(view: SystemView) -> Iterator[Row]:
 
 
 def _subscription_state(view: SystemView, table: TableDefinition) -> tuple[str, str | None]:
-    """Return a subscribed table's state and its reason.
+    """Return a subscribed table's state and its reason, which is the error, the percentage copied, or None.
 
     The letters are CrateDB's: i (initializing), d (copying data), r (running), e (error).
     """

@@ -244,6 +244,7 @@ def _pg_attrdef(view: SystemView) -> Iterator[Row]:
 
 
 def _pg_description(view: SystemView) -> Iterator[Row]:
+    """Yield a ``pg_description`` row for each comment on a table, table column or view."""
     comments = {found.oid: [found.comment] for found in view.state.views.values()}
     comments |= {table.oid: [table.comment, *(c.comment for c in table.columns)] for table in user_tables(view.state)}
     for oid, texts in comments.items():
@@ -253,6 +254,7 @@ def _pg_description(view: SystemView) -> Iterator[Row]:
 
 
 def _pg_index(view: SystemView) -> Iterator[Row]:
+    """Yield a ``pg_index`` row for each table's primary key. Other indexes are not listed."""
     for definition in user_tables(view.state):
         if not definition.primary_key:
             continue
@@ -288,6 +290,7 @@ def _column_numbers(definition: TableDefinition, names: Iterable[str]) -> list[i
 
 
 def _pg_indexes(view: SystemView) -> Iterator[Row]:
+    """Yield a ``pg_indexes`` row for each table's primary key. Other indexes are not listed."""
     for definition in user_tables(view.state):
         if definition.primary_key:
             yield {
@@ -299,6 +302,7 @@ def _pg_indexes(view: SystemView) -> Iterator[Row]:
 
 
 def _pg_constraint(view: SystemView) -> Iterator[Row]:
+    """Yield a ``pg_constraint`` row for each primary key and check constraint of the user tables."""
     for definition in user_tables(view.state):
         if definition.primary_key:
             keys = _column_numbers(definition, definition.primary_key)

@@ -14,6 +14,10 @@ from cratepy.storage.shard import Shard
 
 
 def _pg_stats(view: SystemView) -> Iterator[Row]:
+    """Yield the ``pg_stats`` rows for the columns of the tables that the user may read.
+
+    The statistics are estimated from this node's shards only.
+    """
     access = Access(view.state.roles, view.context.user)
     shards: dict[RelationName, list[Shard]] = {}
     for shard in view.local.shards():

@@ -39,6 +39,7 @@ _SUMMITS: Final = (
 
 
 def _summits(_view: SystemView) -> Iterator[Row]:
+    """Return the rows of ``sys.summits``, a fixed sample table of mountains."""
     return (dict(zip(_COLUMNS, summit, strict=True)) for summit in _SUMMITS)
 
 

@@ -147,7 +147,7 @@ def _device(path: str) -> str:
 
 
 def _connections(local: LocalView) -> dict[str, Any]:
-    """Return the number of open sessions for each protocol."""
+    """Return the number of this node's open HTTP and PostgreSQL sessions and of its transport connections."""
     counts = {"transport": local.transport_connections()}
     for session in local.sessions():
         counts[session.protocol] = counts.get(session.protocol, 0) + 1
@@ -326,6 +326,7 @@ def _progress(local: LocalView, job_id: str) -> dict[str, Any] | None:
 
 
 def _load_history(view: SystemView) -> Iterator[Row]:
+    """Yield this node's periodic samples of its CPU time, memory use and statement counts, oldest first."""
     node = _node_reference(view.local)
     for sample in view.local.load_samples():
         yield {**sample, "node": node}

@@ -110,9 +110,11 @@ class BlockWriter:
         errors: dict[int, CrateError] | None = None,
         absent: Mapping[str, Sequence[int]] | None = None,
     ) -> RowBlock:
-        """Build complete rows from the target columns, first extending the table's schema with any new columns or keys.
+        """Build complete rows from the target columns, first adding any new columns or keys to the table.
 
-        ``errors`` has the rows that have already failed, and ``absent`` has, for each target, the rows that omit it.
+        The rows are not written. ``is_raw`` means that lists may hold values that are not yet cast to the column's
+        type. ``errors`` has the rows that have already failed, and ``absent`` has, for each target, the rows that omit
+        it.
         """
         block, _ = await self._build(
             program, lambda _: columns, count, context, is_raw=is_raw, errors=errors, absent=absent, starts_write=False
@@ -129,10 +131,10 @@ class BlockWriter:
         is_raw: bool,
         only_if_new: bool = False,
     ) -> tuple[RowBlock, StartedWrite | None]:
-        """Build complete rows like `build`, and on the same thread write them to their shards if all are valid and
-        local.
+        """Build complete rows like `build`, and try to write them to their shards on the same thread.
 
-        Return the block and the started write, or None in its place if nothing was written. With ``only_if_new``,
+        They are written only if all are valid and local, and the block is not so small that it is built on the event
+        loop. Return the block and the started write, or None in its place if nothing was written. With ``only_if_new``,
         nothing is written if one of the keys may exist. This saves a thread switch, and ``read`` runs on that thread
         too. The caller must call `write` afterwards in either case.
         """
@@ -225,7 +227,11 @@ class BlockWriter:
         *,
         is_raw: bool,
     ) -> dict[str, DataType]:
-        """Complete the block's rows. If columns must first be added or widened, return their new types instead."""
+        """Complete the block's rows and return an empty dict.
+
+        If columns must first be added or widened, return their new types by name instead, and leave the rows
+        incomplete.
+        """
         grown: dict[str, DataType] = {}
         planned_types = {field.name: field.type for field in program.new_columns}
         for name, values in zip(program.targets, read(block.errors), strict=True):
@@ -245,8 +251,9 @@ class BlockWriter:
     def _fill_and_start_write(
         self, fill: Callable[[], dict[str, DataType]], program: WriteProgram, block: RowBlock, *, only_if_new: bool
     ) -> tuple[dict[str, DataType], StartedWrite | None]:
-        """Complete the block with ``fill``, and write it to local shards if it needs no schema change and has no
-        errors.
+        """Complete the block with ``fill``, and write it to local shards if it needs no schema change and is valid.
+
+        Return the columns that must first be added or widened, and the started write, or None if nothing was written.
         """
         grown = fill()
         if grown or block.errors or assign_partition_shards(block, self._cluster.state):
@@ -269,7 +276,9 @@ class BlockWriter:
     ) -> BlockOutcome:
         """Write the valid rows of a completed block, handle duplicate keys, and return the outcome of every row.
 
-        The outcome includes the errors that the block already has.
+        Missing partitions are created. The outcome includes the errors that the block already has and, with
+        ``wants_rows``, the written rows for RETURNING. ``started`` is the write that `build_and_start_write` has begun,
+        if any.
         """
         if started is None:
             await self._assign_shards(block)
@@ -403,7 +412,7 @@ def _make_row_writes(
 
 
 def _excluded_columns(program: WriteProgram, layout: TableLayout, rows: pa.RecordBatch) -> dict[int, pa.Array]:
-    """Return the columns of ``excluded`` by oid.
+    """Return the columns of ``excluded``, the rows that ON CONFLICT DO UPDATE failed to insert, by oid.
 
     Columns that were new at planning time also appear under their provisional ids.
     """

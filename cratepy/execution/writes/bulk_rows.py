@@ -100,10 +100,10 @@ def bulk_values(
     engine: Engine,
     context: StatementContext,
 ) -> tuple[list[TargetValues], dict[int, CrateError]]:
-    """Evaluate expressions for all parameter rows. Return one column each, and the errors of rows with unconvertible
-    values.
+    """Evaluate expressions for all parameter rows. Return one column each, and the errors by row.
 
-    A column is a list of raw values where ``are_raw`` is True, and otherwise an array of the expression's type.
+    A row has an error if one of its values cannot be converted. A column is a list of raw (uncast) values where
+    ``are_raw`` is True, and otherwise an array of the expression's type.
     """
     errors: dict[int, CrateError] = {}
     bulk = _BulkEvaluator(columns_of_rows(parameter_rows), len(parameter_rows), engine, context, errors, errors)
@@ -177,7 +177,7 @@ class _BulkEvaluator:
         return values
 
     def raw_column(self, expression: Expression) -> TargetValues:
-        """Evaluate an expression for all parameter rows, as raw values for a column of inferred type.
+        """Evaluate an expression for all parameter rows, as raw (uncast) values for a column of inferred type.
 
         Simple numeric parameters may be returned as an array.
         """

@@ -25,7 +25,11 @@ _NOT_RUN: Final = InternalError("A statement before this one has failed")
 async def skip_rows_after_failure(
     block: RowBlock, reader: RowReader, *, rows_per_statement: int, refuses_duplicates: bool
 ) -> None:
-    """Mark as failed the rows of all statements after the first one that has an error or would hit a duplicate key."""
+    """Mark as failed the rows of all statements after the first one that has an error.
+
+    With ``refuses_duplicates``, a key that exists in the table or in an earlier row counts as an error too. Each
+    statement has ``rows_per_statement`` consecutive rows of the block.
+    """
     failing = min(block.errors, default=block.count)
     if refuses_duplicates and block.layout.key and failing:
         failing = await _first_duplicate(block, failing, reader)

@@ -103,7 +103,10 @@ class InsertExecutor:
         return self._router.write_row_nowait(layout.definition, shard_key, "insert", *row, outcome_of)
 
     async def _insert_values(self, plan: InsertPlan, context: StatementContext) -> Result:
-        """Execute INSERT … VALUES. Write nothing if a row is invalid, and raise the first error if a write fails."""
+        """Execute INSERT … VALUES. Write nothing if a row is invalid, and raise the first error if a write fails.
+
+        A failed write, such as a duplicate key, does not undo the other rows; the error says how many were written.
+        """
         columns, count = await compute_inline_or_in_thread(
             context, _evaluate_values_list, plan, self._layout(plan), context
         )
@@ -141,7 +144,8 @@ class InsertExecutor:
     async def _insert_query(self, plan: InsertPlan, query: QueryPlan, context: StatementContext) -> Result:
         """Execute INSERT … SELECT, writing batches of the query while later ones are computed.
 
-        A query that only unnests arrays is not run; the arrays' elements are written directly.
+        An error stops further batches and is raised, but rows already written remain. A query that only unnests arrays
+        into a single batch is not run; the arrays' elements are written directly.
         """
         program = insert_program(plan)
         in_order = plan.conflict is not None or bool(plan.returning)
@@ -217,9 +221,11 @@ class InsertExecutor:
         *,
         stops_at_error: bool = False,
     ) -> list[BulkItem]:
-        """Execute an INSERT for all parameter rows in one pass, and return one item per row, in order.
+        """Execute an INSERT for all parameter rows, and return one item per row, in order.
 
-        With ``stops_at_error``, the items after the first error are meaningless.
+        INSERT … VALUES is written in one pass, and INSERT … SELECT once per row. With ``stops_at_error``, the items
+        after the first error are meaningless or omitted. Without it, an unconvertible value or a NULL primary key in a
+        one-pass write raises an error before anything is written.
         """
         if not parameter_rows:
             return []
@@ -283,9 +289,7 @@ class _NeedsQuery(Exception):
 
 
 def _single_batch_unnest(query: QueryPlan, context: StatementContext) -> UnnestedArrays | None:
-    """Return the arrays of a query that only unnests arrays into at most one batch of rows, or None for any other
-    query.
-    """
+    """Return the arrays of a query that only unnests arrays into exactly one batch of rows, or else None."""
     arrays = None if len(query.phases) != 1 or query.subplans else as_unnested_arrays(query.phases[0].relation, context)
     return arrays if arrays is not None and 0 < max(arrays.lengths(context)) <= BATCH_ROWS else None
 

@@ -17,8 +17,10 @@ from cratepy.types.data_types import BOOLEAN
 
 
 def extract_recheck(find: QueryPlan) -> Recheck | None:
-    """Return the condition for rechecking a changed row against a search's WHERE, or None if the plan has no usable
-    one.
+    """Return the condition for rechecking a changed row against the WHERE clause of an UPDATE or DELETE.
+
+    ``find`` is the query that searches for the statement's rows. Return None if it has no condition, or none that can
+    be evaluated on one row's stored columns.
     """
     if find.subplans:
         return None
@@ -46,7 +48,8 @@ def _recheck_from_relation(relation: Relation) -> Recheck | None:
 def _make_recheck(conditions: list[Expression], sources: dict[int, str]) -> Recheck | None:
     """Combine conditions with AND into a `Recheck`.
 
-    Return None if there are none, or if one reads anything but stored columns.
+    ``sources`` maps column ids to their names in storage. Return None if there are no conditions, or if one reads
+    anything but stored columns.
     """
     if not conditions:
         return None

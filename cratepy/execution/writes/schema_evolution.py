@@ -80,12 +80,12 @@ class SchemaEvolution:
         grown: dict[str, DataType],
         large_integers: Collection[tuple[str, Keys]] = (),
     ) -> TableDefinition:
-        """Add or widen columns to the types in ``grown`` in one cluster state change, and return the resulting
-        definition.
+        """Add or widen columns to the types in ``grown`` in one cluster state change, and return the definition.
 
-        A concurrent writer may have chosen other types, so the caller must fit its rows to the result again. If a
-        stored large integer prevents a widening, only that fact is recorded, and the rows that need the widening are
-        rejected on the next attempt.
+        ``large_integers`` names the columns and keys to register as holding integers too large for a double. A
+        concurrent writer may have chosen other types, so the caller must fit its rows to the result again. If a stored
+        large integer prevents a widening, only that fact is recorded, and the rows that need the widening are rejected
+        on the next attempt.
         """
         columns = {column.name: column for column in definition.columns}
         widened = [
@@ -100,10 +100,10 @@ class SchemaEvolution:
         )
 
     async def _find_large_integers(self, definition: TableDefinition, sources: list[str]) -> set[str]:
-        """Return the columns among ``sources`` in which some shard stores a large integer that the schema does not
-        record.
+        """Return those of the columns with storage names ``sources`` in which some shard stores a large integer.
 
-        Earlier versions did not register such integers. Every shard copy is asked, so an unreachable node is tolerated.
+        The schema may not record it, because earlier versions did not register such integers. Every shard copy is
+        asked, so an unreachable node is tolerated.
         """
         request, found = LargeIntegers(table_uuid=definition.uuid, sources=sources), set[str]()
 

@@ -69,7 +69,8 @@ class SingleRowChanges:
     ) -> PendingWrite | None:
         """Read a row from its local primary and write the changed row, or insert ``proposed`` if it does not exist.
 
-        Return None if nothing was done and the general path must run.
+        If it does not exist and ``proposed`` is None, the pending write has a row count of 0. Return None if nothing
+        was done and the general path must run.
         """
         layout, state = change.layout, self._cluster.state
         shard_key = (

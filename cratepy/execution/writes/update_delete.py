@@ -93,7 +93,10 @@ class UpdateDeleteExecutor:
     # --- statements --------------------------------------------------------------------------------------------------
 
     async def update(self, plan: UpdatePlan, context: StatementContext) -> Result:
-        """Execute an UPDATE, and return the number of changed rows or the rows of RETURNING."""
+        """Execute an UPDATE, and return the number of changed rows or the rows of RETURNING.
+
+        If a row fails, its error is raised, and the rows already changed stay changed.
+        """
         single = await try_single_row_write(lambda: self.update_nowait(plan, context))
         if single is not None:
             return Result(rowcount=single)
@@ -140,7 +143,11 @@ class UpdateDeleteExecutor:
         return self._singles.begin_delete(plan, self._layout(plan), context)
 
     async def delete(self, plan: DeletePlan, context: StatementContext) -> Result:
-        """Execute a DELETE, and return the number of deleted rows or, with RETURNING, the rows as they were."""
+        """Execute a DELETE, and return the number of deleted rows or, with RETURNING, the rows as they were.
+
+        The row count is unknown if the plan drops whole partitions. If a row fails, its error is raised, and the rows
+        already deleted stay deleted.
+        """
         single = await try_single_row_write(lambda: self.delete_nowait(plan, context))
         if single is not None:
             return Result(rowcount=single)
@@ -200,7 +207,9 @@ class UpdateDeleteExecutor:
     async def _delete(self, candidates: Candidates, context: StatementContext, *, is_by_key: bool) -> UpdateOutcome:
         """Delete the candidate rows, rechecking the WHERE for any that changed since the search saw them.
 
-        Rows that were re-read and then deleted are added to the outcome's ``pieces`` for RETURNING.
+        With ``is_by_key``, rows are deleted whatever their version. If the statement expects a version, a changed row
+        is left alone. Rows that were re-read and then deleted are added to the outcome's ``pieces`` for RETURNING.
+        Raises VersionConflict if rows keep changing.
         """
         outcome = UpdateOutcome()
         pending = list(range(len(candidates.ids)))
@@ -339,7 +348,7 @@ class UpdateDeleteExecutor:
         ]
 
     async def _probe_all_shards(self, definition: TableDefinition, ids: Sequence[str]) -> list[int]:
-        """Find the shard of each id by reading it from all shards.
+        """Find the shard of each id by reading it from all shards. A row that no longer exists gets shard 0.
 
         This is needed for a table that has no primary key and routes by a column, so that the id does not determine the
         shard.

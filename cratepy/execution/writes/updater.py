@@ -108,7 +108,7 @@ class ReadRows:
     columns: dict[int, pa.Array]
 
     def take(self, keep: list[int]) -> ReadRows:
-        """Return only the rows at the given indexes."""
+        """Return only the rows at the given indexes, which must be ascending and distinct."""
         if len(keep) == len(self.positions):
             return self
         indexes = pa.array(keep, type=pa.int64())
@@ -157,8 +157,11 @@ class Updater:
     ) -> UpdateOutcome:
         """Apply the changes to all candidates, and return the outcome of each.
 
-        The arrays in ``proposed`` and ``assigned`` have one entry per candidate. ``refused`` has the errors of rows
-        that must not be changed. With ``stops_at_error``, no row after the first failure is changed.
+        Rows are read, changed and written if their version is still the same; after a conflict this is repeated, unless
+        the statement expects a version. New columns and keys are added to the table first. ``proposed`` has the
+        ``excluded`` columns of an upsert, and ``assigned`` the precomputed values of the assignments; their arrays have
+        one entry per candidate. ``refused`` has the errors of rows that must not be changed. With ``stops_at_error``,
+        no row after the first failure is changed.
         """
         outcome = UpdateOutcome(errors=dict(refused or {}))
         async with self.ensure_reads_durable(candidates, outcome):
@@ -326,8 +329,9 @@ class Updater:
         return self._layouts.of(newest)
 
     def filter_still_matching(self, candidates: Candidates, found: ReadRows, context: StatementContext) -> ReadRows:
-        """Filter out the rows that changed since the search and no longer match the statement's WHERE or expected
-        version.
+        """Filter out the rows that changed since the search and no longer match the WHERE or expected version.
+
+        If no version is expected and the candidates have no recheck condition, changed rows are kept.
         """
         seen = candidates.seen
         if seen is None or not found.positions:

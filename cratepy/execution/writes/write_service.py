@@ -226,7 +226,7 @@ class WriteService:
     # --- all shards of tables ----------------------------------------------------------------------------------------
 
     async def refresh(self, plan: RefreshPlan) -> Result:
-        """Refresh all shards of the plan's tables, making earlier writes visible to queries.
+        """Refresh all started shards of the plan's tables, making earlier writes visible to queries.
 
         The row count is the number of tables.
         """
@@ -240,9 +240,9 @@ class WriteService:
         return await self._on_all_shards(plan.tables, ask)
 
     async def optimize(self, plan: OptimizePlan, context: StatementContext) -> Result:
-        """Merge the segments of all copies of the tables' shards, flush, and wait for that.
+        """Refresh the tables, then merge the segments of all started copies of their shards, and wait for that.
 
-        The row count is the number of tables.
+        The copies are also flushed, unless the option ``flush`` is false. The row count is the number of tables.
         """
         options = plan.options
         max_num_segments = options.get("max_num_segments")
@@ -263,11 +263,11 @@ class WriteService:
         return await self._on_all_shards(plan.tables, ask, with_replicas=True)
 
     async def _on_all_shards(self, tables: Sequence[str], ask: _Ask, *, with_replicas: bool = False) -> Result:
-        """Call ``ask`` for every node that has primaries of the tables, retrying shards that have moved in the
-        meantime.
+        """Call ``ask`` for every node that has started primaries of the tables, retrying shards that have moved.
 
-        With ``with_replicas``, nodes with replicas are asked too, but a missing replica is not retried. Raises
-        ShardUnavailable if a primary cannot be reached.
+        Shards without a started copy are skipped. With ``with_replicas``, nodes with replicas are asked too, but a
+        missing replica is not retried. The result's row count is the number of tables. Raises ShardUnavailable if a
+        primary cannot be reached.
         """
         wanted = {entry for uuid in tables for entry in tables_with_shards(self._cluster.state, uuid)}
         pending: set[tuple[str, int]] | None = None
@@ -332,8 +332,10 @@ class WriteService:
         *,
         may_be_abandoned: bool = False,
     ) -> list[tuple[str, int]]:
-        """Run ``work`` concurrently on worker threads for each of the shards on this node, and return the shards that
-        are not here.
+        """Run ``work`` concurrently on worker threads for each of the shards on this node.
+
+        Return the shards that are not here, or that moved during the work. With ``may_be_abandoned``, cancellation does
+        not wait for the threads.
         """
         missing = []
 

@@ -82,7 +82,10 @@ SUM_AS_DECIMAL: Final = "sum({distinct}CAST({0} AS DECIMAL(38,0)){order}){filter
 
 
 def _exact_sum_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
-    """Return the engine SQL template for a sum that yields a decimal and so cannot overflow bigint."""
+    """Return the engine SQL template for a sum that yields a decimal and so cannot overflow bigint.
+
+    The result is never None.
+    """
     return SUM_OF_HALVES if arguments[0].is_integer else "sum(CAST({0} AS DECIMAL(38,0))){filter}"
 
 
@@ -165,7 +168,7 @@ def _any_value_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | 
 
 
 def _count_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
-    """Return the engine SQL template for ``count``."""
+    """Return the engine SQL template for ``count``. The result is never None."""
     if not arguments:
         return "count(*){filter}"
     return "count({distinct}{0}){filter}"

@@ -302,7 +302,10 @@ def _make_topk(item: DataType, result: DataType, constants: Constants) -> ArrayC
 
 
 def join_string_lists(lists: Any, separator: str | None) -> Any:
-    """Join the strings of each list with the separator. A list without non-NULL strings gives NULL."""
+    """Join the non-NULL strings of each list with the separator, or with nothing if that is None.
+
+    A list without non-NULL strings gives NULL.
+    """
     groups = _non_null_groups(lists)
     if not len(groups.values):
         return pa.nulls(groups.count, pa.string_view())

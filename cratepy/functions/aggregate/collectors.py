@@ -257,7 +257,10 @@ def percentile_fractions(wanted: Any) -> list[float]:
 
 
 def _quantile(ordered: list[Any], fraction: float) -> Any:
-    """Return the element at the given fraction of a sorted list, without interpolating."""
+    """Return the element at the given fraction of a sorted list, without interpolating.
+
+    A number is returned as a float. Raise SQLParseError unless the fraction is between 0 and 1.
+    """
     check_fraction(fraction)
     found = ordered[min(int(fraction * len(ordered)), len(ordered) - 1)]
     return found if isinstance(found, list) else float(found)

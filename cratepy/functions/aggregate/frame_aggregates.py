@@ -44,9 +44,10 @@ _CHUNK_FRAMES: Final = 32_768
 def aggregate_frames(
     function: str, arguments: Sequence[pa.Array], starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]
 ) -> pa.Array:
-    """Return the aggregate of the rows from each start up to its end, as doubles or, if it is bitwise, as bigints.
+    """Return the aggregate of the rows from each start up to its end, as doubles or, if bitwise, as bigints.
 
-    Rows with a NULL argument do not count. ``check`` is called between the steps, and raises to cancel the work.
+    The ends are exclusive. Rows with a NULL argument do not count, and a frame with too few rows gives NULL. ``check``
+    is called between the steps, and raises to cancel the work.
     """
     step = max(_CHUNK_FRAMES, int((ends - starts).max(initial=0)))
     chunks = []
@@ -92,9 +93,10 @@ def _aggregate_chunk(
 def _fold(
     table: States, merge: Merge, neutral: float, starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]
 ) -> States:
-    """Return the partial aggregate of each frame.
+    """Return the partial aggregate of each frame: the rows from ``starts[i]`` to ``ends[i]``, exclusive.
 
-    ``table`` holds those of single rows, and ``neutral`` fills empty frames.
+    ``table`` holds those of single rows, ``merge`` combines two, and ``neutral`` fills empty frames. ``check`` raises
+    to cancel the work.
     """
     states = np.full((len(table), len(starts)), neutral, table.dtype)
     sizes = ends - starts
@@ -143,6 +145,9 @@ def _merge_moments(left: States, right: States) -> States:
 
 
 def _products(deviations: np.ndarray, weight: np.ndarray | float) -> list[np.ndarray]:
-    """Return x² for one variable, and x², y² and xy for two. The weight comes first, so that 0 cannot overflow."""
+    """Return x² for one variable, and x², y² and xy for two, each multiplied by ``weight``.
+
+    The weight comes first in each product, so that a weight of 0 cannot overflow.
+    """
     pairs = ((0, 0),) if len(deviations) == 1 else ((0, 0), (1, 1), (0, 1))
     return [weight * deviations[one] * deviations[other] for one, other in pairs]

@@ -220,7 +220,10 @@ class RetryingWrite:
         return make_done_reply(result)
 
     def _mark_sent(self, at: float) -> None:
-        """Record the time of the first attempt that may have been applied."""
+        """Record the time of the first attempt that may have been applied, moved back by a safety margin.
+
+        Later calls have no effect.
+        """
         if self._first_sent is None:
             # A retry spends some time in transit, and must not appear younger than it is when it arrives.
             self._first_sent = at - limits.WRITE_REPEAT_MARGIN_S
@@ -290,7 +293,10 @@ def unknown_outcome(shard_batch: ShardBatch) -> OutcomeUnknown:
 
 
 def has_enough_copies(routing: ShardRouting, definition: TableDefinition) -> bool:
-    """Return True if the shard has as many active copies as ``write.wait_for_active_shards`` requires."""
+    """Return True if the shard has as many active copies as ``write.wait_for_active_shards`` requires.
+
+    If the setting is absent or 1, return True without looking at the copies.
+    """
     wanted = definition.settings.get(WAIT_FOR_ACTIVE) if definition.settings else None
     return wanted is None or wanted == "1" or has_active_copies(routing, wanted)
 

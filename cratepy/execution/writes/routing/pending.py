@@ -71,7 +71,11 @@ def pending_local_write(
 def pending_remote_write(
     shard_batch: ShardBatch, node_id: str, reply: Future[ShardWritten], outcome_of: OutcomeOf, resolve: Resolver
 ) -> PendingWrite:
-    """Return a future for the outcome of a single-row write that was sent to a primary on another node."""
+    """Return a future for the outcome of a single-row write that was sent to a primary on another node.
+
+    The outcome is that of ``outcome_of``, an error, InDoubt if the write may have been applied, or None if the routing
+    was stale and nothing was written.
+    """
 
     def to_outcome(written: ShardWritten, error: BaseException | None) -> Outcome:
         try:

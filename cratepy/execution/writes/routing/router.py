@@ -175,7 +175,8 @@ class WriteRouter:
     ) -> PendingWrite | None:
         """Start a single-row write without waiting: apply it to a local primary, or send it to the primary's node.
 
-        Return None if nothing was done. Raises CrateError, or StaleRouting if nothing was written.
+        ``outcome_of`` turns whether the shard rejected the row into the statement's result. Return None if nothing was
+        done, and the caller must use `write`. Raises CrateError, or StaleRouting if nothing was written.
         """
         state = self._cluster.state
         try:
@@ -307,7 +308,7 @@ class WriteRouter:
             _record_reply(report, one.shard_batch, make_done_reply(result))
 
     def _split_local_and_remote(self, writes: RowWrites) -> tuple[list[_LocalBatch], list[ShardBatch]]:
-        """Split a write by shard, and return the batches with local primaries and the others.
+        """Split a write by shard, and return the batches for writable primaries on this node, and all the others.
 
         Raises PartitionUnknown.
         """

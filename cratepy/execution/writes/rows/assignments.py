@@ -123,7 +123,7 @@ def apply_changes(
 
 
 def _forget_earlier_conflicts(block: RowBlock, changes: Changes) -> None:
-    """Keep only the type conflicts in values that the statement assigns.
+    """Keep only the block's object type conflicts that are in values that the statement assigns.
 
     The others were counted when they were written.
     """
@@ -152,9 +152,10 @@ def _evaluate_assignments(
     context: StatementContext,
     errors: dict[int, CrateError],
 ) -> list[pa.Array | list[Any]]:
-    """Evaluate each assignment to an array, or to a list if its values are raw or untyped.
+    """Evaluate each assignment to an array, or to a list for raw (uncast) or untyped constants.
 
-    Constants and columns bypass the engine.
+    Constants bypass the engine, and so do plain columns that are raw or untyped; a missing one gives a list of NULLs.
+    The errors of rows are added to ``errors``.
     """
     pairs = list(zip(items, are_raw, strict=True))
     computed = tuple(item for item, is_raw in pairs if not _bypasses_engine(item.expression, is_raw=is_raw))
@@ -228,7 +229,11 @@ def _apply_path_assignments(
 
 
 def _replace_at_path(value: Any, path: tuple[str | int, ...], new_value: Any) -> Any:
-    """Return a copy of an object or array with the element at ``path`` replaced. The original is not modified."""
+    """Return a copy of an object or array with the element at ``path`` replaced. The original is not modified.
+
+    Array indexes start at 1, and a short array is padded with NULLs. A missing or mismatched container on the path is
+    replaced by a new one. Raise BadRequest if an index is out of the allowed range.
+    """
     if not path:
         return new_value
     step, rest = path[0], path[1:]

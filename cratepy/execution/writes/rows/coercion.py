@@ -33,13 +33,13 @@ def coerce_column(
     *,
     is_raw: bool,
 ) -> None:
-    """Coerce one target's values and store them in the block, or record in ``grown`` the type that the column needs
-    first.
+    """Coerce one target's values and store them in the block, or record in ``grown`` the type they need first.
 
     ``source_type`` is the type of the values if the column was new, or had another type, at planning time. If it is
     undefined, the type is inferred from the values. A new column with only NULLs is not created. ``is_raw`` means that
-    lists may hold values of other types than the column's. Lists for a column of inferred type always hold raw values;
-    see :mod:`cratepy.functions.exact_values`.
+    lists may hold values of other types than the column's. Lists for a column of inferred type always hold such raw
+    (uncast) values; see :mod:`cratepy.functions.exact_values`. Rows that cannot be converted are added to the block's
+    errors.
     """
     column = block.layout.find(name)
     if column is not None and holds_objects(column.type):
@@ -102,10 +102,11 @@ def _cast_column(
 
 
 def _infer_new_column_type(block: RowBlock, name: str, values: list[Any], source_type: DataType) -> DataType:
-    """Infer the type of a new or still untyped column from its values. Return the undefined type if no valid row has a
-    value.
+    """Infer the type of a new or still untyped column from its values.
 
-    Raises an error if the table is strict or the name is invalid.
+    Return the undefined type if no valid row has a value. A new column is counted against the table's column limit; if
+    that is reached, the rows with a value fail and the type is undefined too. Raises an error for a new column if the
+    table is strict or the name is invalid.
     """
     is_new = block.layout.find(name) is None
     if is_new:

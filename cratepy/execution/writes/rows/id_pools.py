@@ -42,6 +42,7 @@ class _TablePool:
         return _concatenate((ids[:count], hashes[:count]))
 
     def _refill(self, definition: TableDefinition, generator: IdGenerator) -> None:
+        """Generate a batch of new ids and add each to the pool of the shard that it routes to."""
         ids = IdArray(generator.take_array(limits.ID_POOL_REFILL_IDS))
         assert len(ids.hashes) == len(ids)  # They are computed once here, and each part carries its share.
         hashes = routing_hashes(ids.array)

@@ -91,7 +91,11 @@ def make_row_router(layout: TableLayout) -> Callable[[ClusterState, str, TupleRo
 
 
 def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
-    """Compute the ids of a block's rows, and their shards or, for a partitioned table, their partition values."""
+    """Compute the ids of a block's rows, and their shards or, for a partitioned table, their partition values.
+
+    The results are stored in the block. Without a primary key, the ids come from ``take_ids`` unless the block already
+    has some.
+    """
     layout, errors = block.layout, block.errors
     is_big = block.count >= limits.WRITE_ARRAY_IDS_ROWS
     if not layout.key:

@@ -90,7 +90,11 @@ class InferredTypeTracker:
         return kept, data_type
 
     def record_large_integer(self, keys: Keys) -> None:
-        """Record that a large integer at this path must be registered with the master before the block is written."""
+        """Record that a large integer at this path must be registered with the master before the block is written.
+
+        A large integer is one that a double may not hold exactly; it prevents widening to double precision. While the
+        cluster has older nodes, it is only remembered by this tracker.
+        """
         self._large.add(keys)
         # An older master would not record it, which is why stored rows are checked before any widening.
         if self._block is not None and not self._block.has_older_nodes:
@@ -122,7 +126,10 @@ def raw_targets(plan: InsertPlan, layout: TableLayout) -> set[str]:
 
 
 def target_values(expressions: Sequence[Expression], are_raw: Sequence[bool], context: StatementContext) -> list[Any]:
-    """Evaluate constant expressions, giving raw values where ``are_raw`` is True and SQL values elsewhere."""
+    """Evaluate constant expressions, giving raw values where ``are_raw`` is True and SQL values elsewhere.
+
+    A raw value is not cast: a parameter is taken as the client sent it.
+    """
     if not any(are_raw):
         return evaluate_constants(expressions, context)
     # Parameters are taken as the client sent them. All other expressions are computed together.
@@ -140,10 +147,9 @@ def target_values(expressions: Sequence[Expression], are_raw: Sequence[bool], co
 def convert_inferred_column(
     block: RowBlock, column: ColumnDefinition, values: TargetValues, source_type: DataType | None
 ) -> pa.Array | DataType:
-    """Convert values losslessly for an inferred column that holds no objects, or return the wider type that it needs
-    first.
+    """Convert values losslessly for an inferred non-object column, or return the wider type it needs first.
 
-    A list holds raw values. An array has the type ``source_type``, if that is known. Rejected rows go to
+    A list holds raw (uncast) values. An array has the type ``source_type``, if that is known. Rejected rows go to
     ``block.errors``.
     """
     guesses, data_type = InferredTypeTracker(column.name, block), column.type
@@ -171,9 +177,10 @@ def convert_inferred_column(
 
 
 def raw_values(values: TargetValues, source_type: DataType | None, column_type: DataType) -> list[Any]:
-    """Return values as a list of raw values.
+    """Return values as a list of raw values: Python values that are not cast to the column's type.
 
-    An array is decoded as ``source_type``, or else as the column's type if its Arrow type matches.
+    A list is returned as it is. An array is decoded as ``source_type``, or else as the column's type if its Arrow type
+    matches.
     """
     if isinstance(values, list):
         return values

@@ -46,7 +46,10 @@ def holds_objects(data_type: DataType) -> bool:
 
 
 def distinct_objects(values: Sequence[Any]) -> dict[int, Any]:
-    """Return the values by their identity. Rows share one object if its literal or parameter text is the same."""
+    """Return a dict from ``id(value)`` to value, with one entry for each distinct Python object.
+
+    Rows share one object if its literal or parameter text is the same.
+    """
     return dict(zip(map(id, values), values, strict=True))
 
 
@@ -67,7 +70,10 @@ class KnownObjects:
         self.convert = self._make_converter(column.type, ())
 
     def parameter_of(self, expression: Expression) -> Parameter | None:
-        """Return the parameter if the expression is one, or is a cast of it that converts only declared keys."""
+        """Return the parameter if the expression is one, or is a cast of it that converts only declared keys.
+
+        Otherwise return None.
+        """
         if type(expression) is Cast and not expression.is_try:
             types = expression.type, expression.argument.type
             if all(one == self._declared or (holds_objects(one) and not innermost(one).fields) for one in types):
@@ -137,7 +143,11 @@ class KnownObjects:
         return otherwise
 
     def _make_object_converter(self, data_type: DataType, keys: Keys) -> ValueConverter:
-        """Return a converter for objects of this type. It raises ValueError for an object that does not fit as is."""
+        """Return a converter for objects of this type, which copies an object only if one of its values changes.
+
+        It raises ValueError for an object that needs the general path, such as one with a new key or a value that no
+        simple conversion fits.
+        """
         converters = {field.name: self._make_converter(field.type, (*keys, field.name)) for field in data_type.fields}
         texts = {field.name for field in data_type.fields if field.type == DataType(TypeKind.TEXT)}
         is_ignored = data_type.policy == "ignored"
@@ -163,7 +173,10 @@ class KnownObjects:
 
     @functools.cached_property
     def _schema(self) -> Any:
-        """The msgspec type of a sequence of values that `convert` would all return unchanged."""
+        """The msgspec type of a sequence of values that `convert` would all return unchanged.
+
+        It accepts only NULLs if the column has too many keys, or a key that msgspec refuses.
+        """
         if sum(1 for _ in types_by_keys(self._column.type)) <= _VALIDATED_KEYS_MAX:
             with contextlib.suppress(ValueError):  # msgspec refuses keys that need escaping.
                 return Sequence[self._make_schema(self._column.type, ())]  # type: ignore[misc]

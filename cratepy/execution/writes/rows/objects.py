@@ -105,8 +105,9 @@ def fit_objects(
     block: RowBlock | None = None,
     known: KnownObjects | None = None,
 ) -> tuple[list[Any], DataType]:
-    """Fit objects to a column's type. Return the fitted values, and the type extended by their new and widened keys.
+    """Convert objects to a column's type. Return the values, and the type extended by new and widened keys.
 
+    A row that does not fit is added to ``errors``, and its value is None, like that of a row that had already failed.
     The returned type is the same object if nothing changed. Without ``guesses`` the column is new and all its keys are
     inferred. ``block`` supplies the table's column limit and its setting for conflicts. The objects that ``known``
     recognizes are not walked again.
@@ -144,8 +145,9 @@ def guess_type(
 ) -> DataType:
     """Infer the type of a new column from its values, or return the undefined type if they are all NULL.
 
-    The first value decides, except that integers mixed with fractions become double precision, so that no fraction is
-    lost.
+    The first value decides, except that numeric types are widened: integers mixed with fractions become double
+    precision, so that no fraction is lost, and numbers too long for bigint or double become numeric. Rows whose type
+    cannot be detected are added to ``errors``.
     """
     kinds = set(map(type, values))
     kinds.discard(type(None))
@@ -264,7 +266,10 @@ class _Fitter:
         return {key: self._fit_or_keep(key, part, shape, path, depth=depth) for key, part in value.items()}
 
     def _fit_or_keep(self, key: str, part: Any, shape: _Object, path: str, *, depth: int) -> Any:
-        """Return the fitted value of one key. If it does not fit, return it unchanged and record a conflict."""
+        """Return the fitted value of one key. If it does not fit, return it uncast and record a conflict.
+
+        The error is raised instead if the key's sub-column would read the kept value as something other than NULL.
+        """
         before = len(self.new_keys), len(self.conflicts)
         try:
             return self._fit_keys({key: part}, shape, path, depth=depth)[key]

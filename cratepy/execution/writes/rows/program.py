@@ -202,7 +202,8 @@ class RowChange:
     ) -> TupleRow | None:
         """Return the row ``before`` with the changes applied, or None if it must take the columnar path.
 
-        ``proposed`` is the ``excluded`` row of an upsert.
+        That is the general path for batches of rows, which also reports the errors of an invalid row. ``proposed`` is
+        the ``excluded`` row of an upsert.
         """
         named: dict[int, Any] = {}
         for position, column in enumerate(self.layout.columns):
@@ -254,7 +255,8 @@ class RowInsert:
     def build_row(self, context: StatementContext, take_ids: TakeIds) -> tuple[str, TupleRow] | None:
         """Build the complete row from the statement's parameters.
 
-        Return its id and the row, or None if it must take the columnar path.
+        Return its id and the row, or None if it must take the columnar path: the general path for batches of rows,
+        which also reports the errors of an invalid row.
         """
         if self.objects and not is_open(AccessPath.KNOWN_OBJECTS, context.settings):
             return None

@@ -32,10 +32,10 @@ _Arguments = TypeVarTuple("_Arguments")
 async def compute_inline_or_in_thread(
     context: StatementContext, compute: Callable[[*_Arguments], _Result], *arguments: *_Arguments
 ) -> _Result:
-    """Call ``compute`` on the event loop, or on a thread if the statement calls user-defined functions or meets large
-    values.
+    """Call ``compute`` on the event loop, or on a thread for user-defined functions and large values.
 
-    With large values it is called a second time, so it must be safe to repeat.
+    With large values it is called a second time, so it must be safe to repeat. If the caller is cancelled, the thread
+    is abandoned and runs on.
     """
     if not context.calls_user_functions:
         with contextlib.suppress(TooLargeForEventLoop):

@@ -68,7 +68,7 @@ def _is_same_kind(left: DataType, right: DataType) -> bool:
 
 
 def check_utf8(block: RowBlock) -> None:
-    """Fail the rows that have a string with invalid UTF-8, and repair the array.
+    """Fail the rows that have a string with invalid UTF-8, and escape the invalid bytes in the block's arrays.
 
     The engine's behaviour on such strings is undefined.
     """
@@ -168,7 +168,8 @@ def _repeat_value(value: Any, column: ColumnDefinition, count: int) -> pa.Array:
 def compile_generated_step(items: Sequence[Item], given: Set[str], layout: TableLayout) -> RowStep | None:
     """Compile a single-row step that computes generated columns, or return None if one needs the columnar path.
 
-    ``given`` names the columns that already have values, which the step compares with the computed ones.
+    ``given`` names the columns that already have values. The step raises ValueError if such a value differs from the
+    computed one, but keeps it unchecked if the expression is nondeterministic.
     """
     steps = []
     for item in items:
@@ -196,9 +197,10 @@ def compile_generated_step(items: Sequence[Item], given: Set[str], layout: Table
 def add_generated(
     block: RowBlock, items: Sequence[Item], given: Set[str], engine: Engine, context: StatementContext
 ) -> None:
-    """Compute a block's generated columns.
+    """Compute a block's generated columns and store them in the block.
 
-    A value in a ``given`` column must equal the computed one, unless the expression is nondeterministic.
+    A row fails if its value in a ``given`` column differs from the computed one. If the expression is nondeterministic,
+    the given values are kept unchecked.
     """
     layout = block.layout
     wanted = [item for item in items if item.name not in given or is_deterministic(item.expression)]
@@ -245,8 +247,9 @@ def check_key(block: RowBlock) -> None:
 
 
 def check_columns(block: RowBlock) -> None:
-    """Fail each row that violates NOT NULL or a length limit, has invalid JSON, or has a string that an analyzer
-    rejects.
+    """Fail each row that violates NOT NULL or a length limit, has invalid JSON, or is rejected by an analyzer.
+
+    Strings in the block are also padded or truncated to their column's length.
     """
     for column in block.layout.required:
         for row in _null_rows(block, column.oid):
