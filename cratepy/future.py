@@ -70,7 +70,10 @@ class Future(Generic[T]):
 
 
 def after_all(count: int, done: OnDone) -> OnDone:
-    """Return a callback that calls ``done`` on its ``count``-th call, with the first error that it received, if any."""
+    """Return a callback that calls ``done`` on its ``count``-th call, with the first error received, if any.
+
+    With a ``count`` of 0, ``done`` is never called.
+    """
     first_error: BaseException | None = None
 
     def count_down(error: BaseException | None) -> None:

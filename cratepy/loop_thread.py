@@ -43,9 +43,9 @@ class LoopThread:
         return cancel
 
     async def run(self, coroutine: Coroutine[Any, Any, _Result]) -> _Result:
-        """Run the coroutine on the loop from a trio task, and return its result or raise its error.
+        """Run the coroutine on the asyncio loop from a trio task, and return its result or raise its error.
 
-        Cancelling the task cancels it.
+        Cancelling the task cancels the coroutine, without waiting for it to end.
         """
         token, is_done = trio.lowlevel.current_trio_token(), trio.Event()
         future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
@@ -61,6 +61,9 @@ class LoopThread:
         self._loop.call_soon_threadsafe(function)
 
     def close(self) -> None:
-        """Stop the event loop and wait for its thread to end."""
+        """Stop the event loop and wait for its thread to end.
+
+        Coroutines that are still pending are abandoned: they are neither awaited nor cancelled.
+        """
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()

@@ -101,9 +101,10 @@ def raise_descriptor_limit() -> int:
 
 
 def is_reserved_descriptor(descriptor: int) -> bool:
-    """Return True if a newly opened descriptor is in the range reserved for translogs and segments.
+    """Return True if a newly opened descriptor is among the last few that the limit on open files allows.
 
-    The kernel always assigns the lowest free number (open(2)), so a high one means that nearly all are in use.
+    Those are reserved for translogs and segments. The kernel always assigns the lowest free number (open(2)), so a high
+    one means that nearly all are in use.
     """
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return limit != resource.RLIM_INFINITY and descriptor >= limit - min(limits.DESCRIPTORS_KEPT, limit // 4)
@@ -174,7 +175,7 @@ def _read_limit(path: Path) -> float:
 
 
 def _memory_limit(group: Path) -> float:
-    """Return the lowest memory limit, in bytes, that is set in a cgroup's directory."""
+    """Return the lowest memory limit, in bytes, that is set in a cgroup's directory, or infinity if none is."""
     return min(_read_limit(group / name) for name in ("memory.max", "memory.high", "memory.limit_in_bytes"))
 
 

@@ -75,6 +75,11 @@ def evaluate_expression(expression: Expression, row: Row, context: StatementCont
 
 
 def _evaluate_cast(expression: Cast, row: Row, context: StatementContext) -> Any:
+    """Evaluate a cast for one row.
+
+    TRY_CAST gives NULL if the conversion fails, and also if evaluating its argument raises a CrateError other than
+    CircuitBreaking.
+    """
     source = expression.argument.type
     if not expression.is_try:
         value = evaluate_expression(expression.argument, row, context)
@@ -133,7 +138,10 @@ def _evaluate_in_list(expression: InList, row: Row, context: StatementContext) -
 
 @functools.lru_cache(maxsize=_ROW_FUNCTIONS_CACHED)
 def row_function(name: str, arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
-    """Return the Python implementation of a function for these types, wrapped in a check of the result's size."""
+    """Return the Python implementation of a scalar function for these types, which computes one row per call.
+
+    It is wrapped in a check of the result's size where one applies.
+    """
     declaration: Declaration = declaration_of(name)
     compute = declaration.row if declaration.row_of is None else declaration.row_of(arguments, result)
     assert compute is not None, name

@@ -66,9 +66,11 @@ class NeedsDouble(ValueChanged):
 
 
 def keep_value(value: Any, data_type: DataType) -> Any:
-    """Convert a raw value to the type without changing it. Raise ValueChanged, or NeedsDouble, if that is impossible.
+    """Convert a parsed input value to the type without loss. Raise ValueChanged or NeedsDouble if impossible.
 
-    The caller handles objects key by key, because it knows which of their types are guessed.
+    The value is a Python value as parsed from JSON or text, not yet cast to a SQL type. NeedsDouble means that the type
+    is an integer but the value needs a double. The caller handles objects key by key, because it knows which of their
+    types are guessed.
     """
     if value is None:
         return None
@@ -100,9 +102,10 @@ def keep_value(value: Any, data_type: DataType) -> Any:
 
 
 def read_text(text: str, data_type: DataType) -> Any:
-    """Parse a cell of a text format into the raw value that it stands for in a column of the type.
+    """Parse a cell of a text format into the Python value that it spells, as suggested by the column's type.
 
-    A cell that is not a plain number or boolean stays a string, which :func:`keep_value` rejects for such a column.
+    Numbers become int, float or Decimal, booleans bool, and ``{…}`` arrays lists. Nothing is cast to the type. Any
+    other cell stays a string, which :func:`keep_value` rejects for a number or boolean column.
     """
     if data_type.is_numeric:
         match = _NUMBER.fullmatch(text.strip())
@@ -129,9 +132,10 @@ def _read_elements(item: Any, element: DataType) -> Any:
 
 
 def read_string(text: str, data_type: DataType) -> Any:
-    """Return the raw value of a SQL string literal that is assigned to a column. In SQL any value may be quoted.
+    """Parse a SQL string literal that is assigned to a column into the number, boolean or list that it spells.
 
-    The string counts as a number or a boolean only if it is that value's exact spelling: ``'21'``, but not ``'1.10'``.
+    In SQL any value may be quoted. The string counts as a number or a boolean only if it is that value's exact
+    spelling: ``'21'``, but not ``'1.10'``, except for a NUMERIC column. Otherwise it is returned unchanged.
     """
     value = read_text(text, data_type)
     if type(value) is list or (type(value) is Decimal and data_type.kind == TypeKind.NUMERIC):
@@ -141,7 +145,10 @@ def read_string(text: str, data_type: DataType) -> Any:
 
 
 def raw_value(value: Any, data_type: DataType) -> Any:
-    """Return a SQL value of the type as a raw value. They differ for numerics only, whose SQL values are strings."""
+    """Parse the strings that represent NUMERIC values into Python numbers, also inside arrays.
+
+    Values of other types are returned unchanged. The result is the form that :func:`keep_value` takes.
+    """
     if data_type.element is not None and type(value) is list and innermost(data_type).kind == TypeKind.NUMERIC:
         return [raw_value(item, data_type.element) for item in value]
     return read_text(value, data_type) if data_type.kind == TypeKind.NUMERIC and type(value) is str else value
@@ -185,7 +192,11 @@ def _require(value: Any, *types: type) -> None:
 
 
 def _keep_integer(value: Any, kind: TypeKind) -> int:
-    """Return the number as an integer of the given kind. Raises NeedsDouble or ValueChanged if inexact."""
+    """Return the number as an integer of the given kind.
+
+    Raise NeedsDouble if it is not whole or is a float beyond the exact integer range. Raise ValueChanged if it is not a
+    number, is out of range, or is a fraction that a double cannot hold either.
+    """
     _require(value, int, float, Decimal)
     if type(value) is float and not (value.is_integer() and abs(value) <= EXACT_INTEGER_MAX):
         raise NeedsDouble("the value needs double precision")
@@ -220,9 +231,10 @@ def _keep_float(value: Any, *, is_single: bool) -> float:
 
 
 def _is_printed_double(value: Decimal, number: float) -> bool:
-    """Return True if the decimal is how a program would print the double: in its shortest form, or with 17 digits.
+    """Return True if the decimal is how a program would print the double: in shortest form, or with 17 digits.
 
-    Degrees with 15 decimal places also count, because GDAL, which writes most GeoJSON, prints them so.
+    Degrees with 15 decimal places also count, because GDAL, which writes most GeoJSON, prints them so. Any infinity or
+    NaN counts too.
     """
     if not value.is_finite() or (abs(number) <= _DEGREES_MAX and value == Decimal(f"{number:.15f}")):
         return True

@@ -61,9 +61,10 @@ _OPPOSITE: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": 
 def remaining_partitions(
     state: ClusterState, table: TableDefinition, scan: Scan, context: StatementContext | None = None
 ) -> list[str]:
-    """Return the uuids of the open partitions that may hold rows matching the scan's filter.
+    """Return the uuids of the partitions, except closed ones, that may hold rows matching the scan's filter.
 
-    Raises OperationOnInaccessibleRelation if a table block forbids reading one of them.
+    Without ``context``, only the parts of the filter that can be computed at compile time prune. ``table`` is unused.
+    Raise OperationOnInaccessibleRelation if a table block forbids reading one of the partitions.
     """
     entries = _partition_entries(state, scan.table_uuid, scan.partition_columns)
     choice = None if scan.filter is None else _PrunerBuilder(scan, context).build(scan.filter)
@@ -78,8 +79,9 @@ def remaining_partitions(
 
 
 def filters_whole_partitions(scan: Scan) -> bool:
-    """Return True if the scan's filter is deterministic and reads only partition columns, so it matches whole
-    partitions.
+    """Return True if the scan has no filter, or a deterministic one that reads only partition columns.
+
+    Such a scan matches either all rows of a partition or none.
     """
     if scan.filter is None:
         return True
@@ -208,9 +210,10 @@ class _PrunerBuilder:
                 return self._build_by_evaluation(Call("op_not", (expression,), BOOLEAN))
 
     def _build_comparison(self, function: str, one: Expression, other: Expression) -> Pruner | None:
-        """Return a pruner for ``column <function> constant``, or None if the operands are not of that form.
+        """Return a pruner for ``column <function> constant``, or None if the comparison rules out no partition.
 
-        A time bucket may stand for a column from which a partition column is generated.
+        That is so if the operands are not of that form, or the column implies nothing about the partition columns. A
+        time bucket may stand for a column from which a partition column is generated.
         """
         if (bucket := as_time_bucket(one)) is not None and bucket.column.id not in self._places:
             known = self._constant_value(other) if other.type.kind == one.type.kind else None
@@ -253,9 +256,10 @@ class _PrunerBuilder:
         return _combine_and(choices)
 
     def _build_in_list(self, operand: Expression, items: Sequence[Sequence[Any] | None]) -> Pruner | None:
-        """Return a pruner for ``column IN (constants)``, or None.
+        """Return a pruner for ``operand IN (items)``, or None if the test rules out no partition.
 
-        Each item is a 1-tuple, or None if its value is unknown.
+        The operand must be a partition column or a column from which one is generated. Each item is a 1-tuple of a
+        constant, or None if its value is unknown, which prevents pruning.
         """
         column = _unwrap_column(operand)
         if column is None or not _is_directly_comparable(column, operand, operand) or None in items:
@@ -267,8 +271,10 @@ class _PrunerBuilder:
         return _combine_or(self._build_implied("op_=", column, value) for value in wanted)
 
     def _build_by_evaluation(self, expression: Expression) -> Pruner | None:
-        """Return a pruner that evaluates the expression for each partition, or None unless it reads only partition
-        columns.
+        """Return a pruner that evaluates the expression for each partition and keeps it on True or an error.
+
+        Return None unless the expression reads at least one column, reads only partition columns and can be computed
+        now.
         """
         named = column_ids(expression)
         if not named or not named <= self._places.keys() or not self._is_computable(expression):
@@ -296,7 +302,10 @@ class _PrunerBuilder:
             return None
 
     def _is_computable(self, expression: Expression) -> bool:
-        """Return True if the expression may be evaluated now, given whether a statement is running."""
+        """Return True if the expression may be evaluated now.
+
+        While a statement runs it must not be volatile. At compile time it must be foldable into a constant.
+        """
         if self._context is None:
             return is_foldable(expression)
         return not is_volatile(expression)

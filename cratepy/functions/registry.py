@@ -124,7 +124,7 @@ def aggregate_of(name: str) -> Declaration:
 
 
 def window_of(name: str) -> Declaration | None:
-    """Return the declaration of a window function, or None if the name is that of an aggregate."""
+    """Return the declaration of a pure window function, or None for any other name, such as an aggregate's."""
     return _WINDOWS.get(name)
 
 
@@ -228,7 +228,10 @@ def resolve(name: str, argument_types: Sequence[DataType], *, shown: str | None 
 def resolve_aggregate(
     name: str, argument_types: Sequence[DataType], *, is_distinct: bool = False, shown: str | None = None
 ) -> Resolution:
-    """Choose the overload of an aggregate. Raise FunctionUnknown if none matches."""
+    """Choose the overload of an aggregate. Raise FunctionUnknown if none matches.
+
+    ``shown`` is the call as that error prints it. ``is_distinct`` has no effect.
+    """
     declaration = _AGGREGATES.get(_strip_system_schema(name))
     if declaration is None:
         raise _unknown_function_error(name, argument_types, shown)
@@ -270,7 +273,10 @@ def resolve_table_function(
 def _resolve_set(
     declaration: TableFunctionDeclaration, argument_types: Sequence[DataType], shown: str | None
 ) -> Resolution:
-    """Resolve a table function in the select list. Its result is its only column's type, or else a record."""
+    """Resolve a table function in the select list. Its result is its only column's type, or else a record.
+
+    Raise FunctionUnknown if no signature matches. ``shown`` is the call as that error prints it.
+    """
     binding = _table_binding(declaration, argument_types, shown)
     columns = declaration.columns(binding.parameters, binding.result)
     result = columns[0][1] if len(columns) == 1 else DataType(TypeKind.RECORD)

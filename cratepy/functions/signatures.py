@@ -150,7 +150,11 @@ class Binding:
 
 
 def signatures(*texts: str, is_strict: bool = False) -> tuple[Signature, ...]:
-    """Parse signature strings such as ``"text,integer -> text"``, ``"E... -> E"`` and ``"E[],E -> E[]"``."""
+    """Parse signature strings such as ``"text,integer -> text"``, ``"E... -> E"`` and ``"E[],E -> E[]"``.
+
+    A single capital letter is a type variable, and ``...`` marks a variadic parameter. With ``is_strict``, a parameter
+    of a concrete type accepts only that kind of type or NULL, without implicit casts.
+    """
     return tuple(_parse_signature(text, is_strict) for text in texts)
 
 
@@ -257,7 +261,11 @@ def _expand_variadic(signature: Signature, count: int) -> tuple[DeclaredType, ..
 
 
 def _bind_one(signature: Signature, arguments: Sequence[DataType], coercion: str) -> Binding | None:
-    """Bind one signature to the argument types at a coercion level. Return None if it does not match."""
+    """Bind one signature to the argument types. Return None if it does not match.
+
+    ``coercion`` says which implicit casts are allowed: none (``exact``), those to a type of higher precedence
+    (``precedence``), or all (``any``).
+    """
     parameters = _expand_variadic(signature, len(arguments))
     if parameters is None or _needs_surprising_cast(parameters, arguments, coercion):
         return None
@@ -354,7 +362,12 @@ def _substitute(declared: DeclaredType, variables: dict[str, DataType]) -> DataT
 
 
 def _accepts(parameter: DataType, argument: DataType, coercion: str, *, is_variable: bool) -> bool:
-    """Return True if an argument of this type can be passed for the bound parameter at this coercion level."""
+    """Return True if an argument of this type can be passed for the bound parameter.
+
+    ``coercion`` says which implicit casts are allowed: none (``exact``), those to a type of higher precedence
+    (``precedence``), or all (``any``). ``is_variable`` means that the parameter was declared as a type variable, to
+    which precedence does not apply.
+    """
     if parameter == argument or (is_variable and argument.kind == TypeKind.UNDEFINED and coercion != "exact"):
         return True
     if coercion == "exact":

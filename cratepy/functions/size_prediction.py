@@ -32,7 +32,7 @@ _FORMAT_SIZES: Final = re.compile(r"%(?:\d+\$)?[-#+ 0,(<]*+(\d{0,9})(?:\.(\d{1,9
 
 
 def parses_json(name: str, arguments: tuple[DataType, ...]) -> bool:
-    """Return True if the function may decode a text argument as JSON."""
+    """Return True if the function may decode the text of a ``json`` or ``jsonb`` argument."""
     is_json_function = "json" in name or name.startswith("op_") or name in ("_map", "_whole_row")
     return is_json_function and any(
         innermost(argument).kind in (TypeKind.JSON, TypeKind.JSONB) for argument in arguments
@@ -208,7 +208,8 @@ def with_size_check(
 ) -> Callable[..., Any]:
     """Wrap a row function so that it refuses results that are too large, and values that are nested too deeply.
 
-    A function that this module does not list is taken to make about as much as its arguments hold together.
+    A function that this module does not list is taken to make about as much as its arguments hold together. ``compute``
+    is returned unwrapped if its result cannot grow and it needs no notable working memory.
     """
     is_parsing = parses_json(name, arguments)
     predict_work = WORK_PREDICTIONS.get(name)

@@ -66,7 +66,11 @@ def find_stored_value(value: Any, path: Sequence[str], arrays_at: int | None, de
 
 
 def _is_of_type(value: Any, data_type: DataType) -> bool:
-    """Return True if the value has the JSON type that a write stores for this SQL type. Casts check the other types."""
+    """Return True if a decoded JSON value has the form that a write stores for this SQL type.
+
+    For a SQL type without a fixed JSON type the answer is True, and the later cast checks the value. For a double, only
+    an exactly representable integer or a non-finite marker is accepted: the caller handles floats first.
+    """
     kind = type(value)
     if data_type.kind == TypeKind.DOUBLE:
         return (kind is int and abs(value) < _BIGINT_LIMIT**2 and float(value) == value) or value in _NON_FINITE

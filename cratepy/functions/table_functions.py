@@ -81,7 +81,10 @@ def _generate_series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iter
 
 
 def _timestamp_series(start: int, stop: int, step: list[int]) -> Iterator[Row]:
-    """Yield the timestamps from ``start`` to ``stop`` inclusive. ``step`` is an interval: months, days, ticks."""
+    """Yield the timestamps from ``start`` to ``stop`` inclusive.
+
+    ``step`` is an interval as months, days and milliseconds. Raise SQLParseError if it is zero.
+    """
     direction = step[0] * TICKS_PER_DAY * 28 + step[1] * TICKS_PER_DAY + step[2]
     if direction == 0:
         raise SQLParseError("step argument of generate_series must not be zero")

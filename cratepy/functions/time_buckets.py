@@ -51,7 +51,10 @@ class TimeBucket:
     linear: tuple[int, int] | None = None
 
     def column_bounds(self, operator: str, value: Any) -> tuple[int | None, int | None]:
-        """Return inclusive bounds of the column in the rows where ``bucket <operator> value``. None is unbounded."""
+        """Return inclusive bounds of the column in the rows where ``bucket <operator> value``. None is unbounded.
+
+        The bounds may be wider than necessary, so the comparison must still be applied.
+        """
         if not isinstance(value, int | float) or not abs(value) < _COMPARED_VALUE_MAX:
             return None, None
         slack = _ZONE_CHANGE_TICKS_MAX if self.has_zone else 0
@@ -70,7 +73,11 @@ class TimeBucket:
 
 
 def as_time_bucket(expression: Expression) -> TimeBucket | None:
-    """Return the expression as a time bucket of a column, or None if it is something else."""
+    """Describe the expression as a time bucket of a timestamp column, or return None if it is something else.
+
+    A bucket is ``date_trunc`` or ``date_bin`` with constant arguments, a cast to date or bigint, the epoch, or a shift
+    by a constant interval without months.
+    """
     has_zone, linear = False, None
     match inner := _without_widening(expression):
         case Call("date_trunc", (Literal(str(unit)), *zone, argument)) if all(isinstance(z, Literal) for z in zone):

@@ -82,7 +82,10 @@ def mask_secrets(text: str) -> str:
 
 
 def split_secrets(text: str, parameters: Sequence[object] = ()) -> tuple[str, tuple[str, ...]]:
-    """Return the masked statement, and the secrets found in it and in any URLs among its parameters."""
+    """Return the statement or URL with its secrets masked, and the secrets found in it and in URL parameters.
+
+    For a data statement that is recognized as holding no secret, ``parameters`` is not searched.
+    """
     lowered = text.lower()
     if (first := _DATA_STATEMENT.match(lowered)) and "read_" not in lowered and ";" not in lowered.rstrip("; \n"):
         # Data statements are frequent and can be long, so they are tokenized only if they may hold a secret.

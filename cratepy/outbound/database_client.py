@@ -46,7 +46,11 @@ class _HostnameSslContext(ssl.SSLContext):
 
 
 async def connect(address: DatabaseAddress, resolve: Callable[[str], list[str]], *, timeout_s: float) -> Any:
-    """Return an asyncpg connection. ``resolve`` applies the policy for outgoing connections."""
+    """Open and return an asyncpg connection. ``resolve`` applies the policy for outgoing connections.
+
+    If ``sslmode`` makes TLS optional, retry without it when the server lacks TLS or rejects this client over TLS. Raise
+    ValueError for an unknown ``sslmode``.
+    """
     if address.sslmode not in _SSL_MODES:
         raise ValueError(f"sslmode must be one of {', '.join(_SSL_MODES)}")
     addresses = await asyncio.to_thread(resolve, address.host)

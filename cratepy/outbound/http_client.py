@@ -27,7 +27,8 @@ def send_get(
 ) -> http.client.HTTPResponse:
     """Send one GET request without following redirects, and return the response, which the caller must close.
 
-    Raises CrateError, OSError, ValueError and HTTPException.
+    The policy ``outside`` must allow the host, given who named it (``named_by``). Credentials in the URL are sent as
+    Basic authentication. Raises CrateError, OSError, ValueError and HTTPException.
     """
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
@@ -52,9 +53,11 @@ def send_get(
 def connect(
     host: str, port: int, *, outside: ExternalAccessPolicy, named_by: Authority, is_secure: bool, timeout_s: float
 ) -> socket.socket:
-    """Return a TCP connection to the host, through the operator's proxy if the environment names one for it.
+    """Return a TCP connection to the host, if the policy ``outside`` allows it for the authority that named it.
 
-    Raises CrateError and OSError.
+    TLS is not started here. ``is_secure`` only makes the connection go through the HTTPS proxy that the environment
+    names for the host, unless the host is a loopback address. If the name cannot be resolved locally, the proxy is used
+    without the policy check, except for ordinary users. Raises CrateError and OSError.
     """
     proxy = urllib.request.getproxies().get("https") if is_secure and not urllib.request.proxy_bypass(host) else None
     try:

@@ -43,8 +43,10 @@ class SplitAggregate:
 
 
 def split_aggregate(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate | None:
-    """Split an aggregate into partial and final steps with new column ids, or return None if it needs all rows of a
-    group.
+    """Split an aggregate into partial and final steps with new column ids, or return None if it cannot be.
+
+    None means that it must be computed from all rows of a group: no split exists for its function or argument type, or
+    it has a DISTINCT or ORDER BY that matters.
     """
     function = aggregate.function
     if function in _IDEMPOTENT:

@@ -68,9 +68,9 @@ def bounded_analysis(*, patience: float = 1.0) -> Iterator[None]:
 
 
 def collect_within_budget(made: Iterable[_T], length: Callable[[_T], int]) -> list[_T]:
-    """Collect tokens into a list and charge their number and length to the budget.
+    """Collect items into a list, and charge their number and total ``length`` to the current analysis budget.
 
-    Raise AnalysisTooCostly if it runs out.
+    Outside :func:`bounded_analysis` each call has its own budget. Raise AnalysisTooCostly if it runs out.
     """
     budget = _current_budget.get() or _Budget(1.0)
     found: list[_T] = []
@@ -159,7 +159,11 @@ class BoundedRegex:
         return lambda found: [part if isinstance(part, str) else found.group(part) or "" for part in parts]
 
     def _match_within_budget(self, match: Callable[[float, bool], _T], text: str) -> _T:
-        """Run a match within the remaining time budget, and charge the time that exceeds its free allowance."""
+        """Return the result of ``match``, run with the remaining time of the analysis budget as its timeout.
+
+        Only the time beyond a free allowance, which grows with the length of ``text``, is charged. Raise
+        AnalysisTooCostly on a timeout.
+        """
         budget = _current_budget.get() or _Budget(1.0)
         free = _CALL_S + limits.REGEX_CHARACTER_S * len(text)
         left = budget.seconds + free

@@ -50,7 +50,10 @@ CharFilter = Callable[[str], str]
 
 
 def build_token_filter(name: str, settings: Settings) -> NativeFilter | TokenFilter:
-    """Build a token filter. Raise UnsupportedFeature for an unknown name, and BadRequest for invalid settings."""
+    """Build the token filter that the setting ``type`` names, or else the one called ``name``.
+
+    Raise UnsupportedFeature for an unknown filter, and BadRequest for invalid settings.
+    """
     name = settings.get("type", name)
     name = FILTER_ALIASES.get(name, name)
     make = TOKEN_FILTERS.get(name)
@@ -60,6 +63,10 @@ def build_token_filter(name: str, settings: Settings) -> NativeFilter | TokenFil
 
 
 def build_char_filter(name: str, settings: Settings) -> CharFilter:
+    """Build the character filter that the setting ``type`` names, or else the one called ``name``.
+
+    Raise UnsupportedFeature for an unknown filter.
+    """
     name = settings.get("type", name)
     make = CHAR_FILTERS.get(name)
     if make is None:
@@ -367,7 +374,7 @@ def cjk_bigrams(tokens: list[Token]) -> list[Token]:
 
 
 def _fingerprint(tokens: list[Token]) -> list[Token]:
-    """Return a single token that holds all distinct tokens in sorted order."""
+    """Return one token that holds the distinct tokens, sorted and joined by spaces, or no token for no input."""
     words = sorted({token.text for token in tokens})
     return [Token(" ".join(words), 0)] if words else []
 

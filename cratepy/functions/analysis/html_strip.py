@@ -22,7 +22,10 @@ _TAGS: Final = re.compile(r"</?[A-Za-z!?][^<>]*>")
 
 
 def _strip_blocks(text: str) -> str:
-    """Replace scripts, styles, comments and word-separating tags by newlines, in linear time."""
+    """Replace scripts, styles, comments and word-separating tags by newlines, in linear time.
+
+    A script, style or comment that is never closed is not replaced.
+    """
     parts: list[str] = []
     done = at = 0
     open_ended: set[str] = set()

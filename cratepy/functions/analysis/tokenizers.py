@@ -111,7 +111,10 @@ def split_long_tokens(tokens: list[str], chars_max: int = TOKEN_CHARS_MAX) -> li
 
 
 def _keyword_tokenizer(settings: Settings) -> Tokenizer:
-    """Build a tokenizer that returns the whole text as one token."""
+    """Build a tokenizer that returns the whole text as one token, and none for an empty text.
+
+    ``settings`` is ignored.
+    """
     return lambda text: [text] if text else []
 
 

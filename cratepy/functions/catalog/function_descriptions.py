@@ -26,7 +26,10 @@ _PSEUDO_TYPE_NAMES: Final = {_ANY_ELEMENT: "anyelement", _ANY_ARRAY: "anyarray",
 
 
 def pseudo_type_oid(data_type: DeclaredType) -> int:
-    """Return the oid of a parameter or result type. A type variable maps to anyelement or anyarray."""
+    """Return the PostgreSQL oid of any parameter or result type, not only of a pseudo-type.
+
+    A type variable maps to anyelement or anyarray.
+    """
     if isinstance(data_type, TypeVariable):
         return _ANY_ARRAY if data_type.depth else _ANY_ELEMENT
     return type_oid(data_type)
@@ -41,7 +44,11 @@ def _builtins_by_oid() -> dict[int, tuple[str, Signature]]:
 
 
 def _find_signature(context: StatementContext, oid: int) -> tuple[str, Signature | None]:
-    """Return the kind and the signature of the function with this oid. The signature is None if it is unknown."""
+    """Return the kind and the signature of the function with this oid, or ``("", None)`` if it is unknown.
+
+    The kind is ``f`` (scalar), ``a`` (aggregate), ``w`` (window) or ``s`` (set-returning), and always ``f`` for a
+    user-defined function. For an overloaded built-in function, the signature is its first.
+    """
     own = _find_user_function(context, oid)
     if own is not None:
         return "f", Signature(parameters=own.parameters, result=own.result)

@@ -205,8 +205,10 @@ def _get_constraintdef(context: StatementContext, oid: int, _pretty: bool = Fals
 
 
 def _get_indexdef(context: StatementContext, oid: int, column: int = 0, _pretty: bool = False) -> str | None:
-    """Implement pg_get_indexdef: return the definition of a primary key index, or the name of its
-    1-based ``column``.
+    """Return the definition of a primary key index, or the name of its 1-based ``column`` if that is not 0.
+
+    This implements pg_get_indexdef. Return None if the oid belongs to no known table's index or ``column`` is out of
+    range.
     """
     table = _get_catalog_index(context).tables.get(oid - PRIMARY_KEY_INDEX_OFFSET)
     if table is None:
@@ -229,7 +231,10 @@ def _get_viewdef_by_name(context: StatementContext, name: str, _pretty: object =
 
 
 def _obj_description(context: StatementContext, oid: int, catalog: str = "pg_class") -> str | None:
-    """Implement obj_description: return the comment on a table or view, or None."""
+    """Return the comment on a table or view, or None if there is none or ``catalog`` is not ``pg_class``.
+
+    This implements obj_description.
+    """
     found = _get_catalog_index(context).tables.get(oid) or _get_catalog_index(context).views.get(oid)
     return None if found is None or catalog != "pg_class" else found.comment or None
 
@@ -255,7 +260,10 @@ def resolve_sequence(context: StatementContext, name: str | int) -> SequenceDefi
 
 
 def _current_value(context: StatementContext, name: str | int | None = None) -> int:
-    """Implement ``currval``, or ``lastval`` if no name is given: return the value that the session last allocated."""
+    """Return the value that the session last drew from this sequence, or from any sequence without ``name``.
+
+    This implements ``currval`` and ``lastval``. Raise NothingDrawn if there is no such value yet.
+    """
     drawn = context.drawn or {}
     key = next(reversed(drawn), "") if name is None else resolve_sequence(context, name).key
     if key not in drawn:
@@ -293,7 +301,11 @@ def _regtype(context: StatementContext, text: str) -> int:
 
 
 def _format_type(context: StatementContext, oid: int | None, modifier: int | None = None) -> str | None:
-    """Return the SQL name of a type oid, with the schema for a user-defined type that needs it."""
+    """Return the SQL name of a type oid, or None for a NULL oid.
+
+    A user-defined type is qualified with its schema if its plain name does not resolve to it, and ``modifier`` is
+    ignored for it.
+    """
     for kind in (context.catalog or _EMPTY_CATALOG).types:
         if oid in (kind.oid, kind.oid + 1):
             name = quote_identifier(kind.name) + ("" if oid == kind.oid else "[]")
@@ -321,7 +333,10 @@ def catalog_function(name: str, types: str, row: Callable[..., object], *, takes
 
 
 def _regnamespace(context: StatementContext, schema: int | str) -> int | str:
-    """Convert a schema name to its oid, or a schema oid to its name."""
+    """Convert a schema name to its oid, or a schema oid to its quoted name.
+
+    An unknown name raises SchemaUnknown. An unknown oid is returned as a string of digits, and 0 as ``-``.
+    """
     if isinstance(schema, str):
         name = split_qualified_name(schema)[-1]
         if name not in _schemas(context):

@@ -68,7 +68,9 @@ def _resolve_role(context: StatementContext, role: str | int) -> str:
 def _make_has_privilege(kind: str, object_parts: int = 1) -> Callable[..., bool]:
     """Return the row function for ``has_<kind>_privilege([role,] object, privileges)``.
 
-    ``object_parts`` is the number of arguments that identify the object, which is 2 for a table and a column.
+    It returns True if the role has any of the comma-separated privileges. The role ``public`` is treated as the
+    superuser. ``object_parts`` is the number of arguments that identify the object, which is 2 for a table and a
+    column; only the first of them is checked.
     """
     known = _PRIVILEGES[kind]
 
@@ -129,14 +131,20 @@ def _check_function_exists(function: str | int) -> None:
 
 
 def _has_role(context: StatementContext, *arguments: Any) -> bool:
-    """Implement ``pg_has_role([user,] role, privilege)``: return True if the user is a member of the role."""
+    """Implement ``pg_has_role([user,] role, privilege)``: return True for the superuser or a member of the role.
+
+    The privilege is ignored.
+    """
     *who, role, _ = arguments
     user = _resolve_role(context, who[0]) if who else context.user
     return user == SUPERUSER or _resolve_role(context, role) in Access(_roles(context), user).roles()
 
 
 def _regrole(context: StatementContext, role: int | str) -> int | str:
-    """Convert a role name to its oid, or a role oid to its name."""
+    """Convert a role name to its oid, or a role oid to its name.
+
+    An unknown name raises RoleUnknown. An unknown oid is returned as a string of digits.
+    """
     if isinstance(role, str):
         return role_oid(_resolve_role(context, split_qualified_name(role)[-1]))
     return next((name for name in (SUPERUSER, *_roles(context)) if role_oid(name) == role), str(role))

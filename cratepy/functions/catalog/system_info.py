@@ -51,7 +51,10 @@ def _acl_default(kind: str, _owner: int) -> list[str]:
 
 
 def _current_schemas(context: Any, with_implicit: bool) -> list[str]:
-    """Return the search path without temporary schemas. ``pg_catalog`` is included only on request."""
+    """Return the search path without temporary schemas, with ``pg_catalog`` first if ``with_implicit``.
+
+    Otherwise ``pg_catalog`` is left out, even if the search path names it.
+    """
     path = [schema for schema in context.search_path if schema != "pg_catalog" and not is_temporary(schema)]
     return ["pg_catalog", *path] if with_implicit else path
 
@@ -77,7 +80,10 @@ def _current_setting(context: Any, name: str, missing_ok: bool = False) -> str |
 
 
 def _set_config(context: Any, name: str, value: str, is_local: bool) -> str:
-    """Record a change of a session setting in the statement context, and return the new value."""
+    """Record a change of a session setting in the statement context, and return the new value.
+
+    The change is neither validated nor applied here.
+    """
     context.written_settings[name.lower()] = value, is_local
     return value
 
@@ -114,7 +120,10 @@ def _random_text_id() -> str:
 def _declare_with_context(
     name: str, types: str, row: Callable[..., Any], *, aliases: tuple[str, ...] = ()
 ) -> Declaration:
-    """Declare a function whose first argument is the statement's context."""
+    """Declare a stable SQL function whose implementation ``row`` gets the statement context first.
+
+    ``types`` holds signatures separated by "; ".
+    """
     return Declaration(
         name=name,
         aliases=aliases,

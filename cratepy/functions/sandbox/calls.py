@@ -31,9 +31,11 @@ def check_function(function: UserFunction) -> None:
 
 
 def call_function(function: UserFunction, arrays: Sequence[pa.Array], count: int, check: Check) -> pa.Array:
-    """Run a user-defined function on ``count`` rows, and return the results in the execution representation.
+    """Run a user-defined function in a sandbox process, and return its ``count`` results as an Arrow array.
 
-    The arguments of an aggregate are list arrays. ``check`` raises to cancel the call.
+    The array has the type that the engine uses for the function's result. The arguments of an aggregate are list
+    arrays. ``check`` raises to cancel the call. Raise ScriptFailed or ConversionError if the function fails or returns
+    unsuitable values.
     """
     types, wanted = argument_types(function), stored_type(function.result)
     if function.language == "python":
@@ -82,9 +84,10 @@ def _returns_json(function: UserFunction) -> bool:
 
 
 def _send_request(function: UserFunction, request: bytes | None, check: Check) -> bytes:
-    """Send a request to the function's process and return the reply. With no request, only compile the function.
+    """Send a request to a sandbox process for the function, and wait for and return the reply.
 
-    Raises UnsupportedFeature on the main thread, because the call would block the event loop.
+    With no request, only compile the function and return empty bytes. Raise UnsupportedFeature on the main thread,
+    because the call would block the event loop.
     """
     if threading.current_thread() is threading.main_thread():
         raise UnsupportedFeature(f"Function {function.name} cannot be used in this place")
@@ -96,7 +99,10 @@ def _send_request(function: UserFunction, request: bytes | None, check: Check) -
 
 @functools.lru_cache(maxsize=limits.FUNCTION_PROCESSES_MAX)
 def _encode_definition(function: UserFunction) -> bytes:
-    """Serialize the definition and limits that a worker process receives as its first message."""
+    """Serialize the definition and limits that a worker process receives as its first message.
+
+    Raise UnsupportedFeature for a JavaScript function if ``quickjs`` is not installed.
+    """
     if function.language == "javascript" and importlib.util.find_spec("quickjs") is None:
         raise UnsupportedFeature(
             "Functions in JavaScript need an extra on every node: pip install 'cratepy[javascript]'"

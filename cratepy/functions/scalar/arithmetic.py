@@ -205,7 +205,10 @@ def _date_and_days_row(symbol: str, arguments: tuple[DataType, ...]) -> Callable
 
 
 def _arithmetic_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
-    """Return a chooser of the engine SQL template for the operator ``symbol``."""
+    """Return a function that picks the engine SQL template of the operator ``symbol`` by its types.
+
+    That function returns None if there is no template for the types.
+    """
 
     def choose(arguments: tuple[DataType, ...], result: DataType) -> str | None:
         kinds = [argument.kind for argument in arguments]
@@ -228,7 +231,7 @@ def _arithmetic_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], s
 
 
 def _arithmetic_arrow(symbol: str) -> ArrowMaker:
-    """Return a factory of the Arrow kernel for the operator ``symbol``."""
+    """Return a factory of the Arrow kernel for the operator ``symbol``; it gives None for unsupported types."""
 
     def choose(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
         if result.kind == TypeKind.INTERVAL and all(argument.is_timestamp for argument in arguments):
@@ -288,7 +291,8 @@ def _power_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[.
 def _numeric_power(left: str, right: str) -> str:
     """Raise a numeric to a power.
 
-    The result is exact for an integer to a positive integer power, else it has 38 digits.
+    The result is exact for an integer to a positive integer power, and otherwise has up to 38 significant digits. Raise
+    RowDivisionByZero for zero to a negative power, and RowOverflow if the result is undefined or too large.
     """
     base, exponent = EXACT_CONTEXT.normalize(decimal_of(left)), EXACT_CONTEXT.normalize(decimal_of(right))
     if not base and exponent < 0:
@@ -314,7 +318,10 @@ def can_overflow(call: Call) -> bool:
 
 
 def _division_can_raise(call: Call) -> bool:
-    """Return True if a division or remainder can raise. For integers, only the divisors 0 and -1 can."""
+    """Return True if a division or remainder can raise.
+
+    It cannot for floats, or for integers with a literal divisor other than 0 and -1.
+    """
     divisor = call.arguments[-1]
     is_safe = call.type.is_integer and isinstance(divisor, Literal) and divisor.value not in (0, -1)
     return not is_safe and can_overflow(call)

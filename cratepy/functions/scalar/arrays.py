@@ -101,7 +101,10 @@ def _position_row(arguments: tuple[DataType, ...], _result: DataType) -> Callabl
 
 
 def _dimension_length(array: list[Any] | None, dimension: int | None) -> int | None:
-    """Return the length of an array in the given dimension, or None if the array is empty, as in PostgreSQL."""
+    """Return the greatest length that the array has in the 1-based ``dimension``.
+
+    Return None if the array is empty, as in PostgreSQL, if it lacks that dimension, or if an argument is NULL.
+    """
     if not array or dimension is None or dimension < 1:
         return None
     level: list[Any] = [array]
@@ -125,7 +128,10 @@ def _lower_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[.
 
 
 def _slice(array: list[Any] | None, start: int | None, end: int | None) -> list[Any] | None:
-    """Return the elements from ``start`` to ``end``, both 1-based and inclusive."""
+    """Return the elements from ``start`` to ``end``, both 1-based and inclusive, or None for a NULL array.
+
+    A bound of None is open. Raise SQLParseError for a bound below 1 or above the largest array index.
+    """
     if array is None:
         return None
     for index in (start, end):
@@ -167,7 +173,10 @@ def _drop_nulls(array: list[Any]) -> list[Any]:
 
 
 def _min_max_row(choose: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
-    """Return a row function factory for ``array_min`` or ``array_max``. ``choose`` is ``min`` or ``max``."""
+    """Return a row function factory for ``array_min`` or ``array_max``. ``choose`` is ``min`` or ``max``.
+
+    NULL elements are ignored, and an array without others gives NULL.
+    """
 
     def make(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
         return lambda array: choose(_drop_nulls(array), key=lambda item: order_key(item, result), default=None)

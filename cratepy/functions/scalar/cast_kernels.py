@@ -41,7 +41,11 @@ _SCALED_MAX: Final = 1e12
 
 
 def find_cast_kernel(source: DataType, target: DataType, *, is_implicit: bool = False) -> Callable[[Any], Any] | None:
-    """Return the kernel that casts an array from ``source`` to ``target``, or None if there is none."""
+    """Return the kernel that casts an array from ``source`` to ``target``, or None if there is none.
+
+    A string that is too long for the target is truncated, or with ``is_implicit`` marked for fallback to the row
+    function.
+    """
     if source.kind == target.kind == TypeKind.TEXT and target.length is not None:
         return partial(_check_string_lengths if is_implicit else _truncate_strings, length=target.length)
     if source.kind == TypeKind.TEXT:

@@ -70,7 +70,10 @@ def needs_comparison_key(expression: Expression) -> bool:
 
 
 def comparison_key(expression: Expression) -> Expression:
-    """Return the expression that the engine compares in place of this one; without floats that is the same one."""
+    """Wrap an expression so that equal values get identical bits, for the engine to compare in its place.
+
+    The key turns -0.0 into 0.0 and all NaNs into one. An expression that needs no key is returned unchanged.
+    """
     return Call("_comparison_key", (expression,), expression.type) if needs_comparison_key(expression) else expression
 
 
@@ -89,7 +92,10 @@ def reciprocal(number: Expression) -> Expression:
 
 
 def _key_of_value(value: Any, data_type: DataType) -> Any:
-    """Return the comparison key of a single SQL value."""
+    """Normalize a SQL value for comparison: -0.0 becomes 0.0, all NaNs become one, and object keys are sorted.
+
+    Arrays, objects and composite values are normalized recursively.
+    """
     if isinstance(value, float):
         return math.nan if math.isnan(value) else value + 0.0
     if isinstance(value, list):
@@ -103,7 +109,10 @@ def _key_of_value(value: Any, data_type: DataType) -> Any:
 
 
 def comparison_keys_of_array(array: pa.Array, data_type: DataType) -> pa.Array:
-    """Return the comparison key of each value of an Arrow array."""
+    """Normalize each value of an Arrow array so that equal SQL values have identical bits.
+
+    -0.0 becomes 0.0 and all NaNs become one, also inside arrays. Objects get sorted keys and canonical numbers.
+    """
     if pa.types.is_floating(array.type):
         return pc.if_else(pc.is_nan(array), pa.scalar(math.nan, array.type), pc.add(array, pa.scalar(0.0, array.type)))
     if pa.types.is_list(array.type):
@@ -130,7 +139,7 @@ def _key_of_json(text: str) -> str:
 
 
 def _key_of_json_number(text: str) -> str:
-    """Return the canonical spelling of a JSON number, which has no trailing ``.0``.
+    """Return the text of a JSON number without a trailing ``.0``, and ``0`` for ``-0.0``.
 
     An object key whose type was widened holds 1 in older rows and 1.0 in newer ones.
     """

@@ -86,12 +86,15 @@ def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
 
 
 def _constant_value(array: Any, kind: DataType) -> Any:
-    """Return the SQL value that all rows of the array share, or None."""
+    """Return the SQL value that all rows of the array share, or None if they differ, are NULL or there are none."""
     return from_arrow(array[:1], kind)[0] if is_repeated(array) else None
 
 
 def _dictionary_encode(values: np.ndarray) -> tuple[list[int], np.ndarray]:
-    """Return a list that includes every distinct value, and each row's index into that list."""
+    """Return a dictionary of values and each row's index into it.
+
+    If the values span a narrow range, the dictionary is that whole range, including integers that do not occur.
+    """
     least, most = int(values.min()), int(values.max())
     if most - least < _SPAN_MAX:
         return list(range(least, most + 1)), values - least
@@ -100,7 +103,10 @@ def _dictionary_encode(values: np.ndarray) -> tuple[list[int], np.ndarray]:
 
 
 def map_by_day(compute: Callable[[int], int], values: np.ndarray) -> np.ndarray:
-    """Call ``compute`` once with the midnight of each distinct day, and return each timestamp's result."""
+    """Return, for each timestamp, the result of ``compute`` for the midnight that starts its day.
+
+    ``compute`` is called once per day, possibly also for days in between that do not occur in ``values``.
+    """
     days, places = _dictionary_encode(values // TICKS_PER_DAY)
     return np.array([compute(day * TICKS_PER_DAY) for day in days])[places]
 
@@ -135,8 +141,8 @@ def format_timestamps(
 ) -> Any:
     """Format an array of timestamps by a pattern. Return None if the pattern is too long or has no elements.
 
-    ``part`` finds the pattern's elements, ``digits`` says which field each one shows, and ``write`` formats one element
-    for one timestamp.
+    ``part`` finds the pattern's elements. ``digits`` gives the time unit that an element shows and the period after
+    which it repeats, if any. ``write`` formats one element for one timestamp.
     """
     if len(pattern) > _PATTERN_CHARS_MAX or not 0 < len(parts := list(part.finditer(pattern))) <= _PATTERN_PARTS_MAX:
         return None

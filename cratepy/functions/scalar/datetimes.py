@@ -63,7 +63,10 @@ def _date_field(compute: Callable[[int, int, int, int], int]) -> Callable[[int],
 
 
 def _time_field(unit_ticks: int, modulus: int) -> Callable[[int], int]:
-    """Return a function that extracts a time-of-day field, whose unit is ``unit_ticks``, from a timestamp."""
+    """Return a function that extracts a time-of-day field from a timestamp.
+
+    The field counts units of ``unit_ticks`` milliseconds and wraps around at ``modulus``.
+    """
     return lambda timestamp: timestamp % TICKS_PER_DAY // unit_ticks % modulus
 
 
@@ -229,7 +232,10 @@ def _truncate_in_zone(values: Any, unit: str, name: str) -> Any:
 
 
 def _date_bins(values: Any, step: list[int], origin: int) -> Any:
-    """Apply date_bin to a NumPy array of timestamps. Return None if the step needs the row function."""
+    """Apply date_bin to a NumPy array of timestamps, or return None to leave them to the row function.
+
+    That happens if the interval ``step`` has months, is zero or is extremely long.
+    """
     width = abs(step[1] * TICKS_PER_DAY + step[2])
     return None if step[0] or not 0 < width < 2**60 else values - (values - origin % width) % width
 
@@ -314,7 +320,10 @@ def offset_change_ms(name: str, timestamp: int) -> int:
 
 
 def _time_of_float(number: Any) -> Any:
-    """Return the time that a float, or each float of an array, means when it is compared with a time."""
+    """Convert a float, or each float of an array, to the timestamp that it means in a comparison with a time.
+
+    Values beyond the bigint range are clamped, and NaN becomes the greatest timestamp.
+    """
     if isinstance(number, list):
         return [None if item is None else _time_of_float(item) for item in number]
     # NaN is greater than every number.
@@ -361,7 +370,7 @@ def _current_time(context: Any, precision: int | None = None) -> list[int]:
 
 
 def _age(context: Any, left: int, right: int | None = None) -> list[int]:
-    """Return the interval ``left - right``, or from ``left`` to the start of today if ``right`` is None."""
+    """Return the interval ``left - right``, or from ``left`` to today's midnight in UTC if ``right`` is None."""
     if right is None:
         today = context.now_ms * TICKS_PER_MILLISECOND // TICKS_PER_DAY * TICKS_PER_DAY
         return intervals.age(today, left)

@@ -56,7 +56,10 @@ def arrow_cast(sql: str, data_type: DataType) -> str:
 
 
 def native_cast(sql: str, source: DataType, target: DataType) -> str | None:
-    """Return engine SQL that casts the expression ``sql``, or None if the cast needs a kernel."""
+    """Return engine SQL that casts the expression ``sql``, or None if the engine's own casts cannot do it.
+
+    The SQL is returned unchanged if the values need no conversion.
+    """
     if source == target:
         return sql
     if source.kind == TypeKind.UNDEFINED:

@@ -65,7 +65,10 @@ def _declare_enum_function(name: str, types: str, compute: Callable[..., Any]) -
 
 
 def _enum_range(labels: list[str], *ends: str | None) -> list[str]:
-    """Implement enum_range: return the labels between two ends, inclusive. A missing end is unbounded."""
+    """Implement enum_range: return the labels between two ends, inclusive. A NULL end is unbounded.
+
+    With a single argument in ``ends``, return all labels.
+    """
     first, last = ends if len(ends) == 2 else (None, None)
     return labels[labels.index(first) if first in labels else None : labels.index(last) + 1 if last in labels else None]
 

@@ -48,8 +48,10 @@ def to_document(value: Any, data_type: DataType) -> Any:
 
 
 def document_to_sql_value(document: Any, result: DataType, *, is_jsonb: bool) -> Any:
-    """Convert a decoded document to a SQL value of type ``result``: ``json``, ``jsonb``, or ``text`` as ``->>`` returns
-    it.
+    """Convert a decoded JSON document to a SQL value of type ``result``. MISSING becomes NULL.
+
+    For ``json``, ``jsonb`` and ``text`` it is serialized, in jsonb's format if ``is_jsonb``; but as with ``->>``,
+    ``text`` takes a string unquoted and a JSON null as NULL. For any other type the document is returned unchanged.
     """
     if document is MISSING:
         return None
@@ -155,7 +157,8 @@ def delete_items(document: Any, what: str | int | list[str | None]) -> Any:
 def _resolve_parent(document: Any, path: Sequence[str | None]) -> tuple[Any, Any]:
     """Return the container that the last element of a path applies to, and that element as a key or an index.
 
-    Raises BadRequest for an invalid path.
+    The container is MISSING if the path is empty or leads nowhere. Raise BadRequest for a scalar document, a NULL in
+    the path, or a last element that is no index of its array.
     """
     if not isinstance(document, dict | list):
         raise BadRequest("A JSON scalar has no paths")
@@ -179,7 +182,11 @@ def delete_path(document: Any, path: Sequence[str | None]) -> Any:
 
 
 def set_path(document: Any, path: Sequence[str | None], value: Any, creates: bool = True) -> Any:
-    """Implement ``jsonb_set``: set the value at a path in place, adding it if it is missing and ``creates`` is true."""
+    """Implement ``jsonb_set``: set the value at a path in place, and return the document.
+
+    A missing last key or index is added if ``creates`` is true. Nothing changes if an earlier part of the path is
+    missing.
+    """
     parent, step = _resolve_parent(document, path)
     if child(parent, step) is MISSING:
         return insert_at_path(document, path, value) if creates else document
@@ -188,7 +195,11 @@ def set_path(document: Any, path: Sequence[str | None], value: Any, creates: boo
 
 
 def insert_at_path(document: Any, path: Sequence[str | None], value: Any, is_after: bool = False) -> Any:
-    """Implement ``jsonb_insert``: insert an array element or a new object key at a path, in place."""
+    """Implement ``jsonb_insert``: insert an array element or a new object key in place. Return the document.
+
+    An element goes before the index, or after it with ``is_after``. Nothing changes if the path's parent is missing.
+    Raise BadRequest if the key exists already.
+    """
     parent, step = _resolve_parent(document, path)
     if isinstance(parent, list):
         parent.insert(max(0, (step + len(parent) if step < 0 else step) + is_after), value)

@@ -75,7 +75,10 @@ def _rounding_row(
 
 
 def _rounding_sql(name: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
-    """Return a template chooser for rounding an integer, which is at most a widening cast."""
+    """Return a template chooser for rounding an integer, which is at most a widening cast.
+
+    The chooser returns None for other arguments. ``name`` has no effect.
+    """
 
     def choose(arguments: tuple[DataType, ...], result: DataType) -> str | None:
         if len(arguments) == 1 and arguments[0].is_integer:
@@ -159,7 +162,10 @@ def _logarithm(value: float, base: float | None = None) -> float:
 
 
 def _logarithm_kernel(values: Any, bases: Any = None) -> Any:
-    """Return the logarithms of an Arrow array to the given bases, or to base 10 if ``bases`` is None."""
+    """Return the logarithms of an Arrow array to the given bases, or to base 10 if ``bases`` is None.
+
+    Invalid input gives NaN or an infinity instead of an error.
+    """
     if bases is None:
         return pc.log10(values)
     below = pc.ln(bases)

@@ -41,7 +41,8 @@ _CHECKED: Final = {
 def checked_arithmetic(symbol: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
     """Return a kernel factory for an arithmetic operator that raises RowOverflow on overflow.
 
-    The factory returns None unless the arguments and the result all have the same integer or timestamp type.
+    The factory returns None unless Arrow has a checked version of the operator, and the arguments and the result all
+    have the same integer or timestamp type.
     """
 
     def make(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
@@ -114,7 +115,10 @@ _TRUNCATED_MAX: Final = 2**60
 
 
 def truncate_timestamps(units: Any, timestamps: Any) -> Any | None:
-    """Apply date_trunc to an array of timestamps. Return None to leave them to the row function."""
+    """Apply date_trunc to an array of timestamps. Return None to leave them to the row function.
+
+    That happens if the unit is unknown or not constant, or a timestamp is extreme.
+    """
     unit = constant_value_of(units)
     if unit is None or (unit.lower() not in _FIXED_UNITS and unit.lower() not in _MONTHS):
         return None

@@ -32,7 +32,10 @@ def _map_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[...
 
 
 def _get_field(value: Any, name: str) -> Any:
-    """Return a field of an object, or of each object in a possibly nested array."""
+    """Return a field of an object, or of each object in a possibly nested array.
+
+    A missing field, or a value that is not an object, gives None.
+    """
     if isinstance(value, list):
         return [None if item is None else _get_field(item, name) for item in value]
     return value.get(name) if isinstance(value, dict) else None

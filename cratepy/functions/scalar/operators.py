@@ -143,7 +143,10 @@ def sql_or(left: bool | None, right: bool | None) -> bool | None:
 
 
 def _concat_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any, Any], Any]:
-    """Return the row function of ``||`` for arrays, objects or strings."""
+    """Return the row function of ``||`` for arrays, objects or strings.
+
+    A NULL string makes the result NULL, but a NULL array or object counts as empty. Two NULL objects give NULL.
+    """
     if result.kind == TypeKind.ARRAY:
         left_is_array, right_is_array = (argument == result for argument in arguments)
         return lambda left, right: (

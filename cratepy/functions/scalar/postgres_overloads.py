@@ -76,12 +76,19 @@ def _convert_encoding(value: str | bytes, encoding: str) -> str | bytes:
 
 
 def _time_plus(micros: int, other: list[int] | int) -> int:
-    """Add to a time of day either an interval, giving a time in microseconds, or a date, giving a timestamp."""
+    """Add to a time of day either an interval, giving a time in microseconds, or a date, giving a timestamp.
+
+    The months and days of an interval are ignored, and the result is not wrapped around midnight here.
+    """
     return micros + other[2] * MICROS_PER_TICK if isinstance(other, list) else other + micros // MICROS_PER_TICK
 
 
 def _time_minus(micros: int, other: list[int] | int) -> int | list[int]:
-    """Subtract from a time of day either an interval, giving a time, or another time, giving an interval."""
+    """Subtract from a time of day either an interval, giving a time, or another time, giving an interval.
+
+    Times are in microseconds. The months and days of an interval are ignored, and the result is not wrapped around
+    midnight here.
+    """
     return (
         micros - other[2] * MICROS_PER_TICK
         if isinstance(other, list)

@@ -117,7 +117,7 @@ CatalogObject = UserType | UserFunction | ForeignServer | UserMapping | ForeignT
 
 
 def user_type(data_type: DataType) -> UserType:
-    """Return the catalog object for a user-defined data type."""
+    """Wrap a user-defined data type in a new catalog object. Nothing is looked up or stored."""
     assert data_type.named is not None
     return UserType(name=RelationName(data_type.named.schema, data_type.named.name), type=data_type)
 

@@ -18,7 +18,10 @@ replace = msgspec.structs.replace
 
 
 def is_guessed_at(column: ColumnDefinition, keys: Keys) -> bool:
-    """Return True if the type of the key at this path, or of the column itself for an empty path, was guessed."""
+    """Return True if the type of the key at this path, or of the column for an empty path, was guessed.
+
+    A guessed type was inferred from written values instead of being declared.
+    """
     return keys in column.guessed_keys if keys else column.is_guessed
 
 
@@ -36,7 +39,7 @@ def takes_raw_values(column: ColumnDefinition | None) -> bool:
 
 
 def declared_type(column: ColumnDefinition, data_type: DataType, keys: Keys = ()) -> DataType:
-    """Return ``data_type``, the type at ``keys``, without its guessed keys.
+    """Return ``data_type``, the type at ``keys``, without the object keys whose types were guessed from data.
 
     A cast to it leaves their values alone.
     """

@@ -92,7 +92,10 @@ class Resize(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=
 
     @property
     def is_sealed(self) -> bool:
-        """Return True if writes and reads by key must wait so that the mirror can apply the last changes."""
+        """Return True if writes and reads by key must wait so that the resize target can apply the last changes.
+
+        That is so in the odd steps of a resize that has not failed.
+        """
         return self.step % 2 == 1 and not self.failure
 
 

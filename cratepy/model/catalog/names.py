@@ -66,9 +66,10 @@ def check_column_name(name: str) -> None:
 
 
 def check_key_name(name: str, *, has_older_nodes: bool = False) -> None:
-    """Raise InvalidColumnName if a key of a dynamic object cannot become a sub-column.
+    """Raise InvalidColumnName if a key of a dynamic object cannot become a sub-column because it is too long.
 
-    A key may hold any character, because a path quotes each of its keys.
+    A key may hold any character, because a path quotes each of its keys. With ``has_older_nodes``, however, dots and
+    square brackets are refused.
     """
     if has_older_nodes and not set(name).isdisjoint(".[]"):
         raise InvalidColumnName(
@@ -84,7 +85,7 @@ def _check_length(name: str) -> None:
 
 
 def quote_identifier(name: str) -> str:
-    """Return an identifier as SQL text, quoted only if its characters require it."""
+    """Return an identifier as SQL text, quoted only if its characters require it. Keywords are not quoted."""
     if name.isascii() and name.replace("_", "a").isalnum() and name == name.lower() and not name[0].isdigit():
         return name
     return quoted_name(name)

@@ -53,7 +53,7 @@ class Verifier:
 
 
 def parse_verifier(text: str) -> Verifier:
-    """Parse the stored string form of a verifier."""
+    """Parse the stored string form of a SCRAM password verifier into its salt, keys and iteration count."""
     _, costs, keys = text.split("$")
     iterations, salt = costs.split(":")
     stored, server = keys.split(":")

@@ -103,8 +103,10 @@ class Access:
         self._privileges_by_role: dict[str, dict[tuple[str, str, str], bool]] = {}
 
     def may(self, permission: Permission, schema: str = "", relation: str = "") -> bool:
-        """Return True if the user has the permission on the relation, on the schema, or (without names)
-        on the cluster.
+        """Return True if the user has the permission on the relation, on the schema, or (without names) the cluster.
+
+        The superuser has all permissions, and everyone may read the schemas in ``OPEN_SCHEMAS``. In a temporary schema
+        its own user has all permissions except AL, and other users have none.
         """
         if self.is_superuser or (permission == "DQL" and schema in OPEN_SCHEMAS):
             return True
@@ -164,10 +166,10 @@ class Access:
         }
 
     def _resolve_permission(self, name: str, permission: Permission, schema: str, relation: str) -> bool | None:
-        """Return True if the named role is granted the permission, False if it is denied, and None if no privilege
-        applies.
+        """Return True if the named role is granted the permission, False if denied, and None if nothing applies.
 
-        Roles that are granted to it are included.
+        The role's own most specific privilege decides: on the relation, then the schema, then the cluster. Without one,
+        the roles that are granted to it decide, and among them a denial wins.
         """
         role = self._roles.get(name)
         if role is None:

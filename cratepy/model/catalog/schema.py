@@ -188,13 +188,14 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
 
     @property
     def uuids(self) -> tuple[str, ...]:
-        """The current uuid, followed by those from before resizes."""
+        """The current uuid, followed by those that the table or partition had before resizes."""
         return (self.uuid, *(former.uuid for former in self.formerly))
 
     def make_standalone(self) -> TableDefinition:
-        """Return a copy of the definition without mirror, resize, publication and restore state or the full-disk block.
+        """Return a copy of the definition without the state that ties it to this cluster's other tables or disks.
 
-        A copy of the table starts with this definition.
+        That is its link to the table that it follows (``mirror_of``), its resize, publication and restore state, its
+        former uuids, and the full-disk block. A copy of the table starts with this definition.
         """
         settings = {name: value for name, value in self.settings.items() if name != FULL_DISK_BLOCK}
         return msgspec.structs.replace(
@@ -276,7 +277,10 @@ WHOLE_TEXT_ANALYZERS: Final = frozenset({"keyword", "plain"})
 
 
 def exact_indexes(definition: TableDefinition) -> tuple[tuple[str, str], ...]:
-    """Return (column source, index source) for each text column that has an index of its whole, untokenized values."""
+    """Return (column, index) for each text column that has an index of its whole, untokenized values.
+
+    Both are given by their storage names, ``c<oid>``.
+    """
     found = {
         f"c{column.oid}": f"c{column.oid}"
         for column in definition.columns

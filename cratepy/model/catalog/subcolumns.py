@@ -50,7 +50,11 @@ class Subcolumn(msgspec.Struct, frozen=True):
 
 
 def subcolumns_of(column: ColumnDefinition) -> Iterator[Subcolumn]:
-    """Yield the sub-columns of a column in field order. A column that holds no objects has none."""
+    """Yield the sub-columns of a column in field order: the object keys that are stored as separate columns.
+
+    These are the keys of a supported scalar type or an array of one. Keys of ignored objects, and keys below more than
+    one array of objects, are left out. A column that holds no objects has none.
+    """
     base = f"c{column.oid}"
     data_type = column.type
     if data_type.kind == TypeKind.OBJECT:
@@ -86,7 +90,10 @@ def _is_subcolumn_type(data_type: DataType) -> bool:
 
 
 def subcolumn_at(base: str, data_type: DataType, path: tuple[str, ...]) -> Subcolumn | None:
-    """Return the sub-column at ``path`` in a column of this type, or None if there is none."""
+    """Return the sub-column at ``path`` in a column of this type, or None if that key is not stored as one.
+
+    ``base`` is the column's storage name, ``c<oid>``.
+    """
     array_at: int | None = None
     for depth, key in enumerate(path):
         if data_type.element is not None and array_at is None:
@@ -119,9 +126,10 @@ _SUBSCRIPT: Final = re.compile(r"\['((?:[^']|'')*)'\]")
 
 
 def find_key_column(definition: TableDefinition, name: str) -> KeyColumn | None:
-    """Resolve a name such as ``id`` or ``o['id']`` in a key.
+    """Resolve a name such as ``id`` or ``o['id']``, as used in a primary, routing or partition key.
 
-    Return None if it is neither a column nor a scalar sub-column.
+    Return None if it is neither a column nor a sub-column outside any array of objects. Membership in a key is not
+    checked.
     """
     column = definition.column(name)
     if column is not None:

@@ -59,7 +59,7 @@ _RECENT_STATES_MAX: Final = 3
 
 
 def partitions_of(state: ClusterState, table_uuid: str) -> Partitions:
-    """Return the partitions of a table. The result is empty if the table is not partitioned."""
+    """Return the index of a table's partitions, by values and by oid. It is empty if the table has none."""
     return _all_partitions(state.tables).get(table_uuid, NO_PARTITIONS)
 
 
@@ -119,11 +119,11 @@ _MERGED_DEFINITIONS: Final[OrderedDict[str, tuple[TableDefinition, TableDefiniti
 
 
 def full_definition(state: ClusterState, table: TableState) -> TableDefinition:
-    """Return the complete definition by which the rows of a table, partition or mirror are stored.
+    """Return the complete definition by which the rows of a table, partition or resize target are stored.
 
-    A partition combines its table's columns with its own shards and settings. A hidden mirror takes the columns of its
-    source in the same way. The version rises whenever either definition changes; until then, the same object is
-    returned.
+    A partition combines its table's columns with its own shards and settings. The hidden target of a resize takes the
+    columns of the table that it copies in the same way. The version rises whenever either definition changes; until
+    then, the same object is returned while it stays cached.
     """
     own = table.definition
     if own.mirror_of is not None and own.is_hidden:
@@ -134,9 +134,10 @@ def full_definition(state: ClusterState, table: TableState) -> TableDefinition:
 
 
 def merge_definitions(table: TableDefinition, own: TableDefinition) -> TableDefinition:
-    """Return a table's definition with the identity, shards and settings of its partition or mirror ``own``.
+    """Return a table's definition with the identity, shards and settings of its partition or resize target.
 
-    It is cached.
+    ``own`` is the definition of that partition or target. The version is the sum of both versions. The result is
+    cached.
     """
     known = _MERGED_DEFINITIONS.get(own.uuid)
     if known is not None and known[0] is table and known[1] is own:
@@ -174,7 +175,7 @@ NO_SHARD: Final = 0
 
 
 def make_shard_key(oid: int, shard: int) -> int:
-    """Return the shard key for a shard of the partition with this oid."""
+    """Pack a partition's oid and a shard number into a shard key, an integer that identifies that shard."""
     return oid << _SHARD_BITS | shard
 
 
@@ -234,7 +235,10 @@ def shard_key_of_row(state: ClusterState, definition: TableDefinition, values: P
 
 
 def all_shard_keys(state: ClusterState, definition: TableDefinition) -> list[int]:
-    """Return the shard keys of all shards of a table, across all its partitions."""
+    """Return the shard keys of all shards of a table, across all its partitions.
+
+    A shard key packs a partition's oid and a shard number. For an unpartitioned table it is the shard number.
+    """
     if not definition.partitioned_by:
         return list(range(definition.shards))
     partitions = partitions_of(state, definition.uuid).by_oid
@@ -275,7 +279,7 @@ def unknown_partition_error(table: RelationName, values: Sequence[str | None]) -
 
 
 def parse_key_string(text: str | None, data_type: DataType) -> Any:
-    """Convert a key string back to the SQL value of the given type."""
+    """Convert the string form of a partition or key value back to the SQL value of the type. None stays None."""
     if text is None:
         return None
     if data_type.is_integer or data_type.is_timestamp or data_type.kind == TypeKind.DATE:

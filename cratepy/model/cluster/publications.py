@@ -97,9 +97,9 @@ class PublishedTables(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_publishable(table: TableDefinition) -> bool:
-    """Return True if a subscriber can mirror the table.
+    """Return True if a subscriber can replicate the table.
 
-    BLOB tables, temporary tables and resize targets are excluded.
+    BLOB tables, temporary tables, resize targets and individual partitions are excluded.
     """
     return table.is_permanent and table.name.schema != BLOB_SCHEMA
 

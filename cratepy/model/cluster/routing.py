@@ -37,7 +37,10 @@ _VECTOR_ROWS_MIN: Final = 256
 
 
 def key_text(value: Any, data_type: DataType) -> str:
-    """Return a non-NULL key value as the string that a cast to text gives."""
+    """Return a non-NULL key value as the string that is used in row ids and for routing.
+
+    Booleans become ``t`` or ``f``, floats are formatted as in Java, and dates and timestamps stay epoch milliseconds.
+    """
     if isinstance(value, str):
         return value
     if isinstance(value, bool):
@@ -189,7 +192,10 @@ def _encode_counters(first: int, count: int) -> bytes:
 
 
 def routing_shards_of(shards: int) -> int:
-    """Return the default number of routing shards, which lets the shard count double up to 1,024, as in CrateDB."""
+    """Return the default number of routing shards: the hash slots that are divided among a table's shards.
+
+    As in CrateDB, it lets the shard count double up to 1,024, and at least once.
+    """
     bits = (shards - 1).bit_length()
     return shards << max(1, 10 - bits)
 
@@ -244,7 +250,7 @@ def routing_column(definition: TableDefinition) -> KeyColumn | None:
 def possible_shards(ids: Sequence[str], definition: TableDefinition) -> tuple[list[int], list[int]]:
     """Return the shards that may hold each id, as two parallel lists: indexes into ``ids``, and shard numbers.
 
-    If the table is not routed by ``_id``, each id is paired with every shard.
+    If the table is not routed by ``_id``, each id is paired with every shard. Partitions are not considered.
     """
     if routing_column(definition) is None:
         return list(range(len(ids))), shards_of(ids, definition).tolist()

@@ -95,7 +95,7 @@ class ShardRouting(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_def
 
     @property
     def opening(self) -> ShardCopy | None:
-        """The primary that is still initializing on its node, or None."""
+        """The primary that is assigned to a node and still initializing there, or None."""
         for copy in self.copies:
             if copy.is_primary and copy.state == "initializing" and copy.node_id is not None:
                 return copy

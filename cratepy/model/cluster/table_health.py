@@ -58,7 +58,8 @@ def tolerated_node_failures(state: ClusterState) -> int:
 def wanted_replicas(definition: TableDefinition, data_nodes: int) -> int:
     """Return the number of replicas that a table should have.
 
-    A range such as ``0-1`` is limited by the available data nodes.
+    A range such as ``0-1`` is limited by the available data nodes, but never falls below its lower end. A fixed number
+    is returned as it is.
     """
     low, separator, high = definition.replicas.partition("-")
     if not separator:

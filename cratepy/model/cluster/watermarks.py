@@ -26,7 +26,11 @@ _SIZE_BYTES: Final = {None: 1, "b": 1, "kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 
 
 
 def levels_reached(state: ClusterState, *, total: int, free: int) -> Iterator[str]:
-    """Yield the names of the watermarks that a disk exceeds, lowest first."""
+    """Yield the names of the watermarks that a disk exceeds, lowest first, or none if thresholds are disabled.
+
+    A watermark that is not configured counts only if both its default percentage is exceeded and the free bytes are
+    below its default minimum.
+    """
     if state.setting("cluster.routing.allocation.disk.threshold_enabled") is False:
         return
     for level, (name, percent, free_bytes_min) in LEVELS.items():

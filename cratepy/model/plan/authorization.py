@@ -206,7 +206,7 @@ def authorize_restored_table(
 def refuse_denied_name(access: Access, name: RelationName) -> None:
     """Raise MissingPrivilege if the user is denied AL or DDL on the name of a foreign or subscribed table.
 
-    For any other name, AL on the cluster is sufficient.
+    Only an explicit DENY counts. Otherwise AL on the cluster is sufficient, which the caller must check.
     """
     permissions: tuple[Permission, ...] = ("AL", "DDL")
     for permission in permissions:

@@ -98,7 +98,11 @@ class ForeignQuery(msgspec.Struct, frozen=True, kw_only=True, tag_field="$", tag
 
 
 def connection_options(options: Mapping[str, str]) -> dict[str, str]:
-    """Return a foreign server's options with its ``url`` expanded into host, port and so on. Raises SQLParseError."""
+    """Return a foreign server's options, plus the host, port and so on that its ``url`` holds.
+
+    Explicit options override the URL, and the port defaults to 5432. Raise SQLParseError for an invalid URL or port, or
+    a missing host.
+    """
     try:
         parts = urlsplit(options.get("url", "postgresql:").removeprefix("jdbc:"))
         named = {

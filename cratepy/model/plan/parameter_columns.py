@@ -59,7 +59,8 @@ def columns_of_rows(rows: Sequence[Sequence[Any]]) -> list[ParameterColumn]:
 def concat_column_chunks(chunks: Sequence[ParameterColumn]) -> ParameterColumn:
     """Concatenate the chunks of one parameter column.
 
-    The result is a NumPy array if some chunks are, all of one dtype, and the others have no NULL.
+    The result is a NumPy array if some chunks are, all of one dtype, and the others have no NULL. Otherwise it is an
+    Arrow array if some chunk is an Arrow string array, and else a list.
     """
     if len(chunks) == 1:
         return chunks[0]

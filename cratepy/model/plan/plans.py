@@ -72,7 +72,7 @@ class ShardSource(msgspec.Struct, frozen=True):
 
     @property
     def scanned_uuid(self) -> str:
-        """The uuid by which scans refer to this source: the table's, even for a partition."""
+        """The uuid by which scans refer to these shards: that of their table, even if they belong to a partition."""
         return self.part_of or self.table_uuid
 
 
@@ -125,9 +125,10 @@ class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only
 
 
 def direct_leaf(plan: Plan) -> KeyRead | RowCount | None:
-    """Return the single leaf of a query whose rows the handler node fetches itself (a read by key or a row count).
+    """Return the leaf of a query whose rows the handler node fetches itself: a read by key or a row count.
 
-    Returns None for any other plan.
+    The query must have one phase, with only projections, sorts and limits above that leaf. Return None for any other
+    plan.
     """
     if type(plan) is not QueryPlan or len(plan.phases) != 1:
         return None

@@ -50,7 +50,7 @@ def find_scanned_tables(plan: Plan) -> Iterator[tuple[str, str]]:
 def is_by_key(plan: Plan) -> bool:
     """Return True if the plan scans nothing because it only inserts values or accesses rows by key.
 
-    This check is cheaper than :func:`find_scanned_tables`.
+    A query with subplans never counts. This check is cheaper than :func:`find_scanned_tables`.
     """
     if type(plan) is InsertPlan:
         return plan.query is None

@@ -91,7 +91,10 @@ def child_expressions(expression: Expression) -> tuple[Expression, ...]:
 
 
 def _list_children(expression: Expression) -> tuple[Expression, ...]:
-    """Return the direct children of any kind of expression, without charging the compile budget."""
+    """Return the direct children of any kind of expression, without charging the compile budget.
+
+    The items of an IN list of literals are omitted.
+    """
     match expression:
         case Literal() | Column() | OuterColumn() | Parameter() | SubqueryValue():
             return ()
@@ -125,7 +128,10 @@ def _frame_offsets(window: Window) -> tuple[Expression, ...]:
 
 
 def map_child_expressions(expression: Expression, change: ExpressionMap) -> Expression:
-    """Apply ``change`` to each direct child of an expression. Return the same object if no child changes."""
+    """Apply ``change`` to each direct child of an expression. Return the same object if no child changes.
+
+    The items of an IN list of literals are skipped.
+    """
     before = child_expressions(expression)
     if not before:
         return expression
@@ -179,7 +185,10 @@ def _rebuild_window(window: Window, after: list[Expression]) -> Window:
 
 
 def transform(expression: Expression, change: ExpressionMap) -> Expression:
-    """Rewrite an expression bottom-up by applying ``change`` to every node."""
+    """Rewrite an expression bottom-up by applying ``change`` to each node.
+
+    The items of an IN list of literals are skipped.
+    """
     return change(map_child_expressions(expression, lambda part: transform(part, change)))
 
 
@@ -374,7 +383,10 @@ def map_all_expressions(relation: Relation, change: ExpressionMap) -> Relation:
 
 
 def _map_match(match: TextMatch, change: ExpressionMap) -> TextMatch:
-    """Return the full-text match with ``change`` applied to its query text, late options and late boosts."""
+    """Return the full-text match with ``change`` applied to its query text, options and boosts.
+
+    Only the options and boosts that are still expressions (``late_options`` and ``late_boosts``) are affected.
+    """
     text = change(match.text)
     if match.late_options or match.late_boosts:
         options = tuple((name, change(value)) for name, value in match.late_options)
@@ -400,7 +412,7 @@ def _map_scan(scan: Scan, change: ExpressionMap) -> Relation:
 
 
 def _replace_if_changed(relation: Relation, **values: object) -> Relation:
-    """Return the operator with these fields replaced, or the same object if they already have these values."""
+    """Return the operator with these fields replaced, or itself if they already hold these identical objects."""
     if all(getattr(relation, name) is value for name, value in values.items()):
         return relation
     return msgspec.structs.replace(relation, **values)
@@ -502,7 +514,7 @@ def outer_columns(relation: Relation) -> dict[int, OuterColumn]:
 
 
 def referenced_column_ids(relation: Relation) -> frozenset[int]:
-    """Return the ids of all columns that the tree's expressions refer to."""
+    """Return the ids of all columns that the tree's expressions refer to, excluding outer column references."""
     return column_ids(*_all_expressions(relation))
 
 

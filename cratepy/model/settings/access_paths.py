@@ -97,14 +97,16 @@ _FORMER_NAMES: Final = {"key_texts": AccessPath.PLAN_TEMPLATES}
 
 
 def is_open(path: AccessPath, settings: Mapping[str, SettingValue]) -> bool:
-    """Return True if a session with these settings may use the access path."""
+    """Return True unless the setting ``closed_access_paths`` disables this way of executing statements."""
     closed = settings.get(CLOSED_PATHS)
     return closed is None or path not in str(closed).split(", ")
 
 
 def close_inline_paths(settings: Mapping[str, SettingValue]) -> dict[str, SettingValue]:
-    """Return a copy of the settings that also closes the paths which evaluate expressions on the event loop or row by
-    row.
+    """Return a copy of the settings that also disables the access paths which evaluate expressions inline.
+
+    Those are the ways of executing a statement on the event loop or row by row. They are added to
+    ``closed_access_paths``.
     """
     paths = AccessPath.EVENT_LOOP, AccessPath.FEW_ROWS, AccessPath.SINGLE_WRITES, AccessPath.UNNESTED_ARRAYS
     return {**settings, CLOSED_PATHS: normalize_closed_paths(",".join((*paths, str(settings.get(CLOSED_PATHS, "")))))}

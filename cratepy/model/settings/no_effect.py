@@ -13,7 +13,11 @@ from cratepy.model.settings.table_settings import TABLE_PREFIXES, TABLE_SETTINGS
 
 
 def find_no_effect_warnings(given: Mapping[str, SettingValue], *, of_cluster: bool) -> tuple[str, ...]:
-    """Return a warning for each given setting that has no effect and is set to a value other than its default."""
+    """Return a warning for each given setting that has no effect and is set to a value other than its default.
+
+    An undeclared setting gets a warning too, unless it has a known prefix. ``of_cluster`` selects cluster settings
+    instead of table settings.
+    """
     declared, prefixes = (CLUSTER_SETTINGS, CLUSTER_PREFIXES) if of_cluster else (TABLE_SETTINGS, TABLE_PREFIXES)
 
     def is_ignored(name: str, value: SettingValue) -> bool:

@@ -122,7 +122,7 @@ _OPTIMIZER_RULES: Final = (
 
 
 def _declare_rule_setting(name: str) -> Setting:
-    """Return the declaration of the setting that enables one of CrateDB's optimizer rules."""
+    """Return the declaration of the setting for one of CrateDB's optimizer rules, which has no effect here."""
     words = "".join(word.capitalize() for word in name.split("_"))
     default = "false" if name == "equi_join_to_lookup_join" else "true"
     return _declare_without_effect(

@@ -23,7 +23,11 @@ _LONG_NUMBER: Final = re.compile(rb"[0-9.]{%d,}" % len(_LONGEST))
 
 
 def loads(data: bytes) -> Any:
-    """Parse a JSON text, keeping long numbers exact. Raise orjson.JSONDecodeError if it is invalid."""
+    """Parse a JSON request body, keeping long numbers exact. Raise orjson.JSONDecodeError if it is invalid.
+
+    A fraction that a float would change becomes a Decimal, except inside nested objects, where it is rounded to a
+    float.
+    """
     if _LONG_RUN not in data.translate(_DIGITS_ALIKE) or not any(map(_may_lose_digits, _LONG_NUMBER.findall(data))):
         return orjson.loads(data)
     try:

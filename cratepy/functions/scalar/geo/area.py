@@ -15,7 +15,10 @@ _DEGREES_PER_RADIAN: Final = 180 / math.pi
 
 
 def area(shape: dict[str, Any]) -> float:
-    """Return the area of a GeoJSON shape on the sphere in square degrees. Points and lines have area 0."""
+    """Estimate the area of a GeoJSON shape on the sphere in square degrees. Points and lines have area 0.
+
+    The spherical area of the bounding box is scaled by the share of that box that the shape fills in the plane.
+    """
     if shape["type"].lower() == "geometrycollection":
         return math.fsum(area(part) for part in shape["geometries"])
     polygons = [coordinates for kind, coordinates in simple_shapes(shape) if kind == "polygon"]

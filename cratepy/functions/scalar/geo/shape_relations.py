@@ -78,7 +78,10 @@ class Planar:
         return shapely.STRtree(shapely.linestrings(numpy.concatenate(ends)))
 
     def intersects(self, other: Planar) -> bool:
-        """Return True if the two shapes share at least one point."""
+        """Return True if the two shapes share at least one point.
+
+        Raise SQLParseError if they have too many edges that may cross.
+        """
         _check_crossings(self, other)
         small, large = sorted((self, other), key=lambda shape: shape.edge_count)
         if not small._parts:
@@ -90,7 +93,10 @@ class Planar:
             return any(index.query(chunk, predicate="intersects").size for chunk in chunks)
 
     def covers(self, inner: Planar) -> bool:
-        """Return True if every point of ``inner`` belongs to this shape."""
+        """Return True if every point of ``inner`` belongs to this shape, including its boundary.
+
+        Raise SQLParseError if the shapes are too large to be compared or one is invalid.
+        """
         if inner._points and not self.covered_points(*numpy.transpose(inner._points)).all():
             return False
         if not inner.edge_count or not self.edge_count:

@@ -148,7 +148,7 @@ def _date_format_row(*arguments: Any) -> str:
 
 
 def _fraction(digits: int) -> Callable[[TimestampFields], str]:
-    """Return a formatter for the first ``digits`` digits of the fraction of a second."""
+    """Return a formatter for the fraction of a second, cut to ``digits`` digits and without leading zeros."""
     return lambda m: str(m.micros // 10 ** (6 - digits))
 
 
@@ -269,14 +269,20 @@ _CLOCK: Final = {
 
 
 def _date_format_kernel(values: Any, pattern: str = _DEFAULT_FORMAT, zone: str | None = None) -> Any:
-    """Apply date_format to a NumPy array of timestamps."""
+    """Apply date_format to a NumPy array of timestamps, in the time zone ``zone`` if one is given.
+
+    Return None to leave them to the row function if the pattern is too long or has no specifiers.
+    """
     if zone is not None:
         values = shift_timestamps(values, partial(to_local, zone=time_zone(zone, "invalid time zone value '{}'")))
     return format_timestamps(values, pattern, _SPECIFIER, lambda part: _CLOCK.get(part[0], DAY), date_format)
 
 
 def _to_char_kernel(values: Any, pattern: str) -> Any:
-    """Apply to_char to a NumPy array of timestamps."""
+    """Apply to_char to a NumPy array of timestamps.
+
+    Return None to leave them to the row function if the pattern is too long or has no template elements.
+    """
     return format_timestamps(
         values, pattern, _TEMPLATE, lambda part: _CLOCK.get(part[2], DAY), lambda part, at: to_char(at, part)
     )

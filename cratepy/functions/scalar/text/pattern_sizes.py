@@ -32,7 +32,10 @@ class PatternCache(Generic[_Pattern]):
         self.get: Callable[[Hashable], _Pattern | None] = self._patterns.get
 
     def add(self, key: Hashable, pattern: _Pattern, items: int) -> _Pattern:
-        """Cache the pattern and return it."""
+        """Cache the pattern and return it. ``items`` is its size.
+
+        If the cache is over its size limit, all other patterns are dropped first.
+        """
         if self._items > limits.PATTERN_CACHE_ITEMS_MAX:
             self._patterns.clear()
             self._items = 0
@@ -42,7 +45,10 @@ class PatternCache(Generic[_Pattern]):
 
 
 def compile_bounded(pattern: str, options: int = 0) -> tuple[regex.Pattern[str], int]:
-    """Return the compiled pattern and the number of its items. Raises ``regex.error``, also if it is too large."""
+    """Compile a regular expression, and return it with its size in items once repetitions are expanded.
+
+    For a pattern without ``{`` or ``+`` the size is its length. Raise ``regex.error`` if it is invalid or too large.
+    """
     try:
         items = _count_items(_parse(pattern, options)) if "{" in pattern or "+" in pattern else len(pattern)
         if items > max(limits.REGEX_EXPANDED_ITEMS_MAX, 2 * len(pattern)):

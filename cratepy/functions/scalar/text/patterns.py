@@ -201,7 +201,7 @@ _NESTED_REPETITION: Final = re.compile(r"[*+}][^()]*\)[*+{]")
 
 
 def _matches(text: str, pattern: str) -> bool:
-    """Return True if the regular expression matches the whole text."""
+    """Return True if the regular expression matches the whole text. A dot also matches a newline."""
     if _NESTED_REPETITION.search(pattern):
         found = match_with_re2(text, pattern, ignores_case=False)
         if found is not None:
@@ -210,7 +210,7 @@ def _matches(text: str, pattern: str) -> bool:
 
 
 def _matches_ignoring_case(text: str, pattern: str) -> bool:
-    """Return True if the regular expression matches the whole text, ignoring case."""
+    """Return True if the regular expression matches the whole text, ignoring case. A dot matches no newline."""
     if _NESTED_REPETITION.search(pattern):
         found = match_with_re2(text, pattern, ignores_case=True)
         if found is not None:
@@ -265,7 +265,8 @@ _short_replacement = functools.lru_cache(maxsize=_PATTERNS_CACHED)(_parse_replac
 def regexp_replace(text: str, pattern: str, written: str, flags: str = "") -> str:
     """Replace the first match in the string, or all matches with flag ``g``.
 
-    Raise SQLParseError for an invalid argument.
+    ``written`` is the replacement in Java's syntax, with ``$1`` or ``${name}`` for groups. Raise SQLParseError for an
+    invalid argument, or if the time or size limit is exceeded.
     """
     expression = compile_regex(pattern, flags)
     parts: tuple[str | tuple[int | str], ...] | None = None
@@ -303,7 +304,11 @@ def _regexp_count(text: str, pattern: str, start: int = 1, flags: str = "") -> i
 def _regexp_instr(
     text: str, pattern: str, start: int = 1, nth: int = 1, end: int = 0, flags: str = "", group: int = 0
 ) -> int:
-    """Return the 1-based position at or, if ``end`` is set, after the nth match. 0 means no match."""
+    """Return the 1-based position at which the nth match starts or, if ``end`` is set, the position after it.
+
+    The search begins at the 1-based ``start``. A ``group`` above 0 selects that capture group of the match. Return 0 if
+    there is no such match or group.
+    """
     for name, number in (("start", start), ("N", nth)):
         if number < 1:
             raise SQLParseError(f"{name} must be >= 1")
@@ -318,8 +323,9 @@ def _regexp_instr(
 
 
 def regexp_matches(text: str, pattern: str, flags: str = "") -> list[list[str | None]]:
-    """Return the rows of the ``regexp_matches`` table function: each match's groups, or the whole match
-    if it has none.
+    """Return the rows of ``regexp_matches``: one for the first match, or with flag ``g`` one for each match.
+
+    A row holds the match's groups, or the whole match if the pattern has none.
     """
     found = _find_matches(pattern, flags, text, count=None if "g" in flags else 1)
     # Groups inside of look-arounds may overlap, so the rows can hold far more than the text.
@@ -346,7 +352,8 @@ def _quantified_like(
 def expand_quantified_like(call: Call) -> list[Call] | None:
     """Expand a call such as ``column LIKE ANY (['a%', 'b%'])`` into one test per pattern.
 
-    Return None for other calls.
+    The caller combines the tests. Return None for other calls, if there are no or too many patterns, or if one is NULL,
+    too long or ends in a backslash.
     """
     match _QUANTIFIED_LIKE.fullmatch(call.function), call.arguments:
         case re.Match() as name, (Column() as column, Literal(list() as patterns)) if (

@@ -90,6 +90,7 @@ def _repeat(text: str, count: int) -> str:
 
 
 def _replace(text: str, old: str, new: str) -> str:
+    """Replace every occurrence of ``old`` with ``new``. An empty ``old`` leaves the text unchanged."""
     return text.replace(old, new) if old else text
 
 
@@ -166,7 +167,10 @@ ENCODERS: Final[dict[str, Callable[[bytes], str]]] = {
 
 
 def _encode(text: str, form: str) -> str:
-    """Encode a binary string in the format ``form``: hex, base64 or escape."""
+    """Encode a binary string in the format ``form``: hex, base64 or escape.
+
+    A string with a backslash-x prefix is read as hexadecimal bytes, and any other as UTF-8.
+    """
     data = _bytes_of(text)
     if form not in ENCODERS:
         raise SQLParseError(f"Encoding format '{form}' is not supported")
@@ -332,7 +336,10 @@ def _as_view(sql: str) -> str:
 
 
 def _substring_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
-    """Return the engine SQL template of ``substring`` by position, or None for the pattern form."""
+    """Return the engine SQL template of ``substring`` by position, or None for the pattern form.
+
+    A start below 1 counts as 1.
+    """
     if arguments[1].kind == TypeKind.TEXT:
         return None
     length = ", {2}" if len(arguments) == 3 else ""
