@@ -151,9 +151,10 @@ def load_config(
     data: Path | None = None,
     environment: Mapping[str, str] | None = None,
 ) -> NodeConfig:
-    """Return the node settings from a YAML file and ``key=value`` overrides.
+    """Return the node settings from a YAML file and ``key=value`` overrides, which take precedence.
 
-    Raises ConfigError, with the name of the setting, if one is unknown or invalid.
+    ``data`` overrides ``path.data``. ``environment`` replaces ``os.environ`` for the ``${NAME}`` variables in the file.
+    Raise ConfigError, with the name of the setting, if one is unknown or invalid.
     """
     given: dict[str, Any] = {}
     if file is not None:
@@ -297,7 +298,7 @@ def _parse_paths(name: str, value: Any) -> tuple[Path, ...]:
 
 
 def _parse_host(name: str, value: Any) -> str:
-    """Parse a bind address, translating ``_local_``, ``_site_`` and ``_global_`` to IP addresses."""
+    """Parse a bind address, translating ``_local_`` to 127.0.0.1, and ``_site_`` and ``_global_`` to 0.0.0.0."""
     host = _parse_text(name, value)
     return {"_local_": "127.0.0.1", "_site_": "0.0.0.0", "_global_": "0.0.0.0"}.get(host, host)
 

@@ -98,9 +98,17 @@ class Saver(Protocol):
     """The interface of :class:`cratepy.cluster.state.state_saver.StateSaver` that the driver uses."""
 
     @property
-    def state(self) -> ClusterState: ...
-    def save(self, term: int, state: ClusterState, change: StateDiff | None, done: Done) -> None: ...
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None: ...
+    def state(self) -> ClusterState:
+        """The most recently saved cluster state."""
+
+    def save(self, term: int, state: ClusterState, change: StateDiff | None, done: Done) -> None:
+        """Start writing the term and state, and call ``done`` with None once they are durable, or with the error.
+
+        ``change`` is the diff from the last saved state, if the caller has it.
+        """
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Carry out the writes that ``save`` starts, until cancelled."""
 
 
 class Driver:
@@ -176,7 +184,11 @@ class Driver:
         self._advance()
 
     def _on_packet(self, source: str, packet: Packet) -> None:
-        """Post a received packet to the coordinator, or hold it until this node is connected to the sender."""
+        """Post a received packet to the coordinator, or hold it until this node is connected to the sender.
+
+        The node that a join or a publication describes as its sender is passed to discovery. The packet is dropped if
+        too many are held already, or if it is a join of a node whose id another live process has.
+        """
         arrived = QueuedPacket(source, packet)
         if isinstance(packet, Join | JoinRequest):
             if self._is_duplicate_of_live_node(packet.node):

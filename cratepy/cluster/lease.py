@@ -33,13 +33,14 @@ class Lease:
         self.until = -math.inf
 
     def record_check(self, node_id: str, now: float) -> None:
-        """Record that a check is being sent to the node."""
+        """Record when a check is sent to the node, unless an earlier check is still unanswered."""
         self._check_sent_at.setdefault(node_id, now)
 
     def record_reply(self, node_id: str, *, age_s: float = 0.0) -> None:
-        """Record a positive reply from the node.
+        """Record that the node recognized this one when the oldest unanswered check was sent, if there is one.
 
-        For a master, ``age_s`` is the time since a majority last confirmed it as master.
+        If the reply comes from the master, ``age_s`` is the time since a majority last confirmed it as master, and the
+        recorded time is that much earlier.
         """
         asked = self._check_sent_at.pop(node_id, None)
         if asked is not None:
@@ -51,9 +52,10 @@ class Lease:
         self._confirmed_at.pop(node_id, None)
 
     def renew(self, leader_id: str | None, configs: Iterable[tuple[str, ...]]) -> None:
-        """Recompute when the lease expires.
+        """Recompute when the lease expires from the replies recorded so far. This may shorten it.
 
-        ``configs`` are the voting configurations; a master needs a majority of each.
+        A ``leader_id`` of None means that there is no master, and ends the lease. ``configs`` are the voting
+        configurations; a master needs a majority of each.
         """
         if leader_id is None:
             self.until = -math.inf

@@ -238,7 +238,11 @@ class MasterRequests:
         return reply
 
     async def _on_submit(self, _: str, change: Change) -> SubmitReply:
-        """Handle a submitted change as master and return its outcome. Raise the CrateError that it is rejected with."""
+        """Handle a submitted change as master and return its outcome.
+
+        An empty reply means that the change was not attempted, because this node is not, or no longer, master. Raise
+        the CrateError that the change is rejected with.
+        """
         if not self._is_leader():
             return SubmitReply()
         self._last_ticket += 1

@@ -34,7 +34,8 @@ class MissingNodeTracker:
     def apply(self, old: ClusterState, new: ClusterState) -> None:
         """Record the nodes that have left between two states, and forget those that have returned or been replaced.
 
-        A joining node replaces the departed node with its id, or else with its name, or else the oldest with its roles.
+        Decommissioned nodes are not recorded. A joining node replaces the departed node with its id, or else with its
+        name, or else the oldest with its roles.
         """
         if new.nodes is old.nodes:
             return

@@ -353,7 +353,7 @@ class ClusterService:
     # --- from the driver ---------------------------------------------------------------------------------------------
 
     def _apply(self, state: ClusterState) -> None:
-        """Run the appliers for a committed state and make it visible."""
+        """Make a committed state visible, first running the appliers if its version is new to this node."""
         old = self._state
         assert state.version >= old.version
         visible = state if self._master.id is not None else replace(state, master_id=None)
@@ -424,7 +424,10 @@ class ClusterService:
 
     @property
     def may_read_by_key(self) -> bool:
-        """True if local primaries that have replicas may serve reads by key now. Safe on any thread."""
+        """True if this node has a lease, or has no master and is configured to allow stale reads.
+
+        Only then may local primaries that have replicas serve reads by key. Safe on any thread.
+        """
         return self.has_lease or self._allows_stale_reads
 
     async def wait_lease(self) -> None:

@@ -35,7 +35,7 @@ _OBJECT_BYTES: Final = 40
 def batch_bytes(batch: pa.RecordBatch) -> int:
     """Return the number of bytes that the batch's rows refer to, excluding unused parts of shared buffers.
 
-    For a small batch, return the total size of its buffers instead.
+    If the batch's buffers are small, return their total size instead, however many rows share those bytes.
     """
     held: int = batch.get_total_buffer_size()
     if held <= _SMALL_BYTES:
@@ -192,7 +192,11 @@ def array_bytes(array: pa.Array) -> int:
 
 
 def _compact_array(array: pa.Array) -> pa.Array:
-    """Copy a view array, or a list of views, if its buffers hold many bytes that its rows do not refer to."""
+    """Return a compact copy of a view array whose buffers hold many bytes that its rows do not refer to.
+
+    A list of views is trimmed to the elements that its rows refer to, which are then compacted in the same way. Any
+    other array is returned unchanged.
+    """
     data_type = array.type
     if not _has_views(data_type):
         return array

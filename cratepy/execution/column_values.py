@@ -105,7 +105,10 @@ def exact_types(kind: TypeKind) -> Set[type]:
 
 
 def all_exact(values: Sequence[Any], kind: TypeKind) -> bool:
-    """Return True if all the raw values have Python types that are valid for the type kind without conversion."""
+    """Return True if all the values have Python types that are valid for the type kind without conversion.
+
+    The result is always False for REAL, and for a kind that has no such types.
+    """
     exact = _EXACT.get(kind)
     return exact is not None and kind != TypeKind.REAL and set(map(type, values)) <= exact
 
@@ -188,7 +191,7 @@ def raw_type(value: Any) -> DataType:
 def value_converter(data_type: DataType) -> ValueConverter | None:
     """Return a function that converts one SQL value to the value that a column of this type would store.
 
-    Return None if the type is supported only on the columnar path.
+    Return None if there is no such function for the type, so that its values must be converted as a whole Arrow column.
     """
     kind, element = data_type.kind, data_type.element
     if kind == TypeKind.DATE:
@@ -215,7 +218,7 @@ def _check_integer(low: int, high: int, value: Any) -> int:
 
 
 def _convert_date(value: Any) -> int:
-    """Round a timestamp in ticks down to the start of its day, and check that it is a valid date."""
+    """Round an integer timestamp down to the start of its day, and check that it is a valid date."""
     return checked_date(_check_integer(*INTEGER_RANGES[TypeKind.DATE], value) // TICKS_PER_DAY * TICKS_PER_DAY)
 
 
@@ -286,9 +289,10 @@ def column_of_values(values: list[Any], data_type: DataType) -> pa.Array:
 
 
 def column_of_raw_values(values: ParameterColumn, data_type: DataType, errors: dict[int, CrateError]) -> pa.Array:
-    """Convert raw values to a stored array of the type.
+    """Convert Python, NumPy or Arrow values of unchecked types to an Arrow array in the type's storage form.
 
-    Rows that cannot be converted are NULL and are added to ``errors``.
+    Rows that cannot be converted are NULL, and their errors are added to ``errors`` by row number. An Arrow array given
+    for a TEXT column is returned unchanged.
     """
     if isinstance(values, np.ndarray):
         numbers = _from_numpy(values, data_type)

@@ -158,8 +158,10 @@ def _apply_membership_to_shard(routing: ShardRouting, gone: set[str], fresh: set
 
 
 def _apply_membership_to_copy(copy: ShardCopy, gone: set[str], fresh: set[str]) -> ShardCopy:
-    """Return the copy unassigned if its node has left, or with its failure count reset if its last
-    node has rejoined.
+    """Return the copy unassigned if its node is in ``gone``, the nodes that have left.
+
+    A copy that is already unassigned has its failure count reset if its last node is in ``fresh``, the nodes that have
+    just joined.
     """
     if copy.node_id is not None and copy.node_id in gone:
         return replace(
@@ -241,7 +243,8 @@ def build_placement(
 ) -> Placement:
     """Return the `Placement` that says which nodes may hold copies of the table, and ranks those nodes.
 
-    ``in_table`` counts the table's copies per node. Pass it if the counts will grow while copies are being assigned.
+    Nodes in ``avoided`` rank last. ``in_table`` counts the table's copies per node. Pass it if the counts will grow
+    while copies are being assigned.
     """
     counts, settings = deciders.counts, table.definition.settings
     in_table = Counter(nodes_of(table)) if in_table is None else in_table
@@ -260,8 +263,9 @@ def build_placement(
 def _reroute_table(
     table: TableState, state: ClusterState, deciders: Deciders, counts: Counter[str], avoided: Collection[str]
 ) -> TableState:
-    """Return the table with its unassigned copies assigned where possible, and add the new assignments
-    to ``counts``.
+    """Return the table with the wanted number of replicas, and its unassigned copies assigned where possible.
+
+    The new assignments are added to ``counts``, the number of copies per node. Nodes in ``avoided`` rank last.
     """
     in_table = Counter(nodes_of(table))
     place = build_placement(table, state, deciders, in_table, avoided)
@@ -332,7 +336,8 @@ def fail_shard(
 ) -> ClusterState:
     """Unassign a shard copy that its node cannot use, and return the rerouted state.
 
-    The copy stays in the in-sync set, because it may hold the only remaining data.
+    The copy stays in the in-sync set, because it may hold the only remaining data. The failure is ignored if the shard
+    is unknown or ``term`` is not its current primary term.
     """
     table = state.tables.get(table_uuid)
     if table is None or not 0 <= shard < len(table.routing):

@@ -42,7 +42,11 @@ IsHopeless = Callable[[CopyMove], bool]
 
 
 def next_moves(state: ClusterState, is_hopeless: IsHopeless = lambda _: False) -> list[CopyMove]:
-    """Return the relocations to start now, up to the concurrency limit minus those already in progress."""
+    """Return the relocations to start now, up to the concurrency limit minus those already in progress.
+
+    Copies that must leave their nodes come first, then moves that improve the balance. Moves for which ``is_hopeless``
+    returns True are skipped.
+    """
     settings = {**state.settings_persistent, **state.settings_transient}
     under_way = sum(
         bool(copy.replaces) for table in state.tables.values() for routing in table.routing for copy in routing.copies
@@ -91,7 +95,10 @@ class DrainStatus:
 
 
 def get_drain_status(state: ClusterState, node_id: str) -> DrainStatus:
-    """Return the shards that the node still has to hand over if it is decommissioned, whether or not that has begun."""
+    """Return the shards that the node must hand over to be decommissioned, and those that no node can take.
+
+    The result is the same whether or not decommissioning has begun.
+    """
     retired = tuple(sorted({*state.coordination.retired, node_id}))
     state = replace(state, coordination=replace(state.coordination, retired=retired))
     counts = shard_counts(state)

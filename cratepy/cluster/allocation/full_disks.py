@@ -76,7 +76,7 @@ def _unblock_tables(state: ClusterState, uuids: Iterable[str]) -> ClusterState:
 
 
 def _is_on_full_disk(state: ClusterState, table: TableState) -> bool:
-    """Return True if a copy of the table is on a node whose disk is above the high watermark."""
+    """Return True if a copy of the table is on a node whose disk is above the high or flood-stage watermark."""
     return any(state.full_disks.get(node_id) in ("high", _FLOOD) for node_id in _nodes_of(table))
 
 

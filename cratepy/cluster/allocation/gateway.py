@@ -40,8 +40,10 @@ class Gateway:
         self._is_open = True
 
     def is_open(self, nodes: Collection[NodeInfo], now: float) -> bool:
-        """Return True if the wait for missing nodes is over, because the expected nodes have joined or
-        the time is up.
+        """Return True if the wait for missing nodes is over, and remember that for all later calls.
+
+        The wait ends when the configured minimum of nodes is present and either all expected nodes have joined or the
+        time is up. The time counts from the call that first saw that minimum, and restarts if the count falls below it.
         """
         options = self._options
         data_nodes = sum(1 for node in nodes if node.is_data)

@@ -73,7 +73,8 @@ class Placement:
     def choose_node(self, copies: Sequence[ShardCopy], copy: ShardCopy, *, is_moving: bool = False) -> str | None:
         """Return the best node for ``copy``, one of the shard's ``copies``, or None if no node is allowed.
 
-        The node that last held the copy is chosen only if there is no other.
+        The node that last held the copy is chosen only if there is no other. With ``is_moving``, choose the target of a
+        relocation, for which ``routing.allocation.enable`` is not checked.
         """
         deciders, moving = self.deciders, copy if is_moving else None
         if not is_moving and deciders.reason_allocation_disabled(is_primary=copy.is_primary) is not None:
@@ -112,8 +113,10 @@ def allocate_copies(routing: ShardRouting, replicas: int, place: Placement) -> S
 
 
 def _adjust_replica_count(routing: ShardRouting, replicas: int, place: Placement) -> ShardRouting:
-    """Return the routing with replicas added or removed so that there are ``replicas`` of them, not counting
-    relocations.
+    """Return the routing with replicas added or removed so that there are ``replicas`` of them.
+
+    The extra copies of relocations are not counted. Nothing is removed while the primary is unassigned and a replica
+    has an allocation id, because that replica may have to be promoted.
     """
     primary, *others = (copy for copy in routing.copies if not copy.is_extra)
     extra = [copy for copy in routing.copies if copy.is_extra]
@@ -194,9 +197,10 @@ def lacks_primary(routing: ShardRouting) -> bool:
 
 
 def with_found_copy(routing: ShardRouting, allocation_id: str, *, node_id: str) -> ShardRouting:
-    """Return the routing of a shard without a primary, knowing that the node has this copy on its disk.
+    """Return the routing with the node recorded as the place where this copy was found on disk.
 
-    The in-sync set does not change. The copy replaces an outdated one on the same node: the node reports its best.
+    The routing is unchanged unless the shard has lost its primary and no node is known for the copy. The in-sync set
+    does not change. The copy replaces an outdated one on the same node, because a node reports its best copy.
     """
     if not lacks_primary(routing):
         return routing
@@ -269,7 +273,8 @@ def _assign_replicas(routing: ShardRouting, place: Placement) -> ShardRouting:
 def start_copy(routing: ShardRouting, started: StartedCopy) -> ShardRouting:
     """Return the routing with the reported copy started and in sync.
 
-    The report is ignored unless the copy is initializing under the reported term.
+    The report is ignored unless the copy is initializing under the reported term and allocation attempt. If the copy is
+    the target of a relocation, it replaces its source, and becomes the primary if the source was.
     """
     for index, copy in enumerate(routing.copies):
         if copy.allocation_id != started.allocation_id:

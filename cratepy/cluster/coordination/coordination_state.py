@@ -137,9 +137,9 @@ class CoordinationState:
         self.publish_votes = set()
 
     def publish_request(self, state: ClusterState) -> None:
-        """Accept a state published by the master of the current term, or raise Rejected.
+        """Accept a state published by the master of the current term. The caller must persist it before replying.
 
-        The caller must persist it before replying.
+        Raise Rejected if it is of another term or cluster, or is not newer than the accepted state.
         """
         now, new = self.accepted.coordination, state.coordination
         if new.term != self.term or (new.term == now.term and state.version <= self.accepted.version):
@@ -149,14 +149,22 @@ class CoordinationState:
         self.accepted = state
 
     def publish_response(self, source: str, *, term: int, version: int) -> bool:
-        """Record that a node accepted the current publication, and return True once a quorum has, which commits it."""
+        """Record that a node accepted the current publication, and return True once a quorum has.
+
+        The caller may then commit the state. Raise Rejected if this node has not won the election, or ``term`` and
+        ``version`` are not those being published.
+        """
         if not self.has_won or term != self.term or version != self.published_version:
             raise Rejected
         self.publish_votes.add(source)
         return self.is_publish_quorum(self.publish_votes)
 
     def commit(self, *, term: int, version: int) -> bool:
-        """Mark the accepted state as committed. Return True if that changed it, so that it must be persisted again."""
+        """Mark the accepted state's voting configuration and cluster uuid as committed.
+
+        Return True if that changed the state, so that it must be persisted again. Raise Rejected unless ``term`` is the
+        current term, and ``term`` and ``version`` are those of the accepted state.
+        """
         now = self.accepted.coordination
         if term != self.term or (term, version) != self.accepted_at:
             raise Rejected
@@ -186,9 +194,11 @@ def choose_voting_config(
     retired: Collection[str] = (),
     may_shrink: bool = True,
 ) -> tuple[str, ...]:
-    """Return the voting configuration for these live nodes: of odd size, and never below three once it has had three.
+    """Return the voting configuration for these live nodes, normally of odd size.
 
-    It prefers the master, then live nodes, then current members, then lower ids, and excludes ``retired`` nodes.
+    It prefers the master, then live nodes, then current members, then lower ids, and excludes ``retired`` nodes. Once
+    it has three members, it falls below three only if too few nodes remain that are not retired.
+
     ``current`` is returned if the live nodes would have no quorum in the new configuration. Unless ``may_shrink`` is
     set, it keeps its size when nodes leave (CrateDB: Reconfigurator, ``cluster.auto_shrink_voting_configuration``).
     """

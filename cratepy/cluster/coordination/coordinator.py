@@ -618,7 +618,10 @@ class Coordinator:
             self._check_leader()
 
     def _on_follower_check(self, source: str, term: int) -> None:
-        """Answer a master's liveness check. A healthy candidate with no state of that term starts to follow it."""
+        """Answer a master's liveness check, first moving to its term if that is newer.
+
+        A healthy candidate that has accepted no state of that term starts to follow the sender.
+        """
         self._ensure_term_at_least(source, term)
         is_ok = term == self.coordination_state.term and self._problem is None
         if is_ok and self.mode is not Mode.FOLLOWER:

@@ -90,7 +90,10 @@ class ChangeDeduplicator:
                 del self._outcomes[next(iter(self._outcomes))]
 
     def record_applied(self, state: ClusterState) -> ClusterState:
-        """Return the state with the ids of this batch's changes recorded in ``done``, under the next version."""
+        """Return the state with the ids of this batch's changes recorded in ``done``, under the next version.
+
+        The state's own version does not change. Only the last ``limits.DONE_CHANGES_MAX`` entries are kept.
+        """
         done = self._base.done
         if done and not self._new:
             return state

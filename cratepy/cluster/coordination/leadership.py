@@ -169,10 +169,11 @@ class Leadership:
         self._queue.append(CommandTask(ticket, change))
 
     def process_queue(self) -> bool:
-        """Process a batch of queued tasks and publish the resulting state, unless a publication is in flight or is
-        being delayed.
+        """Process a batch of queued tasks and publish the resulting state.
 
-        Return True if a publication was started, or if the batch changed nothing and more tasks are queued.
+        Do nothing while a publication is in flight or is being delayed. If the batch needs no publication, answer its
+        commands at once. Return True if a publication was attempted, or if the batch changed nothing and more tasks are
+        queued.
         """
         if self.publication is not None or not (self._queue or self._may_reconfigure):
             return False
@@ -289,9 +290,9 @@ class Leadership:
         )
 
     def choose_successor(self) -> str | None:
-        """Return the best node to be the next master: the voter that has applied the newest state.
+        """Return the id of the best next master: the other voter that has applied the newest state.
 
-        Return None if there is none.
+        Only current followers that are not being decommissioned qualify. Return None if there is none.
         """
         coordination = self._kernel.accepted.coordination
         voters = [n for n in coordination.accepted_config if n in self._failures and n not in coordination.retired]
@@ -342,7 +343,10 @@ class Leadership:
             self._outbox.cancel_timer(f"{name}:{node_id}")
 
     def on_published(self, source: str, answer: Published) -> None:
-        """Handle a follower's acceptance of a published state."""
+        """Count a follower's acceptance of a published state, and any vote attached to it.
+
+        Commit the state if that makes a quorum. If it is already committed, send the follower the commit.
+        """
         publication = self.publication
         if publication is not None and publication.at == (answer.term, answer.version):
             self._count_vote(answer, source)
@@ -379,7 +383,10 @@ class Leadership:
         self._outbox.set_timer("apply_grace", self._settings.apply_grace_s)
 
     def on_rejected(self, source: str, answer: PublishRejected) -> None:
-        """Handle a node's rejection of a published state."""
+        """Record that a node rejected the current publication, and fail that if a quorum is now impossible.
+
+        A rejection of any other state is ignored.
+        """
         publication = self.publication
         if publication is not None and publication.at == (answer.term, answer.version):
             publication.failed.add(source)

@@ -22,6 +22,7 @@ class Outbox:
         self._effects.append(effect)
 
     def send(self, target: str, message: Message) -> None:
+        """Queue an effect that tells the driver to send the message to the node ``target``."""
         self._effects.append(Send(target, message))
 
     def set_timer(self, name: str, delay_s: float) -> None:

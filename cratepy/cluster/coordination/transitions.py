@@ -64,6 +64,7 @@ _ALLOWED: Final = frozenset((transition.source, transition.target) for transitio
 
 
 def is_allowed(source: Mode, target: Mode) -> bool:
+    """Return True if the coordinator may change from mode ``source`` to mode ``target``."""
     return (source, target) in _ALLOWED
 
 

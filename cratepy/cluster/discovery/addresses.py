@@ -16,7 +16,7 @@ _HOST: Final = re.compile(r"[^\s\x00-\x20\x7f/]{1,255}")
 def parse_address(text: str) -> Address:
     """Parse ``host``, ``host:port``, ``[v6]`` or ``[v6]:port`` into a host and port.
 
-    Raise ValueError if it is malformed.
+    The port defaults to ``DEFAULT_PORT``. Raise ValueError if the text is malformed.
     """
     text = text.strip()
     if text.startswith("["):

@@ -74,9 +74,10 @@ def matches_node(entry: str, node: NodeInfo) -> bool:
 def bootstrap_config(
     initial: Sequence[str], *, me: NodeInfo, known: Iterable[NodeInfo], wait_for_all: bool
 ) -> tuple[str, ...] | None:
-    """Return the first voting configuration, or None if this node must keep waiting or is not itself among ``initial``.
+    """Return the first voting configuration, or None if this node must wait or is not among ``initial``.
 
-    With ``wait_for_all``, every node named in ``initial`` must be known; otherwise a majority is enough.
+    With ``wait_for_all``, every node named in ``initial`` must be known. Otherwise a majority is enough, and each
+    missing node gets a placeholder id.
     """
     nodes = [me, *(node for node in known if node.id != me.id and node.is_master_eligible)]
     found: dict[str, str] = {}
@@ -230,7 +231,11 @@ class Discovery:
         return PeersReply((self._me, *nodes), self._master_id(), self._cluster_uuid())
 
     def _start_probing(self, address: Address) -> None:
-        """Start a task that probes the address, unless it has one, is this node's own, or the peer limit is reached."""
+        """Start a task that probes the address repeatedly.
+
+        Do nothing if the address already has such a task or is this node's own, if the peer limit is reached, or if
+        discovery is not running yet.
+        """
         if self._nursery is not None and address not in self._probed and len(self._probed) < limits.DISCOVERY_PEERS_MAX:
             if address != (self._me.host, self._me.transport_port):
                 self._probed.add(address)

@@ -46,9 +46,10 @@ class _Provider:
         self.problem: str | None = None
 
     async def addresses(self) -> Sequence[Address]:
-        """Return the provider's addresses, querying it if a query is due.
+        """Return the provider's valid addresses, querying it if a query is due and using the last result if not.
 
-        Errors are stored in :attr:`problem` and never raised.
+        Errors are stored in :attr:`problem` and never raised. After an error, a remote provider returns its last result
+        and a local one returns no addresses.
         """
         if trio.current_time() < self._ask_at:
             return self._answer

@@ -30,11 +30,10 @@ from cratepy.types.data_types import DataType, Field, array_of
 
 
 def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists: str) -> ClusterState:
-    """Return the state with the catalog objects added, and with the labels of enum types updated wherever the types are
-    used.
+    """Return the state with the catalog objects added, and the labels of enum types updated wherever used.
 
     ``if_exists`` says what happens to an object that already exists: "fail" raises, "replace" overwrites it, and
-    anything else keeps it.
+    anything else keeps it. A foreign table never replaces a relation of the same name.
     """
     made = dict(state.objects)
     for new in objects:

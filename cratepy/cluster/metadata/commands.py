@@ -303,7 +303,10 @@ def _drop_analyzer(state: ClusterState, command: DropAnalyzer) -> ClusterState:
 
 
 def _set_cluster_settings(state: ClusterState, command: SetClusterSettings) -> ClusterState:
-    """Return the state with persistent or transient settings changed. A value of None resets a setting."""
+    """Return the state with persistent or transient settings changed.
+
+    A value of None resets a setting. In a transient command it removes the persistent value as well.
+    """
     if command.is_persistent:
         persistent = table_commands.merge_settings(state.settings_persistent, command.settings)
         return state if persistent == state.settings_persistent else replace(state, settings_persistent=persistent)

@@ -30,9 +30,10 @@ replace = msgspec.structs.replace
 
 
 def begin_resize(state: ClusterState, command: BeginResize, avoided: Collection[str]) -> ClusterState:
-    """Start a resize by adding a hidden mirror table with the requested number of shards.
+    """Start changing a table's number of shards by adding the mirror, a hidden table that receives the rows.
 
-    A running resize to another number is abandoned. No mirror is added if the table already has that many shards.
+    A running resize to another number is abandoned. No mirror is added if the table already has that many shards, or is
+    already being resized to that number.
     """
     table = state.current(command.table_uuid)
     if table is None:
@@ -75,9 +76,10 @@ def _build_mirror_definition(source: TableDefinition, command: BeginResize, *, o
 
 
 def advance_resize(state: ClusterState, command: AdvanceResize) -> ClusterState:
-    """Move a resize to its next step (from copying to sealed, or back), or abandon it if the command reports a failure.
+    """Move a resize to its next step, or abandon it and drop the new shards if the command reports a failure.
 
-    The command is ignored unless the resize is still at the step that it names.
+    The steps alternate between copying rows and being sealed for the last changes to be copied. The command is ignored
+    unless the resize is still at the step that it names.
     """
     source = _source_of(state, command.mirror_uuid)
     if source is None or source.resize is None or source.resize.step != command.step:
@@ -89,8 +91,10 @@ def advance_resize(state: ClusterState, command: AdvanceResize) -> ClusterState:
 
 
 def record_mirror_checkpoints(state: ClusterState, reports: Iterable[MirrorReport]) -> ClusterState:
-    """Record the mirror checkpoints reported by current primaries, and finish each sealed resize whose mirror has
-    caught up.
+    """Record how far the shards of mirrors have copied their source tables, as their current primaries report.
+
+    A mirror is the target table of a resize or a subscription. Finish each sealed resize whose mirror has caught up,
+    which replaces the table's old shards with the mirror's.
     """
     routings: dict[str, list[ShardRouting]] = {}
     for report in reports:

@@ -133,6 +133,9 @@ def end_restore(state: ClusterState, restore_id: str, reason: str) -> ClusterSta
 
     That loses no acknowledged write, because the primaries accept no writes until their restore has ended. A
     partitioned table is kept if inserts or another restore have added other partitions to it meanwhile.
+
+    The state is unchanged if the restore is not running, or if there is no ``reason`` but not all its shards are
+    restored.
     """
     restore = state.restores.get(restore_id)
     if restore is None or not restore.is_running:

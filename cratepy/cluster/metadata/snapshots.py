@@ -107,7 +107,11 @@ def _begin_snapshot(state: ClusterState, snapshot: RunningSnapshot, whole_tables
 
 
 def _resolve_tables(state: ClusterState, snapshot: RunningSnapshot, whole_tables: tuple[str, ...]) -> RunningSnapshot:
-    """List the tables and partitions as the master knows them; the state of the statement's node may be older."""
+    """Return the snapshot with its tables and partitions listed as the master's state has them.
+
+    The state of the statement's node may be older. All current partitions of ``whole_tables`` are included, and all
+    permanent tables if the snapshot has the global state.
+    """
     if snapshot.has_global_state:
         relations = tuple(uuid for uuid, table in state.tables.items() if table.definition.is_permanent)
         whole_tables, entries = relations, []

@@ -90,9 +90,11 @@ def _with_subscription(state: ClusterState, subscription: Subscription) -> Clust
 def _sync_subscription(
     state: ClusterState, subscription: Subscription, published: PublishedTables, avoided: Collection[str]
 ) -> tuple[ClusterState, list[CrateError]]:
-    """Create, update and detach the subscription's mirrors to match the published tables.
+    """Create, update and detach the subscription's mirrors (its local tables) to match the published tables.
 
-    Return the new state and the errors for the tables and publications that could not be mirrored.
+    Return the new state and the errors for the tables and publications that could not be mirrored. A list of tables
+    older than the one last applied is ignored. Raise SubscriptionRefused if the publisher is this cluster, or is not
+    the one that was subscribed to.
     """
     if published.cluster_uuid == state.coordination.cluster_uuid:
         raise SubscriptionRefused(f"{subscription.address} is this cluster itself")
@@ -135,8 +137,9 @@ def _by_source(mirrors: Iterable[TableDefinition]) -> dict[str, TableDefinition]
 
 
 def _pop_mirror(mirrors: dict[str, TableDefinition], remote: TableDefinition) -> TableDefinition | None:
-    """Remove from ``mirrors`` and return the mirror of a remote table or partition, which may have been resized since;
-    or return None.
+    """Remove from ``mirrors`` and return the local copy of a remote table or partition, or None if it has none.
+
+    The copy is also found under an earlier uuid of the remote table, which may have been resized since.
     """
     return next((mirrors.pop(source) for source in remote.uuids if source in mirrors), None)
 
@@ -158,9 +161,9 @@ def _sync_table(
     known: TableDefinition | None,
     avoided: Collection[str],
 ) -> tuple[ClusterState, TableDefinition]:
-    """Create the mirror of a published table, or update the existing mirror ``known``.
+    """Create the local copy of a published table, or update the existing copy ``known``.
 
-    Return the new state and its definition.
+    Return the new state and the copy's definition. An existing copy keeps its own name, shards, replicas and settings.
     """
     wanted = replace(remote.make_standalone(), is_closed=False, mirror_of=_build_mirror_source(subscription, remote))
     if known is None:

@@ -66,7 +66,11 @@ Numbered = TypeVar("Numbered", ColumnDefinition, IndexDefinition)
 
 
 def create_table(state: ClusterState, command: CreateTable, avoided: Collection[str]) -> ClusterState:
-    """Return the state with the new table, its oids assigned and its shards allocated."""
+    """Return the state with the new table, its oids assigned and its shards allocated.
+
+    The state is unchanged if it has a table with this uuid. If the name is taken, raise RelationAlreadyExists, or
+    change nothing with ``if_not_exists``.
+    """
     definition = command.definition
     if definition.uuid in state.tables:
         return state
@@ -196,7 +200,10 @@ def _extend_ordinals(before: TableDefinition, after: TableDefinition) -> TableDe
 def _extend_column(
     definition: TableDefinition, column: ColumnDefinition, new: DataType, command: AddColumns
 ) -> ColumnDefinition:
-    """Return the column with the sub-columns, widened types and type inference flags that the command adds."""
+    """Return the column with the sub-columns, widened types and type inference flags that the command adds.
+
+    Raise ColumnValidation if the type ``new`` conflicts with the column's type.
+    """
     widened = {
         keys
         for name, keys in command.widened
@@ -215,7 +222,10 @@ def _extend_column(
 
 
 def _with_large_integers(column: ColumnDefinition, command: AddColumns) -> ColumnDefinition:
-    """Record the large integers of the command, except where another writer has widened the type meanwhile."""
+    """Return the column with the paths added at which, according to the command, it holds large integers.
+
+    A path is skipped if it no longer has an integer type, because another writer has widened it meanwhile.
+    """
     wanted = {keys for name, keys in command.large_integers if name == column.name} - set(column.large_integers)
     if not wanted:
         return column
@@ -290,7 +300,11 @@ def _find_resize_mirrors(state: ClusterState, definitions: Iterable[TableDefinit
 
 
 def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
-    """Replace a table's definition. Raise VersionConflict if the table has changed since the command was prepared."""
+    """Replace a table's definition. If that opens or closes the table, its partitions are opened or closed too.
+
+    Raise VersionConflict if the table has changed since the command was prepared, unless it already has the new
+    definition.
+    """
     definition = command.definition
     table = state.current(definition.uuid)
     if table is None:
@@ -308,7 +322,11 @@ def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
 
 
 def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterState:
-    """Return the state with the settings changed on one partition, or on a table and usually its partitions."""
+    """Return the state with the settings changed on one partition, or on a table and its partitions.
+
+    With ``command.is_for_new``, a table's existing partitions are left as they are. Allocation settings also apply to
+    the target table of a running resize.
+    """
     table = state.table(command.name)
     if table is None:
         raise RelationUnknown(f"Relation '{command.name}' unknown")
@@ -328,7 +346,10 @@ def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterS
 
 
 def _with_settings(definition: TableDefinition, given: dict[str, SettingValue]) -> TableDefinition:
-    """Return the definition with the given table settings applied. A value of None resets a setting."""
+    """Return the definition with the given table settings applied. A value of None resets a setting.
+
+    ``number_of_shards`` is ignored unless the table is partitioned, and ``column_policy`` is ignored for a partition.
+    """
     settings = dict(given)
     if "number_of_replicas" in settings:
         replicas = settings.pop("number_of_replicas")

@@ -68,7 +68,11 @@ class NodeDirectory:
         self.version = record.version
 
     def set_version(self, version: str, record: NodeRecord | None = None) -> NodeRecord:
-        """Record durably that the directory was last written by ``version``, and return the new record."""
+        """Record durably that the directory was last written by ``version``, and return the new record.
+
+        The node id is taken from ``record`` if given, and otherwise from this directory. This object's attributes are
+        not updated.
+        """
         node_id = self.node_id if record is None else record.node_id
         changed = NodeRecord(node_id, version)
         self._write_record(changed)
@@ -134,9 +138,10 @@ _held: set[Path] = set()
 
 
 def _lock_directory(path: Path, lock_path: Path | None) -> int | None:
-    """Lock the directory and return the file descriptor that holds the lock, or None on a simulated disk.
+    """Lock the directory and return the file descriptor that holds the lock.
 
-    Raise DirectoryInUse if it is already locked.
+    If ``lock_path`` is None, as on a simulated disk, lock nothing and return None. Raise DirectoryInUse if the
+    directory is already locked.
     """
     if lock_path is None:
         return None

@@ -107,7 +107,10 @@ class StateLog:
     # --- reading -----------------------------------------------------------------------------------------------------
 
     def _read(self) -> None:
-        """Replay the current generation, truncate a torn last record, and open the file for appending."""
+        """Replay the current log file into ``term`` and ``state``, and open it for appending.
+
+        A torn last record is truncated. Raise StateDamaged if the file is corrupt in any other way.
+        """
         path = self._file_path(self._generation)
         data = self._files.read(path)
         records, end = _read_records(data)
@@ -235,9 +238,9 @@ class StateLog:
         self._reserved = self._end
 
     def _try_begin_generation(self, term: int, state: ClusterState) -> bool:
-        """Start a new generation and return True.
+        """Start a new generation, a log file that begins with the full state, and return True.
 
-        Return False, and keep using the old one, if there is no space or file descriptor for it.
+        Return False, and keep using the old file, if there is no space or file descriptor for the new one.
         """
         try:
             self._begin_generation(term, state)
@@ -284,6 +287,7 @@ class StateLog:
         )  # the old file's reserved space is free now
 
     def close(self) -> None:
+        """Close the log file. Nothing is pending, because every write is synced before it returns."""
         self._file.close()
 
 

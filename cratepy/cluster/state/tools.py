@@ -91,9 +91,9 @@ def matching_settings(log: StateLog, patterns: Sequence[str]) -> list[str]:
 
 
 def remove_settings(log: StateLog, patterns: Sequence[str]) -> list[str]:
-    """Remove the persistent cluster settings that match a pattern, and return their names.
+    """Durably remove the persistent cluster settings that match a pattern, and return their names.
 
-    Raise ToolError if none does.
+    ``*`` is a wildcard. Raise ToolError if no setting matches.
     """
     names = matching_settings(log, patterns)
     state = log.state

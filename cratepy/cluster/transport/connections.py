@@ -219,7 +219,10 @@ class OutgoingConnection:
         return list(self._unconfirmed_streams.values())
 
     def open_stream(self, key: str) -> StreamSender:
-        """Open a stream to the peer and return its sending end. The peer accepts or refuses it later."""
+        """Open a stream to the peer and return its sending end. The peer accepts or refuses it later.
+
+        Raise PeerUnavailable if the connection is broken, or has too many open or unconfirmed streams.
+        """
         self._next_number += 1
         number = self._next_number
         schema: pa.Schema | None = None
@@ -418,7 +421,10 @@ class IncomingConnection:
     async def _run_handler(
         self, number: int, name: str, handler: Awaitable[Any], scope: trio.CancelScope, timeout_s: float
     ) -> None:
-        """Await a handler under a deadline and send its reply or error. A timeout of 0 means the default."""
+        """Await a handler under a deadline and send its reply or error. A timeout of 0 means the default.
+
+        Nothing is sent if the deadline passes or ``scope`` is cancelled.
+        """
         try:
             with scope:
                 scope.deadline = trio.current_time() + (timeout_s or limits.REQUEST_TIMEOUT_S)

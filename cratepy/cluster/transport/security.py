@@ -166,13 +166,13 @@ class SecureChannel:
 
     @property
     def peer_name(self) -> str | None:
-        """The common name in the peer's verified certificate, or None if it presented none."""
+        """The common name in the peer's verified certificate, or None if there is no certificate or no such name."""
         subject: Any = (self._tls.getpeercert() or {}).get("subject", ())
         return next((str(value) for part in subject for key, value in part if key == "commonName"), None)
 
     @property
     def protocol(self) -> str | None:
-        """The application protocol negotiated with ALPN."""
+        """The application protocol negotiated with ALPN, or None if none was."""
         return self._tls.selected_alpn_protocol()
 
     def take_pending_output(self) -> bytes:

@@ -136,11 +136,12 @@ class StreamReceiver:
 
     @property
     def is_open(self) -> bool:
-        """True if a sender is attached."""
+        """True if a sender has been attached, even if the stream has since ended or been closed."""
         return self._give_credit is not None
 
     @property
     def is_closed(self) -> bool:
+        """True if the consumer has closed the stream, or it has expired unclaimed. A sender's end does not close it."""
         return self._is_closed
 
     def attach(self, *, give_credit: Callable[[int], None], refuse: Callable[[], None]) -> None:
@@ -211,7 +212,10 @@ class StreamRegistry:
                 receiver.close()
 
     def _forget(self, key: str) -> None:
-        """Remove a closed stream's receiver and remember its key, so that it cannot be reopened."""
+        """Remove a closed stream's receiver and remember its key, so that no sender can reopen it.
+
+        Only the last ``limits.STREAM_TOMBSTONES_MAX`` keys are remembered.
+        """
         self._receivers.pop(key, None)
         self._tombstones[key] = None
         if len(self._tombstones) > limits.STREAM_TOMBSTONES_MAX:

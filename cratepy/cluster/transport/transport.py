@@ -172,9 +172,11 @@ class Transport:
         reply_type: type = NoneType,
         timeout_s: float = limits.REQUEST_TIMEOUT_S,
     ) -> Any:
-        """Send a request to a node and return its decoded reply.
+        """Send a request to a node and return its reply, decoded as ``reply_type``.
 
-        Raise PeerUnavailable as soon as the connection breaks, RequestTimeout, or the handler's CrateError.
+        Without a ``reply_type``, another node's reply is discarded and None is returned. A request to this node calls
+        the handler directly and returns its result. Raise PeerUnavailable if the node is not connected or as soon as
+        the connection breaks, RequestTimeout, or the handler's CrateError.
         """
         if node_id == self.node_id:
             return await self._request_local(action, request, timeout_s)
@@ -257,7 +259,8 @@ class Transport:
     async def open_stream(self, node_id: str, key: str) -> StreamSender:
         """Open a stream to the receiver for ``key`` on the node, and return its sending end.
 
-        Raise PeerUnavailable if it is unreachable.
+        Raise PeerUnavailable if the node is unreachable. If the receiver refuses the stream, the error comes from a
+        later send.
         """
         if node_id == self.node_id:
             receiver = self._streams.open(key, now=self._clock.monotonic())

@@ -119,7 +119,12 @@ class AlterClusterExecutor:
         return Removed(await self._remove_dangling_here())
 
     async def _decommission(self, node: NodeInfo) -> None:
-        """Retire and drain the node unless it is the only one, then stop it. Undo the retirement if draining fails."""
+        """Mark the node as being decommissioned, wait for its shards to move as required, and then stop it.
+
+        The only node of a cluster is stopped without moving anything. If moving fails, the node returns to normal
+        service. Raise BadRequest if a shard cannot move or time runs out, unless ``cluster.graceful_stop.force`` is
+        set. For another node, wait until it has left the cluster, and raise CrateError if it does not in time.
+        """
         state = self._cluster.state
         is_forced = state.setting("cluster.graceful_stop.force") is True
         problem = _stuck_shards_message(node, get_drain_status(state, node.id))

@@ -15,9 +15,11 @@ from cratepy.model.plan.plans import ResizePlan
 
 
 async def run_resize(plan: ResizePlan, cluster: ClusterService, clock: Clock) -> Result:
-    """Start a resize and wait until it ends or the statement's timeout passes. Raises CrateError.
+    """Start changing a table's number of shards, and wait until that ends or the plan's timeout passes.
 
-    The resize continues if the statement is cancelled.
+    The plan's settings are applied first. The resize continues if the statement is cancelled or the timeout passes; a
+    timeout gives a warning, not an error. Raise ResizeFailed if the table was dropped or ends up with another number of
+    shards, or the CrateError that the master rejects the request with.
     """
     warnings = () if plan.settings is None else (await run_command(plan.settings, cluster)).warnings
     await cluster.submit(

@@ -159,9 +159,10 @@ class SnapshotStatements:
         return Result(rowcount=1)
 
     def _drop(self, library: SnapshotLibrary, keys: list[str]) -> CleanupResult:
-        """Delete a snapshot's head objects and then the files that are no longer referenced.
+        """Delete the objects at ``keys``, which define a snapshot, and then the files no longer referenced.
 
-        The heads go first, so that the snapshot is gone even if the cleanup fails.
+        Those objects go first, so that the snapshot is gone even if the cleanup fails. The repository's index is
+        rewritten in between. Return the cleanup's result, which may say that it was skipped.
         """
         library.store.delete(keys)
         library.write_index()

@@ -130,8 +130,9 @@ _UUID: Final = re.compile(r"[0-9a-fA-F]{8}-(?:[0-9a-fA-F]{4}-){3}[0-9a-fA-F]{12}
 async def run_command(command: Command, cluster: ClusterService) -> Result:
     """Submit a DDL command to the master and return its row count and warnings.
 
-    Raises the master's error if it rejects the command, NoMaster or PublicationTimeout. StaleRouting means that the
-    command was built for an outdated version of the table and must be recompiled.
+    After creating a table, also wait a limited time for its primaries to start. Raise the master's error if it rejects
+    the command, NoMaster or PublicationTimeout. StaleRouting means that the command was built for an outdated version
+    of the table and must be recompiled.
     """
     before = cluster.state
     _check_supported_by_all_nodes(command, cluster)
@@ -343,7 +344,8 @@ class KillExecutor:
     async def kill(self, plan: KillPlan, context: StatementContext) -> Result:
         """Stop one job, or all jobs, across the cluster. The row count is the number of statements stopped.
 
-        Raises SQLParseError for a malformed job id.
+        The KILL statement itself is spared, and a node that does not answer is only logged. Raise SQLParseError for a
+        malformed job id.
         """
         job_id: str | None = None
         if plan.job_id is not None:

@@ -64,7 +64,11 @@ class DistributedCopy:
         self._cluster.transport.register(_READ_SHARE, _Share, self._on_share)
 
     async def copy_from(self, plan: CopyFromPlan, compiled: CompiledStatement, context: StatementContext) -> Result:
-        """Run a COPY FROM on each of its reader nodes, and combine their row counts, summaries and warnings."""
+        """Run a COPY FROM on each of its reader nodes, and combine their row counts, summaries and warnings.
+
+        The readers are the nodes that the plan names, or all data nodes if every URI is in S3 or Azure storage.
+        Otherwise, or if the plan is already one node's share, it runs on this node alone.
+        """
         from cratepy.execution.external.files.options import parse_copy_options
 
         (uris,), options = evaluate_constants((plan.uris,), context), parse_copy_options(plan.options, plan.format)

@@ -93,9 +93,10 @@ class Outbox:
         self._on_sent = on_sent
 
     async def send(self, partition: int, batch: pa.RecordBatch) -> None:
-        """Send a batch to its receivers, waiting for credit.
+        """Send a batch to its receivers, in pieces if it is large, and wait while a receiver has too many unread.
 
-        Raise ReceiversClosed if all have closed, or PeerUnavailable.
+        ``partition`` selects the receiver if the output is hash-partitioned, and is ignored otherwise. Raise
+        ReceiversClosed if all receivers have closed, or PeerUnavailable.
         """
         match self._output:
             case Gather():

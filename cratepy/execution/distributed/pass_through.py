@@ -33,7 +33,10 @@ class PassThrough:
 
 
 def as_pass_through(relation: Relation) -> PassThrough | None:
-    """Return the relation as a pass-through phase, or None if it computes anything."""
+    """Return the relation as a pass-through phase, which only forwards the rows of one exchange input.
+
+    It may select columns and apply one LIMIT. Return None if the relation does anything else.
+    """
     limit: Limit | None = None
     projects: list[Project] = []
     below = relation

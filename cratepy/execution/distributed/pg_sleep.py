@@ -35,7 +35,10 @@ class Sleeps:
         self._known: dict[int, tuple[QueryPlan, tuple[Expression, ...]]] = {}
 
     def seconds(self, plan: QueryPlan, context: StatementContext) -> float:
-        """Return the total number of seconds that the plan's ``pg_sleep`` calls ask for, or 0 if it has none."""
+        """Return the total seconds that the plan's ``pg_sleep`` calls with constant arguments ask for, or 0.
+
+        Each call counts once, whatever the number of rows. NULL and negative arguments count as 0.
+        """
         known = self._known.get(id(plan))
         if known is None or known[0] is not plan:
             if len(self._known) >= limits.PLAN_CACHE_ENTRIES_MAX:

@@ -178,7 +178,10 @@ def _stream_error(raised: BaseException, run: QueryContext, services: NodeServic
 
 
 async def _run_phase(phase: Phase, run: QueryContext, services: NodeServices, deliver: Deliver | None) -> bool:
-    """Run one phase on this node. Return True if it read its exchange inputs to the end."""
+    """Run one phase on this node, and send its rows on or, for the last phase, pass them to ``deliver``.
+
+    Return True if it read its exchange inputs to the end.
+    """
     with contextlib.ExitStack() as stack:
         operation = stack.enter_context(
             services.jobs.operation(
@@ -304,7 +307,11 @@ async def _collect_inputs(
     operation: Operation,
     stack: contextlib.ExitStack,
 ) -> list[FragmentInput]:
-    """Read or receive all inputs of the phase's fragment completely, and return them in the engine's order."""
+    """Return the inputs of the phase's fragment in the engine's order, receiving all exchanged rows first.
+
+    External files are read into a buffer too, unless the engine can read them itself. If ``run`` holds inputs that were
+    already read, those are returned.
+    """
     if run.ready_inputs is not None:
         return run.ready_inputs
     wanted = leaves(phase.relation)
@@ -389,7 +396,11 @@ async def _run_fragment(
     stack: contextlib.ExitStack,
     consume: ConsumeBatch,
 ) -> None:
-    """Run the phase's fragment and pass its batches to ``consume``, until that returns False."""
+    """Run the phase's fragment and pass its batches to ``consume``, until that returns False.
+
+    ``consume`` also gets the number of each batch's output partition. An aggregation whose groups do not fit in memory
+    is redone partition by partition through spill files, where that is possible.
+    """
     context = run.plan.context
     peers = _open_top_k_peers(phase, run, services, operation, stack) if exchanges_top_k_keys(phase, run.plan) else None
     relation = with_remaining_scans(phase.relation, inputs)

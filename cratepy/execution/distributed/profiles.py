@@ -59,7 +59,10 @@ class Profiles:
                 del self._lines[next(iter(self._lines))]
 
     async def collect(self, job_id: str, plan: QueryPlan, cluster: ClusterService) -> list[str]:
-        """Fetch and return a job's profile lines from all nodes that ran its phases, including this one."""
+        """Fetch and return a job's profile lines from all nodes that ran its phases, including this one.
+
+        The nodes then forget them. A node that does not answer gets a line that says so.
+        """
         lines: list[str] = []
         phases = [phase for one in (plan, *(sub.plan for sub in plan.subplans)) for phase in one.phases]
         for node_id in sorted({node_id for phase in phases for node_id in phase.nodes} - {cluster.node_id}):

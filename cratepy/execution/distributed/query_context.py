@@ -113,7 +113,10 @@ class QueryRegistry:
         return self._runs.get(run_id)
 
     def has_ended(self, run_id: str) -> bool:
-        """Return True if the query has ended, or was cancelled before it started."""
+        """Return True if the query has ended here, or was cancelled before it started.
+
+        Only the last ``limits.JOB_TOMBSTONES_MAX`` such queries are remembered.
+        """
         return run_id in self._tombstones
 
     def stop(self, run_id: str) -> None:
@@ -125,7 +128,10 @@ class QueryRegistry:
             run.stop()
 
     def fail(self, run_id: str, error: CrateError) -> None:
-        """Fail a query that still needs other nodes. If it has ended here, keep the error for its handler node."""
+        """Fail a running query, unless its last phase has already read all its inputs.
+
+        If the query is not running here, keep the error for the node that coordinates it to ask for.
+        """
         run = self._runs.get(run_id)
         if run is None:
             _remember(self._failures, run_id, error)

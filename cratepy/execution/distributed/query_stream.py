@@ -63,7 +63,10 @@ class QueryStream:
         return True
 
     def end(self, error: Exception | None) -> None:
-        """Mark the query's task as finished. Batches already delivered can still be read, unless it failed."""
+        """Mark the query's task as finished, and call ``on_end`` with the error and the number of rows delivered.
+
+        Batches already delivered can still be read, unless there is an error.
+        """
         self._error = error
         self._send.close()
         self._ended.set()

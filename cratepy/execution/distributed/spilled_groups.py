@@ -47,8 +47,10 @@ from cratepy.types.data_types import BIGINT, IDENTICAL_KINDS
 
 
 def find_spillable_aggregation(relation: Relation) -> Aggregation | None:
-    """Return an aggregation that can be computed partition by partition and has no other such aggregation below it, or
-    None.
+    """Return an aggregation that can be computed partition by partition and has no other such one below it.
+
+    It must have a hashable grouping key, and no operator below it that may multiply rows. Return None if there is none,
+    or if the relation contains a subquery or recursion.
     """
     if has_subquery_or_recursion(relation):
         return None

@@ -18,9 +18,10 @@ _T = TypeVar("_T")
 
 
 def inline_bound_operands(plan: _T) -> _T:
-    """Return the plan or plan node with each bound operand inlined wherever it is used.
+    """Return the plan or plan node with each ``_bind`` call replaced by its body, with the operands inlined.
 
-    Raise StatementTooComplex if that makes an expression too large.
+    ``_bind`` computes operands once for repeated use, and nodes of an earlier version do not support it. Raise
+    StatementTooComplex if inlining makes an expression too large.
     """
     rewritten: Any = plan
     if isinstance(plan, tuple):

@@ -28,9 +28,10 @@ class BatchTooLarge(Exception):
 
 
 def check_batch(size: int, *, rows: int | None = None, allowed_bytes: int = 0) -> None:
-    """Raise BatchTooLarge if a result of ``size`` bytes is too large for one batch. ``allowed_bytes`` raises the limit.
+    """Raise BatchTooLarge if a result of ``size`` bytes is too large for one batch or for the node's memory.
 
-    Short batches of wide ``rows`` count as large, because the caller of the engine may collect many of them.
+    ``allowed_bytes`` raises the limit for one batch. Memory is checked only for large results. ``rows`` is the number
+    of rows: short batches of wide rows count as large, because the caller of the engine may collect many of them.
     """
     if size > max(batch_bytes_max(), allowed_bytes):
         raise BatchTooLarge(f"{size} bytes")

@@ -57,10 +57,10 @@ def compute_constants(expressions: Sequence[Expression], context: StatementConte
 
 
 def fold(expressions: Sequence[Expression]) -> list[Expression]:
-    """Replace deterministic constant subexpressions with literals. Raise errors of the SQLParseException family.
+    """Replace deterministic constant subexpressions with literals, except those whose values are too large.
 
-    Branches of CASE and later arguments of COALESCE, AND and OR may never be evaluated, so an error in them is deferred
-    to the rows that reach them.
+    Raise errors of the SQLParseException family. Branches of CASE and later arguments of COALESCE, AND and OR may never
+    be evaluated, so an error in them is deferred to the rows that reach them.
     """
     return [_fold_expression(expression, {}) for expression in expressions]
 

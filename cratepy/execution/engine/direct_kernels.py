@@ -27,9 +27,10 @@ _ROWS_MIN: Final = 12
 def evaluate_with_kernels(
     items: Sequence[Item], batch: pa.RecordBatch, context: StatementContext
 ) -> list[pa.Array] | None:
-    """Evaluate the items over a batch with columns ``c<id>``. Return None if one of them needs the general path.
+    """Evaluate the items with Arrow kernels over a batch with columns ``c<id>``, and return an array for each.
 
-    Kernels leave the rows that would fail to the row functions, so this never raises an error for a row.
+    Return None if the batch is short, this path is disabled, or an item cannot be computed by kernels alone. That
+    includes an item for which a row would fail, so this never raises an error for a row.
     """
     if batch.num_rows < _ROWS_MIN or not is_open(AccessPath.DIRECT_KERNELS, context.settings):
         return None
@@ -53,7 +54,11 @@ def _evaluate(expression: Expression, batch: pa.RecordBatch) -> pa.Array | None:
 
 
 def _call_kernel(call: Call, batch: pa.RecordBatch) -> pa.Array | None:
-    """Call a function's kernel, if it is one that the engine would call too, and if it computes every row."""
+    """Evaluate a function call over the batch with the function's Arrow kernel, and return the result.
+
+    Return None unless the engine would use that kernel too, all arguments can be evaluated this way, and the kernel
+    computes every row. Also return None for a function that is costly, is not immutable or has no arguments.
+    """
     declaration, types = declaration_of(call.function), tuple(argument.type for argument in call.arguments)
     if declaration.arrow is None or declaration.is_costly or not declaration.is_immutable or not types:
         return None
@@ -75,7 +80,10 @@ def _call_kernel(call: Call, batch: pa.RecordBatch) -> pa.Array | None:
 
 
 def _repeat(literal: Literal, count: int) -> pa.Array | None:
-    """Return an array that repeats a scalar literal, or None for any other. The rows of a string share its bytes."""
+    """Return an array that repeats the literal ``count`` times. The rows of a string share its bytes.
+
+    Return None if the literal is NULL, or is neither a string nor of a primitive Arrow type.
+    """
     one = None if literal.value is None else to_arrow([literal.value], literal.type)
     if one is None or not (one.type == pa.string_view() or pa.types.is_primitive(one.type)):
         return None

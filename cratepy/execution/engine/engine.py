@@ -76,8 +76,10 @@ PYTHON_ROWS_MAX: Final = 256
 
 
 def _advance_mode(modes: list[ExecutionMode], error: BaseException) -> bool:
-    """Remove the execution mode that just failed from the front of ``modes``, and return True if the error allows a
-    retry with the next.
+    """Remove the execution mode that just failed from the front of ``modes``, and return True to retry.
+
+    If a batch was too large, ``modes`` is replaced by the modes with shorter batches. Running out of memory allows a
+    retry unless the failed mode already had short batches. Any other error does not, nor does an empty ``modes``.
     """
     tried = modes.pop(0)
     if failures.is_batch_too_large(error):
@@ -111,7 +113,10 @@ class _Fragment:
         return replace(self, sql=sql, schema=self.schema.append(pa.field("hash", pa.int64())))
 
     def plan_data_frame(self) -> Any:
-        """Plan the SQL as a DataFusion DataFrame and release the session. Call this only once."""
+        """Plan the SQL as a DataFusion DataFrame, and give the session back to the pool if it is reusable.
+
+        Return the DataFrame, which has not been executed yet. Call this only once.
+        """
         frame = self.session.sql(self.sql, param_values=self.render_context.parameters)
         self.release()
         if (measured := PROFILED_DATA_FRAMES.get()) is not None:
@@ -269,7 +274,11 @@ class Engine:
         *,
         keeps_order: bool = False,
     ) -> list[pa.RecordBatch]:
-        """Run a fragment to completion on this thread, retrying in the next execution mode if it runs out of memory."""
+        """Run a fragment to completion on this thread, and return its non-empty batches.
+
+        Retry in another execution mode if it runs out of memory or a batch is too large. With ``keeps_order``, start in
+        a mode that preserves the row order. Raise CrateError on failure.
+        """
         modes = [ExecutionMode.SPILLING] if keeps_order else self._execution_modes(relation, inputs, context)
         while True:
             try:
@@ -407,8 +416,10 @@ class Engine:
         return min(self.memory_limit(context) // 4, limits.COLUMN_CACHE_BYTES_MAX)
 
     def memory_limit(self, context: StatementContext) -> int:
-        """Return a statement's memory limit: the node's pool size, or the session's or cluster's
-        ``memory.operation_limit`` if that is lower.
+        """Return a statement's memory limit in bytes: ``memory.operation_limit``, at most the node's pool size.
+
+        The session's setting takes precedence over the cluster's, and is raised to
+        ``limits.OPERATION_MEMORY_BYTES_MIN`` if lower. If neither is set, the limit is the pool size.
         """
         asked = int(str(context.settings.get(OPERATION_LIMIT, 0))) or self._operation_limit()
         return (

@@ -67,7 +67,8 @@ def register_inputs(
 def _distribute_batches(given: FragmentInput, partitions: int, batch_rows: int | None) -> list[list[pa.RecordBatch]]:
     """Distribute an input's batches over up to ``partitions`` lists, splitting them if there are too few.
 
-    The result is never empty.
+    A small input stays in one list. If ``batch_rows`` is given, no batch has more rows than that. The result is never
+    empty.
     """
     batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
     if batch_rows is not None:
@@ -86,7 +87,7 @@ def _distribute_batches(given: FragmentInput, partitions: int, batch_rows: int |
 
 
 def _split_evenly(batch: pa.RecordBatch, count: int) -> list[pa.RecordBatch]:
-    """Split a batch into at most ``count`` slices, but not into slices shorter than BATCH_ROWS."""
+    """Split a batch into at most ``count`` slices, all but the last of which have at least BATCH_ROWS rows."""
     return _slices(batch, max(BATCH_ROWS, -(-batch.num_rows // count)))
 
 

@@ -116,7 +116,7 @@ class FragmentInput:
 
     @property
     def row_count(self) -> int:
-        """Return the total number of rows: in memory, not yet read, and in Parquet files."""
+        """Return the total number of rows: in memory, not yet read, and in external files."""
         here = sum(batch.num_rows for partition in self.partitions for batch in partition)
         return here + sum(part.row_count for part in self.unread) + (self.files.row_count if self.files else 0)
 
@@ -139,7 +139,11 @@ EngineInput = FragmentInput | Series
 
 
 def with_remaining_scans(relation: Relation, inputs: Sequence[FragmentInput]) -> Relation:
-    """Return the relation with each scan replaced by what remains to be done to its input."""
+    """Return the relation with each scan replaced by its input's ``remaining_scan``, where the input has one.
+
+    That is the part of the scan's work that was not already done when the input was read. ``inputs`` are in the order
+    of the relation's leaves.
+    """
     if all(given.remaining_scan is None for given in inputs):
         return relation
     rests = (given.remaining_scan for given in inputs)
@@ -169,7 +173,11 @@ class _Binder:
         self.inputs: list[EngineInput] = []
 
     def bind_leaves(self, relation: Relation) -> Relation:
-        """Return the relation with its leaves replaced by numbered inputs."""
+        """Return the relation with its leaves replaced by numbered inputs, which are added to ``inputs``.
+
+        VALUES and table functions are evaluated to make their inputs, unless they refer to an outer query and so stay
+        in place. A scan's filter becomes a filter above its input.
+        """
         match relation:
             case Scan() | KeyRead() | SystemScan():
                 leaf = self._add_input(next(self._given), output_columns(relation))
@@ -192,9 +200,11 @@ class _Binder:
                 return with_children(relation, [self.bind_leaves(child) for child in children(relation)])
 
     def _with_first_rows(self, limit: Limit) -> Relation | None:
-        """Bind a LIMIT directly above set-returning functions, so that they generate only the rows it needs.
+        """Return a LIMIT above set-returning functions with its leaves bound and the functions' rows limited.
 
-        Return None for any other LIMIT.
+        Projections may lie in between. A function in FROM, and ``generate_series`` in a select list, then need to
+        generate only the rows that the LIMIT needs. Return None for any other LIMIT, for one that is not constant or is
+        too large, and for a function in FROM that refers to an outer query.
         """
         source, projections = limit.child, []
         while isinstance(source, Project):
@@ -301,7 +311,11 @@ def _rows_to_batch(columns: tuple[OutputColumn, ...], rows: list[Sequence[Any]])
 def table_function_input(
     relation: TableFunction, context: StatementContext, *, rows_max: int | None = None
 ) -> EngineInput:
-    """Evaluate a function in FROM and return its rows as an input. Rows after the first ``rows_max`` may be omitted."""
+    """Evaluate a function in FROM and return its rows as an input.
+
+    Rows after the first ``rows_max`` may be omitted. A long integer ``generate_series`` is returned as a `Series`,
+    whose rows the engine generates later.
+    """
     values = [evaluate_expression(argument, NO_COLUMNS, context) for argument in relation.arguments]
     if relation.function == "generate_series" and not relation.with_ordinality and None not in values:
         series = _long_series(relation.columns, values)

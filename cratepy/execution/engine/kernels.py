@@ -52,7 +52,7 @@ class FragmentStatus:
         return self._stop.is_set()
 
     def stop(self) -> None:
-        """Set the flag that marks the fragment as stopped."""
+        """Ask the fragment to stop, without waiting for it. ``call_checked`` and ``wait`` then raise Stopped."""
         self._stop.set()
 
     def call_checked(self, function: Callable[..., Any], *arguments: Any) -> Any:
@@ -80,7 +80,10 @@ class Stopped(Exception):
 
 
 def collect_within_limit(values: Iterable[Any], data_type: DataType) -> list[Any]:
-    """Collect a batch's values into a list. Raise BatchTooLarge as soon as their total size exceeds the limit."""
+    """Collect a batch's values into a list.
+
+    For arrays and strings, raise BatchTooLarge as soon as their total size exceeds the limit.
+    """
     if data_type.kind != TypeKind.ARRAY and not is_text(data_type):
         return list(values)
     found: list[Any] = []
@@ -94,10 +97,10 @@ def collect_within_limit(values: Iterable[Any], data_type: DataType) -> list[Any
 
 
 def encode_values(values: list[Any], data_type: DataType, *, at_rest: bool = False) -> Any:
-    """Convert SQL values to an Arrow array of the type, in execution representation or, if requested, in storage
-    representation.
+    """Convert SQL values to an Arrow array of the type, in execution form or, with ``at_rest``, storage form.
 
-    Numerics are rounded to the type's scale.
+    Numerics are rounded to the type's scale. Raise RowOverflow if a value does not fit, or SQLParseError if that
+    happens because the type is undefined.
     """
     held = [_round_to_scale(value, data_type) for value in values] if _has_numeric(data_type) else values
     try:
@@ -118,7 +121,10 @@ def _has_numeric(data_type: DataType) -> bool:
 
 
 def _round_to_scale(value: Any, data_type: DataType) -> Any:
-    """Round a numeric, or each numeric in an array, to the scale of the type."""
+    """Round a numeric, or each one in an array, to the scale of the type, and return it as a decimal string.
+
+    NULL, and a value of a type without fixed digits, are returned unchanged.
+    """
     if value is None:
         return None
     if data_type.kind == TypeKind.ARRAY:
@@ -146,7 +152,9 @@ def row_kernel(
 ) -> Callable[..., Any]:
     """Turn a row function into a kernel over Arrow arrays.
 
-    The kernel checks for cancellation before each row, and checks the total size of the results after it.
+    Unless ``takes_null`` is set, a row with a NULL argument gives NULL without a call of ``compute``. The kernel checks
+    for cancellation before each row, and checks the total size of the results after it. Its rows are counted in
+    ``status`` under ``name``.
     """
 
     def wanted(rows: Iterable[Any]) -> Iterator[Any]:
