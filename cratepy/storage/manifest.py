@@ -104,9 +104,10 @@ def decode_payload(payload: bytes | memoryview) -> Manifest:
 
 
 def write_manifest(files: FileSystem, directory: Path, manifest: Manifest) -> None:
-    """Replace the manifest durably.
+    """Replace the manifest atomically and durably.
 
-    On OSError the old one is still in place, and ``manifest.tmp`` may be left next to it.
+    On OSError the old one is still in place, and ``manifest.tmp`` may be left next to it. The exception is a failure of
+    the final directory sync: the new one is then in place, but may not be durable.
     """
     payload = encode_payload(manifest)
     checksum = _checksum(FORMAT, payload)

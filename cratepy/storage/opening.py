@@ -150,7 +150,10 @@ class _BackgroundRefresher:
             self._running.result()
 
     def refresh(self) -> None:
-        """Start a background refresh, and return once the buffer is frozen or the refresh has given up."""
+        """Start a background refresh, and return once the buffer is frozen or the refresh has given up.
+
+        First waits for the previous refresh to finish, and raises its error if it failed.
+        """
         if self._running is not None:
             self._running.result()
         is_frozen = threading.Event()

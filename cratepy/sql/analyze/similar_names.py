@@ -17,7 +17,11 @@ _SIMILARITY_THRESHOLD: Final = 0.7
 
 
 def similar_names(name: str, known: Iterable[str]) -> list[str]:
-    """Return the names in ``known`` that are similar to ``name``, most similar first and then alphabetically."""
+    """Return the few names in ``known`` that are most similar to ``name``, leaving out ``name`` itself.
+
+    Similarity is edit distance, ignoring case. The most similar name comes first, and ties are in alphabetical order.
+    At most ``SIMILAR_NAMES_MAX`` names are compared, and at most ``SUGGESTED_NAMES_MAX`` are returned.
+    """
     wanted = name.lower()
     candidates = [other for other in sorted(set(known)) if other != name and _may_be_similar(wanted, other.lower())]
     scored = ((_similarity(wanted, other.lower()), other) for other in candidates[:SIMILAR_NAMES_MAX])

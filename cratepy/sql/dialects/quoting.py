@@ -26,7 +26,10 @@ _STANDARD_STRING: Final = re.compile(r"'(?>[^']|'')*+'")
 
 
 def find_pasted_keyword(tree: exp.Expr, tokens: Sequence[Token]) -> Token | None:
-    """Return a quoted token that sqlglot's parser has turned into a bogus keyword, or None if there is none."""
+    """Return a quoted token whose text sqlglot's parser has stored as a bare word, or None if there is none.
+
+    Such text would be written to the translation without its quotes. Single words and ``_KEYWORDS`` are not reported.
+    """
     pasted = {node.name.upper() for node in tree.find_all(exp.Var) if not _KEYWORDS.fullmatch(node.name)}
     return next((token for token in _quoted_tokens(tokens) if token.text.upper() in pasted), None) if pasted else None
 

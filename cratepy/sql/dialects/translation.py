@@ -129,13 +129,19 @@ def _type_nesting(tokens: list[Token], type_tokens: Container[TokenType]) -> int
 
 
 def _pass_through(own: str, text: str, tokens: list[Token], name: str) -> str:
-    """Return a statement unchanged, after checking that its quoted text ends where our parser would end it."""
+    """Return ``own``, one statement of ``text``, unchanged after checking its quoted tokens.
+
+    Raises UnsupportedFeature if our parser would end one of them elsewhere than the dialect ``name`` does.
+    """
     _refuse_token(find_incompatible_escape(text, tokens), name)
     return own
 
 
 def _translate_again(text: str, tokens: list[Token], name: str) -> str:
-    """Translate the (marked) tokens for the quoting check. Return "" if sqlglot fails."""
+    """Parse and translate the tokens again, after ``find_unquoted`` has put marks into their text.
+
+    Return "" if sqlglot fails.
+    """
     try:
         tree = _parse(text, tokens, name)
         return "" if tree is None else _generate_sql(rewrite_tree(tree, name, source_chars=len(text)))

@@ -55,7 +55,10 @@ def scan_insert(text: str) -> statement_tree.InsertNode | None:
 
 
 def _parse_identifiers(text: str) -> tuple[str, ...] | None:
-    """Split text into identifiers, unquoted or folded to lower case. Return None if one is a reserved word."""
+    """Split text into identifiers, removing the quotes of quoted ones and folding the others to lower case.
+
+    Return None if an unquoted one is a reserved word.
+    """
     names: list[str] = []
     for word in _NAME.findall(text):
         if word[0] == '"':
@@ -98,9 +101,10 @@ def _count_first_row(text: str, start: int) -> int | None:
 
 
 def _parse_rows(text: str, start: int) -> statement_tree.LiteralRows | None:
-    """Parse the text from ``start`` into columns.
+    """Parse the rows of a VALUES list, from ``start`` to the end of the text, into columns.
 
-    Return None unless it consists only of literal rows of equal width.
+    Return None unless the text consists only of literal rows of equal width. Also return None if the rows are too wide,
+    or if a column mixes strings with non-integer numbers.
     """
     width = _count_first_row(text, start)
     if width is None:
@@ -124,7 +128,8 @@ def _parse_rows(text: str, start: int) -> statement_tree.LiteralRows | None:
 def _convert_column(texts: tuple[str, ...]) -> tuple[list[object], frozenset[str]] | None:
     """Convert one column of literals to Python values, and return them with the kinds of literal that occur.
 
-    Returns None if the column mixes strings with non-integer numbers, since those are kept as strings too.
+    The kinds are ``s`` (string), ``i`` (integer), ``n`` (other number) and ``b`` (boolean); NULL has none. Returns None
+    if the column mixes strings with non-integer numbers, since those are kept as strings too.
     """
     heads = {text[0] for text in texts}
     joined = "".join(texts)

@@ -120,7 +120,10 @@ class Cursor:
 
     @property
     def text(self) -> str:
-        """Return the current token as written, or an empty string at the end."""
+        """Return the text of the current token, or an empty string at the end.
+
+        Unquoted words are in lower case. Strings and quoted names are given without their quotes.
+        """
         return self._texts[self.index] if self.index < len(self._texts) else ""
 
     @property
@@ -129,12 +132,18 @@ class Cursor:
         return self._starts[self.index] if self.index < len(self._starts) else self.end
 
     def peek(self, ahead: int = 1) -> str:
-        """Return the key of the token ``ahead`` positions after the current one, without moving."""
+        """Return the key of the token ``ahead`` positions after the current one, or END past the last. Do not move.
+
+        The key of a word or symbol is its text in lower case. Any other token has its kind, such as STRING, as its key.
+        """
         position = self.index + ahead
         return self._keys[position] if position < len(self._keys) else END
 
     def advance(self) -> str:
-        """Move to the next token, and return the text of the token that was current."""
+        """Move to the next token, and return the text of the token that was current.
+
+        Unquoted words are in lower case. Strings and quoted names are given without their quotes.
+        """
         text = self._texts[self.index]
         self.index += 1
         self.key = self._keys[self.index]
@@ -238,7 +247,10 @@ class Cursor:
         return syntax_error(self.source, start, message if expectation else f"no viable alternative at input '{shown}'")
 
     def _token_end(self) -> int:
-        """Return the offset at which the current token ends: at the next token or the whitespace before it."""
+        """Return the offset at which the current token ends, for display in an error message.
+
+        The token ends at the next token or at the first whitespace, even if that is inside a string.
+        """
         following = self._starts[self.index + 1] if self.index + 1 < len(self._starts) else self.end
         words = self.source[self.start : following].split(None, 1)
         return self.start + (len(words[0]) if words else 1)

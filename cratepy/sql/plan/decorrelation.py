@@ -64,7 +64,11 @@ def pull_up_predicates(relation: Relation, outer: Ids) -> Decorrelated | None:
 
 
 def _pull(relation: Relation, outer: Ids) -> Decorrelated | None:
-    """Pull the predicates on the ``outer`` columns up through one operator and its inputs, or return None."""
+    """Pull the predicates on the ``outer`` columns up through one operator and its inputs.
+
+    Return None if a correlated operator does not allow that. A correlated sort is dropped. References to outer columns
+    may remain in the result, so the caller must check for them.
+    """
     if not outer_references(relation) & outer:
         return Decorrelated(relation, ())
     match relation:
@@ -81,7 +85,10 @@ def _pull(relation: Relation, outer: Ids) -> Decorrelated | None:
 
 
 def _pull_filter(relation: Filter, outer: Ids) -> Decorrelated | None:
-    """Pull up the correlated predicates of a filter and its input. The other predicates stay in the filter."""
+    """Pull up the correlated predicates of a filter and its input. The other predicates stay in the filter.
+
+    Return None if those of the input cannot be pulled up.
+    """
     below = _pull(relation.child, outer)
     if below is None:
         return None
@@ -92,7 +99,10 @@ def _pull_filter(relation: Filter, outer: Ids) -> Decorrelated | None:
 
 
 def _pull_project(relation: Project, outer: Ids) -> Decorrelated | None:
-    """Pull correlated predicates up through a projection, adding the columns that they need to its output."""
+    """Pull correlated predicates up through a projection, adding the columns that they need to its output.
+
+    Return None if an item refers to an ``outer`` column, or if the input's predicates cannot be pulled up.
+    """
     if any(outer_column_ids(item.expression) & outer for item in relation.items):
         return None
     below = _pull(relation.child, outer)
@@ -109,7 +119,10 @@ def _pull_project(relation: Project, outer: Ids) -> Decorrelated | None:
 
 
 def _pull_join(relation: Join, outer: Ids) -> Decorrelated | None:
-    """Pull correlated predicates up through an inner or cross join, or from the left input of a left join."""
+    """Pull correlated predicates up through an inner or cross join, or from the left input of a left join.
+
+    Return None if those of an input cannot be pulled up.
+    """
     left = _pull(relation.left, outer)
     right = _pull(relation.right, outer) if relation.kind != "left" else Decorrelated(relation.right, ())
     if left is None or right is None:

@@ -82,7 +82,7 @@ class KeySet:
 def as_row_count(relation: Relation, columns: tuple[OutputColumn, ...], state: ClusterState) -> RowCount | None:
     """Return a RowCount if the relation is an unfiltered ``SELECT count(*) FROM t``, otherwise None.
 
-    Raises ShardUnavailable, because a count of only some shards would be wrong.
+    Raises ShardUnavailable if a shard cannot be read, because a count of only some shards would be wrong.
     """
     if isinstance(relation, Project):
         match relation.items:
@@ -107,9 +107,10 @@ def as_row_count(relation: Relation, columns: tuple[OutputColumn, ...], state: C
 
 
 def as_key_read(relation: Relation, state: ClusterState) -> Relation | None:
-    """Rewrite a single-table query whose filter pins the primary key to use a KeyRead, or return None.
+    """Rewrite a single-table query whose filter fixes the primary key or ``_id`` to use a KeyRead.
 
-    Only projections, sorts and limits may be above the scan.
+    Only projections, sorts and limits may be above the scan. Return None for any other query, and for one that has
+    volatile expressions, needs an index or reads a system column that a read by key cannot return.
     """
     above: list[Project | Sort | Limit] = []
     scan = relation
@@ -206,7 +207,8 @@ class _PinnedKeys:
 def _extract_keys(scan: Scan, table: TableDefinition) -> _PinnedKeys | None:
     """Extract the primary keys (or ``_id`` values) and the residual predicate from a scan's filter.
 
-    Returns None if the filter does not pin the key.
+    Returns None if the filter does not restrict the whole key to a limited list of values, or if it is volatile or
+    needs an index.
     """
     assert scan.filter is not None
     if is_volatile(scan.filter) or _needs_index(scan.filter):
@@ -294,7 +296,11 @@ def _needs_index(expression: Expression) -> bool:
 
 
 def _allowed_keys(predicate: Expression, sources: dict[int, str]) -> KeySet | None:
-    """Return the keys that the predicate allows, or None if it does not restrict the key columns in ``sources``."""
+    """Return the keys that the predicate allows, or None if they cannot be listed or are too many.
+
+    ``sources`` maps the ids of the key columns to their stored names. Unless the result's ``is_exact`` is set, rows
+    with these keys must still be tested against the predicate.
+    """
     match predicate:
         case Call(function="op_and"):
             return _combine_and([_allowed_keys(part, sources) for part in conjuncts(predicate)])
@@ -314,7 +320,11 @@ def _allowed_keys(predicate: Expression, sources: dict[int, str]) -> KeySet | No
 
 
 def _keys_from_values(operand: Expression, values: Sequence[Expression], sources: dict[int, str]) -> KeySet | None:
-    """Return the keys allowed by ``operand IN (values)``, or None unless it compares a key column with constants."""
+    """Return the keys allowed by ``operand IN (values)``, leaving out NULLs.
+
+    Return None unless the operand is one of the key columns in ``sources`` and the values are constants of the same
+    type, at most ``PRIMARY_KEY_GETS_MAX`` of them.
+    """
     column = _key_column(operand)
     if column is None or column.id not in sources or len(values) > limits.PRIMARY_KEY_GETS_MAX:
         return None
@@ -330,7 +340,10 @@ def _keys_from_values(operand: Expression, values: Sequence[Expression], sources
 
 
 def _equal_floats(value: Expression) -> list[Expression]:
-    """Return the keys that equal a float: 0.0 and -0.0 are equal, but their rows have different ids."""
+    """Return the keys that equal a float: 0.0 and -0.0 are equal, but their rows have different ids.
+
+    For a value that is not a literal, the second key is an expression that gives NULL unless the value is zero.
+    """
     if isinstance(value, Literal):
         return [value, Literal(-float(value.value), value.type)] if value.value == 0 else [value]
     is_zero = Call("op_=", (value, Literal(0.0, value.type)), BOOLEAN)

@@ -310,7 +310,8 @@ def _output_text(phase: Phase) -> str:
 def row_by_row_text(plan: QueryPlan) -> str:
     """Return a line that names the plan's functions and casts that run row by row in Python, or an empty string.
 
-    These are the ones that have neither engine SQL nor an Arrow kernel.
+    These are the ones that are applied to columns and have neither engine SQL nor an Arrow kernel. Subplans are not
+    examined, and a read by key or a row count gives an empty string.
     """
     used = (one for phase in plan.phases for operator in operators(phase.relation) for one in expressions_of(operator))
     parts = (part for one in used for part in subexpressions(one) if isinstance(part, Call | Cast) and column_ids(part))

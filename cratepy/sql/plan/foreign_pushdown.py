@@ -180,7 +180,9 @@ class _RemoteQuery:
     def _translate(self, expression: Expression, kinds: Collection[str] = _EQUAL | TIMESTAMP_KINDS) -> Any:
         """Translate an expression to a sqlglot node.
 
-        Raises _NotPushable if it is unsupported or not of one of ``kinds``.
+        Parts without columns are appended to the remote query's parameters, and the columns that are used are recorded.
+        Raises _NotPushable if the expression is unsupported or volatile, if its type is not of one of ``kinds``, or if
+        there are too many parameters.
         """
         kind = expression.type.kind
         if kind not in kinds or is_volatile(expression) or len(self._parameters) >= limits.FOREIGN_PARAMETERS_MAX:
@@ -233,7 +235,11 @@ class _RemoteQuery:
         raise _NotPushable
 
     def _translate_comparison(self, name: str, left: Expression, right: Expression) -> Any:
-        """Translate a comparison, adjusting timestamp bounds for the remote side's higher precision."""
+        """Translate a comparison, adjusting timestamp bounds for the remote side's higher precision.
+
+        Raises _NotPushable if it is unsupported, which includes ``=`` and ``<>`` of timestamps, and a timestamp
+        comparison with columns on its right side.
+        """
         if not left.type.is_timestamp:
             return _COMPARISONS[name](
                 this=self._translate(left, _EQUAL if name in ("op_=", "op_<>") else _ORDERED),

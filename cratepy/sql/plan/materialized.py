@@ -56,9 +56,9 @@ def _find_materialized_scans(relations: Iterable[Relation]) -> list[Materialized
 
 
 def _with_columns(relation: Relation, sources: set[str]) -> Relation:
-    """Project the columns whose indexes are in ``sources``.
+    """Project the output columns whose positions, written as strings, are in ``sources``.
 
-    One is always kept: a batch without columns loses its row count.
+    Each is named after its position. One is always kept: a batch without columns loses its row count.
     """
     columns = output_columns(relation)
     first_id = next(unused_ids(relation))

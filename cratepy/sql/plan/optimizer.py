@@ -124,7 +124,10 @@ def optimize(
 
 
 def apply_rules(relation: Relation, steps: list[Step], rules: Sequence[Rule] = RULES) -> Relation:
-    """Apply the rules in turn until none changes the tree, and append each change to ``steps``."""
+    """Apply the rules in turn until none changes the tree, and append each change to ``steps``.
+
+    After ``OPTIMIZER_PASSES_MAX`` passes the tree is returned as it is.
+    """
     unchanged_by = 0
     for rule in itertools.islice(itertools.cycle(rules), limits.OPTIMIZER_PASSES_MAX * len(rules)):
         before = relation

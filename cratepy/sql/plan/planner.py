@@ -250,7 +250,7 @@ def _plan_insert(statement: AnalyzedInsert, context: PlannerContext) -> InsertPl
 def _plan_row_lookup(query: AnalyzedQuery, context: PlannerContext, *, expects_version: bool) -> QueryPlan:
     """Plan the query that finds the rows of an UPDATE or DELETE.
 
-    Raises VersioningValidation if a version check needs a scan.
+    Raises VersioningValidation if ``expects_version`` is set and the rows cannot be found by key, without a scan.
     """
     found = plan_analyzed_query(query, context, is_for_change=True).plan
     if expects_version and any(phase.shards for phase in found.phases):
@@ -296,8 +296,10 @@ def _plan_delete(statement: AnalyzedDelete, context: PlannerContext) -> DeletePl
 
 
 def _find_partition_drop(statement: AnalyzedDelete, context: PlannerContext) -> Scan | None:
-    """Return the scan of a DELETE whose WHERE refers only to partition columns, so it drops whole partitions; otherwise
-    None.
+    """Return the scan of a DELETE that can drop whole partitions, or None if it must delete row by row.
+
+    The table must be partitioned, and WHERE may refer only to partition columns. RETURNING, a version check or a
+    subquery rules it out.
     """
     table = context.state.tables.get(statement.table_uuid)
     if table is None or not table.definition.partitioned_by or statement.returning or statement.expects_version:

@@ -16,7 +16,8 @@ _COMPARED_MAX: Final = 200
 def merge_predicates(predicates: Sequence[Expression]) -> Expression | None:
     """Join predicates with AND and drop duplicates, or return None if there are no predicates.
 
-    A volatile predicate is never a duplicate, because each evaluation may give another result.
+    A volatile predicate is never a duplicate, because each evaluation may give another result. Duplicates are kept if
+    there are more than ``_COMPARED_MAX`` predicates.
     """
     kept: list[Expression] = []
     for predicate in predicates:

@@ -37,10 +37,10 @@ def _is_order_sensitive(node: Expression) -> bool:
 
 
 def is_repeatable_relation(relation: Relation) -> bool:
-    """Return True if evaluating the tree twice in one statement is certain to give the same rows.
+    """Return True if the tree has no limit and no volatile expression, so that it can be evaluated twice.
 
-    Any limit makes this False: it picks rows in order of arrival unless its input is totally ordered, which is not
-    known here.
+    A limit picks rows in order of arrival unless its input is totally ordered, which is not known here. Aggregates and
+    window functions that depend on the row order are not considered; see ``depends_on_row_order``.
     """
     return not any(
         isinstance(operator, Limit) or any(is_volatile(expression) for expression in expressions_of(operator))

@@ -178,11 +178,10 @@ def _rewrite_filter(relation: Filter, subqueries: Subqueries) -> Relation:
 
 
 def _filter_before_knn_match(joined: Relation, subqueries: Subqueries) -> Relation:
-    """Turn a semi or anti join above a ``knn_match`` into a filter, which the scan applies before it picks k
-    rows.
+    """Turn a semi or anti join above a ``knn_match`` into a filter that applies before the scan picks k rows.
 
     As a join it would drop some of the k rows afterwards. This needs a single equality with a subquery that can run
-    first.
+    first, which is then added to ``subqueries``. Otherwise the relation is returned unchanged.
     """
     match joined:
         case Filter(child=Join() as join):
@@ -210,8 +209,10 @@ def _has_knn_match(relation: Relation) -> bool:
 
 
 def _as_join(apply: Apply, left: Relation, *, is_wanted: bool, subqueries: Subqueries) -> Relation | None:
-    """Return a join that keeps the rows of ``left`` for which the subquery is true (false, unless ``is_wanted``), or
-    None.
+    """Return a join that keeps the rows of ``left`` for which the subquery test equals ``is_wanted``.
+
+    Return None unless the test is a correlated EXISTS, an IN (``= ANY``), or a ``<> ALL`` that is wanted to be true.
+    Also return None if the subquery cannot be decorrelated.
     """
     if apply.kind == "exists":
         if is_self_contained(apply.right):
@@ -238,7 +239,11 @@ def _in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relation |
 
 
 def _not_in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relation | None:
-    """Rewrite ``x NOT IN (subquery)`` as a NULL-aware anti join. Return None if it cannot be decorrelated."""
+    """Rewrite ``x NOT IN (subquery)`` as a NULL-aware anti join. Return None if it cannot be decorrelated.
+
+    For an uncorrelated, repeatable subquery, a query that tells whether it is empty or has NULLs is added to
+    ``subqueries``, and a filter above the join uses its result.
+    """
     pulled = pull_up_predicates(apply.right, output_ids(left))
     if pulled is None:
         return None
@@ -293,7 +298,10 @@ def _summarize_for_not_in(right: Relation, value: Expression, new_id: Callable[[
 
 
 def _rewrite_value(apply: Relation, subqueries: Subqueries) -> Relation:
-    """Replace an Apply with a precomputed value if it is uncorrelated, or with a left join if it is an aggregate."""
+    """Replace an uncorrelated Apply with a precomputed value, or a correlated aggregate with a left join.
+
+    Return the Apply unchanged if neither rewrite is possible.
+    """
     assert isinstance(apply, Apply)
     if is_self_contained(apply.right):
         value = _precompute_value(apply, subqueries)
@@ -322,7 +330,10 @@ def _with_value(apply: Apply, left: Relation, value: Expression) -> Relation:
 
 
 def _precompute_value(apply: Apply, subqueries: Subqueries) -> Expression | None:
-    """Register an uncorrelated subquery to run first, and return the expression for its value, or None."""
+    """Register an uncorrelated subquery to run first, and return the expression for its value.
+
+    Return None, registering nothing, for an ANY or ALL whose operator cannot be applied to an array.
+    """
     if apply.kind == "exists":
         row = Project(Limit(apply.right, Literal(1, BIGINT)), (Item(subqueries.new_id(), "exists", TRUE),))
         return SubqueryValue(subqueries.add("exists", row), apply.type)
@@ -339,9 +350,11 @@ def _precompute_value(apply: Apply, subqueries: Subqueries) -> Expression | None
 
 
 def _decorrelate_aggregate(apply: Apply, new_id: Callable[[], int]) -> Relation | None:
-    """Rewrite a correlated aggregate subquery as a left join with a grouped aggregation, or return None.
+    """Rewrite a correlated aggregate subquery as a left join with a grouped aggregation.
 
-    ``(SELECT max(y) FROM r WHERE r.k = l.k)`` is joined as ``SELECT k, max(y) FROM r GROUP BY k``.
+    ``(SELECT max(y) FROM r WHERE r.k = l.k)`` is joined as ``SELECT k, max(y) FROM r GROUP BY k``. Return None if the
+    subquery is not an aggregation without GROUP BY, if a correlated predicate is not an equality that can be pulled up,
+    or if an aggregate's value for no rows is unknown.
     """
     right = apply.right
     items: tuple[Item, ...] | None = None

@@ -439,7 +439,7 @@ class WriteBuffer:
         return table if len(live) == self.row_count else table.take(pa.array(live))
 
     def hashes(self) -> np.ndarray:
-        """Return the id hash of every row."""
+        """Return the id hash of every row, dead ones included, in row order (uint64)."""
         parts = [ids.hashes if isinstance(ids, IdArray) else hash_ids(ids) for ids in self._chunks.ids]
         return np.concatenate(parts)
 

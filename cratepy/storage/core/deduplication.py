@@ -41,7 +41,10 @@ class RequestDeduplicator:
         self._forgotten_until = float("-inf")
 
     def forget(self) -> None:
-        """Clear the table and record that it is incomplete, because the copy contains operations that it never saw."""
+        """Forget the outcomes of all requests, and record that earlier requests may have been applied unnoticed.
+
+        This is for a shard copy that contains operations whose requests it never saw.
+        """
         self._known.clear()
         self._forgotten_until = self._clock.monotonic()
 
@@ -55,7 +58,10 @@ class RequestDeduplicator:
         versions: Sequence[int] | int = 1,
         refused: Sequence[tuple[int, Refusal]] = (),
     ) -> None:
-        """Record the outcome of a request that wrote ``count`` rows, not counting the refused ones."""
+        """Record the outcome of a request that wrote ``count`` rows, not counting the refused ones.
+
+        The oldest outcome is forgotten once there are more than ``WRITE_OPERATIONS_REMEMBERED``.
+        """
         self._known[request_id] = _RequestOutcome(
             first_seq_no, primary_term, count, versions, refused, self._clock.monotonic()
         )

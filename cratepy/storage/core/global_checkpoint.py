@@ -122,8 +122,8 @@ class GlobalCheckpoint:
     def wait(self, seq_no: int) -> None:
         """Block until the checkpoint reaches ``seq_no``.
 
-        Raises CopiesBehind after ``CONFIRMED_WAIT_S``, or immediately if called on the event loop. Raises
-        PrimaryResigned if the copy is no longer the primary.
+        If it does not, raises CopiesBehind after ``CONFIRMED_WAIT_S``, when :meth:`fail_waiters` is called, or
+        immediately if called on the event loop. Raises PrimaryResigned instead if the copy is no longer the primary.
         """
         if self.seq_no >= seq_no:
             return

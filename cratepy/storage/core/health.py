@@ -115,10 +115,11 @@ class ShardHealth:
 
     @contextmanager
     def fail_on_error(self) -> Iterator[None]:
-        """Fail the copy if the enclosed file operations raise, because they may have left partial state.
+        """Mark the copy as failed if the enclosed file operations raise, because they may have left partial state.
 
-        A full disk, lagging replicas and a failed text index build only defer maintenance. The error is raised in every
-        case.
+        A full disk, lagging replicas and a failed text index build only defer maintenance, and a DiskFull passes
+        through without effect. An error is raised in every case: an OSError becomes DiskFull or ShardFailed, and any
+        other is raised as it is.
         """
         try:
             yield

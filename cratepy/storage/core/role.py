@@ -39,13 +39,19 @@ class ReplicationRole:
         return self.seq_no_at_open if tracker is not None and tracker.seq_no < self.seq_no_at_open else None
 
     def replicated_up_to(self, seq_no: int) -> int:
-        """Return the highest seq_no up to the applied ``seq_no`` that is known to be on all in-sync copies, or -1."""
+        """Return the highest seq_no up to the applied ``seq_no`` that is known to be on all in-sync copies.
+
+        Return -1 if none is known to be.
+        """
         tracker = self.global_checkpoint
         if tracker is not None:
             return min(seq_no, tracker.seq_no)
         return seq_no if self.is_fully_replicated else -1
 
     def track(self, tracker: GlobalCheckpoint | None) -> None:
-        """Install or remove the global checkpoint tracker. Call under the write lock."""
+        """Install the global checkpoint tracker, or remove it if ``tracker`` is None. Call under the write lock.
+
+        In both cases ``is_fully_replicated`` becomes False.
+        """
         self.is_fully_replicated = False
         self.global_checkpoint = tracker

@@ -167,7 +167,7 @@ class ShardCore:
     def raise_if_unusable(self) -> None:
         """Raise ShardFailed or StaleRouting if the copy has failed, is closed or has truncated files.
 
-        Call before writing rows or reading files.
+        File sizes are checked at most once in ``FILE_SIZES_FRESH_S``. Call before writing rows or reading files.
         """
         if self.health.failure is not None or self.health.is_closed:  # Saves a call on each write and read by key.
             self.raise_if_failed_or_closed()
@@ -188,7 +188,7 @@ class ShardCore:
             raise ShardFailed(f"{self} is closed")
 
     def check_sizes(self) -> None:
-        """Raise ShardFailed if a segment file was truncated.
+        """Mark the copy as failed and raise ShardFailed if a segment file was truncated.
 
         Reading its memory map past the end would kill the process (SIGBUS).
         """
@@ -196,7 +196,10 @@ class ShardCore:
         self.check_sizes_of(live.segment for live in self.state.segments)
 
     def check_sizes_of(self, segments: Iterable[Segment]) -> None:
-        """Do what :meth:`check_sizes` does, for the segments that a scan is going to read."""
+        """Mark the copy as failed and raise ShardFailed if a file of one of these segments was truncated.
+
+        This is :meth:`check_sizes` for only the segments that a scan is going to read.
+        """
         try:
             for segment in segments:
                 segment.check_sizes(self.files)

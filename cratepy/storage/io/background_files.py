@@ -34,9 +34,10 @@ class BackgroundFiles:
         self._enqueue(descriptor, start_writeback=False)
 
     def write_and_close(self, descriptor: int) -> None:
-        """Start write-back of the file's dirty pages in the background, then close it.
+        """Start write-back of the file's dirty pages in the background, then close the descriptor.
 
-        Errors surface in the next ``sync``.
+        If the queue is full, it is closed at once without write-back. Nothing is made durable, and errors surface in
+        the next ``sync``.
         """
         self._enqueue(descriptor, start_writeback=True)
 

@@ -71,7 +71,8 @@ class AppendFile(Protocol):
     def truncate(self, size: int) -> None:
         """Truncate the file to ``size`` and continue writing there. The change is durable after the next ``sync``."""
 
-    def close(self) -> None: ...
+    def close(self) -> None:
+        """Close the file without syncing it, so what was written since the last sync may not be durable."""
 
 
 class FileSystem(Protocol):
@@ -120,7 +121,8 @@ class FileSystem(Protocol):
     def begin_writing(self, path: Path) -> None:
         """Hint that the file's write-back should start now, because a ``sync`` will follow. Guarantees nothing."""
 
-    def rename(self, source: Path, target: Path) -> None: ...
+    def rename(self, source: Path, target: Path) -> None:
+        """Rename a file or directory. The new name is not durable until its directory is synced."""
 
     def unlink(self, path: Path) -> None: ...
 
@@ -231,6 +233,7 @@ class _RealFile:
         self._end = size
 
     def close(self) -> None:
+        """Close the file without syncing it, so what was written since the last sync may not be durable."""
         os.close(self._descriptor)
 
 
@@ -274,7 +277,10 @@ class RealFileSystem:
         return sorted(_retry_without_descriptors(lambda: os.listdir(directory)))
 
     def real_path(self, path: Path) -> Path | None:
-        """Return the path unchanged, because it already is the operating system's path."""
+        """Return the path unchanged, because it already is the operating system's path.
+
+        Unlike other file systems, this one never returns None. Symbolic links are not resolved.
+        """
         return path
 
     def make_directory(self, path: Path, *, is_synced: bool = True) -> None:
@@ -305,6 +311,7 @@ class RealFileSystem:
             os.close(descriptor)
 
     def rename(self, source: Path, target: Path) -> None:
+        """Rename a file or directory. The new name is not durable until its directory is synced."""
         os.rename(source, target)
 
     def space(self, path: Path) -> tuple[int, int]:

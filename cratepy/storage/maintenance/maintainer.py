@@ -55,10 +55,10 @@ class ShardMaintainer:
         return value if isinstance(value, int) and value > 0 else limits.TRANSLOG_FLUSH_BYTES
 
     def enforce_limits(self, rows: int = _MAINTENANCE_BATCH_ROWS) -> None:
-        """Refresh or flush after a write if the buffer or translog exceeds its limit. After a small write, twice the
-        limit is allowed.
+        """Refresh or flush after a write of ``rows`` rows if the buffer or translog exceeds its limit.
 
-        The write is already logged and applied, so a full disk is not reported as its error.
+        After a small write, twice the limit is allowed. Nothing is done while maintenance is deferred. The write is
+        already logged and applied, so a full disk is not reported as its error.
         """
         core = self._core
         urgency = 1 if rows >= _MAINTENANCE_BATCH_ROWS else 2

@@ -40,13 +40,16 @@ class SegmentSize:
 
     @property
     def live_bytes(self) -> int:
+        """Estimate the bytes of the segment's live rows, in proportion to their number."""
         return self.size_bytes * self.live_rows // self.rows
 
 
 def choose_merge(
     segments: Sequence[SegmentSize], *, bytes_min: int = 0, bytes_max: int = limits.MERGE_BYTES_MAX
 ) -> tuple[int, int] | None:
-    """Return the range [first, end) of segments to merge into one of ``bytes_min`` to ``bytes_max`` bytes, or None.
+    """Return the range [first, end) of segments to merge into one of ``bytes_min`` to ``bytes_max`` bytes.
+
+    Return None if no such merge is worthwhile.
 
     ``segments`` are oldest first. Fully deleted segments have priority, as they cost nothing, then single segments with
     many deletes. After that, lower levels come first: a merge needs at least ``MERGE_SEGMENTS`` adjacent segments of at
@@ -89,9 +92,10 @@ def _count_outweighing(run: Sequence[SegmentSize]) -> int:
 
 
 def choose_leftovers(segments: Sequence[SegmentSize], *, bytes_max: int) -> tuple[int, int] | None:
-    """Return a range of neighbouring segments of the lowest level, however few, or None.
+    """Return the first range of two or more adjacent idle segments of the lowest level, or None if none exists.
 
-    A shard that is no longer written, such as one of yesterday's partition, would otherwise keep those for good.
+    Together they have at most ``bytes_max`` bytes. A shard that is no longer written, such as one of yesterday's
+    partition, would otherwise keep those for good.
     """
     levels = [_level(segment.live_bytes) for segment in segments]
     runs = ((first, _mergeable_end(segments, levels, first, 0, bytes_max)) for first in range(len(segments)))
@@ -99,9 +103,10 @@ def choose_leftovers(segments: Sequence[SegmentSize], *, bytes_max: int) -> tupl
 
 
 def choose_compaction(segments: Sequence[SegmentSize], *, bytes_max: int) -> tuple[int, int] | None:
-    """Return the next range of segments to rewrite when compacting a read-only shard, or None.
+    """Return the next range of segments to rewrite when compacting a read-only shard.
 
-    The goal is one compressed segment without deletes, or a few of at most ``bytes_max``.
+    The goal is one compressed segment without deletes, or a few of at most ``bytes_max``. Return None if that is
+    reached, or while any segment is being merged.
     """
     if any(segment.is_busy for segment in segments):
         return None

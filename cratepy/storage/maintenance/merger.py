@@ -88,9 +88,11 @@ class ShardMerger:
         return limits.TEXT_MERGE_BYTES_MAX if has_indexes else limits.MERGE_BYTES_MAX
 
     def merge(self, *, bytes_min: int, bytes_max: int, pause: Pause, is_quiet: bool = False) -> bool:
-        """Run the merge that the policy prefers within the size range. ``is_quiet`` says that writing has stopped.
+        """Run the merge that the policy prefers within the size range, and return True if one was run.
 
-        Return False if none was run. Raises ShardFailed and DiskFull.
+        Return False if there is none, if too many merges are running, or if the disk lacks space for it. ``is_quiet``
+        says that writing has stopped, so that even a few small segments are merged. With nothing to merge, a call that
+        allows large merges rewrites a segment that lacks a vector index. Raises ShardFailed and DiskFull.
         """
         core = self._core
         with core.maintenance_lock:
@@ -130,9 +132,10 @@ class ShardMerger:
         return None
 
     def _choose(self, sizes: Sequence[SegmentSize], *, bytes_min: int, bytes_max: int) -> tuple[int, int] | None:
-        """Return the range of segments to merge next within the size limits, or None.
+        """Return the range of segments to merge next within the size limits, or None if there is none.
 
-        Read-only tables may be compacted.
+        For a table that is to be compacted (a read-only one), the range comes from ``choose_compaction`` and not from
+        the ordinary merge policy.
         """
         if not self._core.layout.is_compacted:
             return choose_merge(sizes, bytes_min=bytes_min, bytes_max=min(bytes_max, self._bytes_max))
@@ -154,8 +157,10 @@ class ShardMerger:
                 assert core.health.is_maintenance_deferred, "it was noted, and is tried again later"
 
     def optimize(self, *, segments_max: int | None, only_expunge_deletes: bool) -> None:
-        """Merge down to ``segments_max`` segments, or expunge deletes, or with neither option run every merge that the
-        policy wants.
+        """Merge down to ``segments_max`` segments if that is given, or else expunge deletes if that is asked for.
+
+        Both first wait for the running merges, and raise DiskFull if the disk lacks space. With neither option, run
+        every merge that the policy wants.
         """
         if segments_max is None and not only_expunge_deletes:
             while self.merge(bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX, pause=no_pause):
@@ -224,6 +229,10 @@ class ShardMerger:
         return task
 
     def _run(self, task: _MergeTask, pause: Pause, *, indexes_vectors: bool = True) -> None:
+        """Write the merged segment of a reserved task and replace its source segments with it.
+
+        The reservation is released even if that fails. If the sources have no live rows, they are only removed.
+        """
         core = self._core
         started = core.clock.monotonic()
         try:
@@ -237,6 +246,11 @@ class ShardMerger:
         core.counters.merged_bytes += 0 if segment is None else segment.size_bytes
 
     def _write(self, task: _MergeTask, plan: MergePlan, pause: Pause, indexes_vectors: bool) -> Segment:
+        """Write the plan's live rows as a new segment with its indexes, and return it unpublished.
+
+        Vector indexes are built only with ``indexes_vectors``. ``pause`` throttles the work. On failure the segment's
+        files are removed.
+        """
         core = self._core
         check = core.health.raise_if_stopping
 
@@ -270,9 +284,10 @@ class ShardMerger:
             raise
 
     def _clean_up(self, number: int, error: BaseException) -> None:
-        """Remove the unpublished segment of a failed merge.
+        """Remove the unpublished segment of a merge that failed with ``error``.
 
-        Disk errors and corruption fail the copy; other errors only defer merging.
+        Corruption and disk errors other than a full disk fail the copy; other errors only defer merging. An OSError is
+        raised again as DiskFull or ShardFailed, and SegmentDamaged as it is.
         """
         core = self._core
         with core.health.fail_on_error():
@@ -283,8 +298,10 @@ class ShardMerger:
             core.health.defer_maintenance(f"cannot merge segments: {type(error).__name__}: {error}")
 
     def _publish(self, plan: MergePlan, segment: Segment | None) -> None:
-        """Replace the source segments with the merged one, carrying over the rows deleted since the
-        merge was planned.
+        """Replace the source segments with the merged one, carrying over the rows deleted since it was planned.
+
+        ``segment`` is None if no rows were alive. The files of sources that the manifest does not list are removed at
+        once. The change is durable only after the next flush.
         """
         core = self._core
         number = None if segment is None else segment.number

@@ -25,9 +25,10 @@ from cratepy.storage.translog.translog_file import TranslogReader, translog_name
 
 
 def scrub(core: ShardCore, *, pause: Pause) -> int:
-    """Verify every durable file and return the number of bytes read.
+    """Verify the checksums of the copy's durable files and return the number of bytes verified.
 
-    Raises ShardFailed on corruption or if the copy is closing.
+    Files that cannot be read for lack of disk space or file descriptors are skipped. Corruption marks the copy as
+    failed. Raises ShardFailed on corruption or if the copy is closing.
     """
     with core.maintenance_lock:
         core.raise_if_unusable()
@@ -76,8 +77,10 @@ def _scrub_file(core: ShardCore, name: str, file: FileEntry, pause: Pause) -> in
 
 
 def _scrub_translog(core: ShardCore, generation: int, synced: int | None, pause: Pause) -> int:
-    """Verify a translog's records up to offset ``synced`` (None for the whole file), and return the number of bytes
-    verified.
+    """Verify a translog's records up to offset ``synced`` (None for all), and return the bytes verified.
+
+    If the file is damaged and still needed, mark the copy as failed and raise ShardFailed. Return 0 if a lack of disk
+    space or file descriptors prevented the check.
     """
     name = translog_name(generation)
     path = core.directory / name

@@ -167,8 +167,9 @@ def commit(
 def _commit_deletes(
     files: FileSystem, directory: Path, live: LiveSegment, known: SegmentEntry | None
 ) -> FileEntry | None:
-    """Return the entry of a segment's durable deletes file, writing a new generation if rows were deleted since the
-    last flush.
+    """Return the entry of a segment's durable deletes file, or None if the segment has no deleted rows.
+
+    A new generation of the file is written if rows were deleted since the last flush.
     """
     if live.deletes is None:
         return None

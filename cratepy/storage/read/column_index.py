@@ -67,9 +67,11 @@ class IndexSearch:
         return None
 
     def _search_range(self, block: LiveBlock, wanted: ColumnRange) -> np.ndarray | None:
-        """Return the stored row positions that match one range, or None if there is no selective index.
+        """Return the ascending stored positions of the rows that may match one range, using the column's index.
 
-        May schedule the index.
+        Return None if the index is not built or too many rows match. A missing index is scheduled once a second search
+        asks for it, or built at once if its use is forced. A range that a sample shows to be unselective is dropped for
+        all later blocks.
         """
         stored, source = block.stored, wanted.source
         piece = stored.chunk_metadata(source)
@@ -101,10 +103,12 @@ class IndexSearch:
 
 
 def find_in_postings(block: LiveBlock, source: str, values: Collection[Any], *, is_forced: bool) -> np.ndarray | None:
-    """Return the ascending positions of the live rows that have one of the strings, or None without posting lists.
+    """Return the ascending positions of the live rows whose column ``source`` holds one of the strings.
 
-    The column must be stored with a dictionary. Its lists are scheduled when they are asked for the second time, or
-    built at once with ``is_forced``. None is also returned if so many rows match that comparing their codes is faster.
+    Return None if the column has no posting lists (the rows of each string). It must be indexed and stored with a
+    dictionary. Its lists are scheduled when they are asked for the second time, or built at once with ``is_forced``.
+    Without ``is_forced``, None is also returned for a small block, or if so many rows match that comparing their
+    dictionary codes is faster.
     """
     rows = block.stored.row_count
     if source not in block.layout.indexed or (rows < _POSTINGS_ROWS_MIN and not is_forced):

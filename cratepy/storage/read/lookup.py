@@ -163,7 +163,7 @@ def find_rows(state: ShardState, ids: IdArray) -> RowLocations:
 
 
 def versions_of(holder: RowHolder, rows: np.ndarray) -> np.ndarray:
-    """Return the versions of the given ascending rows (int64)."""
+    """Return the ``_version`` of each of the given ascending rows of a write buffer or segment (int64)."""
     if isinstance(holder, WriteBuffer):
         return np.array([holder.version_info(row)[2] for row in rows.tolist()], dtype=np.int64)
     return _read_system_column(holder.segment, VERSION, rows)
@@ -220,9 +220,10 @@ def row_version_info(location: RowLocation) -> tuple[int, int, int]:
 def get_rows(
     state: ShardState, ids: Sequence[str], sources: Sequence[str], layout: Layout
 ) -> list[tuple[Any, ...] | None]:
-    """Return a tuple of SQL values for each id, or None where there is no such row.
+    """Return the SQL values of the columns ``sources`` for each id, or None where there is no such row.
 
-    Raises StaleRouting for an unknown source.
+    A source is the name under which a column is stored, or that of a system column. Rows that have not been refreshed
+    are found too. Raises StaleRouting for an unknown source.
     """
     rows = _stored_rows(state, ids, sources, layout)
     doubles = layout.guessed_doubles

@@ -93,7 +93,10 @@ class LiveBlock:
         return is_few and is_text(self.layout.type_of(source))
 
     def codes(self, source: str) -> Codes | None:
-        """Return the dictionary codes of the live rows, or None if the column is not stored as codes."""
+        """Return the live rows' values as small integer codes, or None if the column is not stored that way.
+
+        A code is an index into a dictionary, or an offset from a base value.
+        """
         stored = self.stored
         if not stored.has(source):
             return None
@@ -107,7 +110,10 @@ class LiveBlock:
         return found
 
     def codes_by_value(self, source: str) -> tuple[np.ndarray, Mapping[Any, int]] | None:
-        """Return the codes of the live rows and the code of each string, or None if the column has no dictionary."""
+        """Return the live rows' dictionary codes and a map from string to code, or None without a dictionary.
+
+        A code is the position of a value in the block's dictionary for the column.
+        """
 
         def make() -> tuple[tuple[np.ndarray, dict[Any, int]] | None, int]:
             codes = self.codes(source)

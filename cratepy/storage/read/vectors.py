@@ -47,7 +47,7 @@ class Neighbour(NamedTuple):
 
 
 def indexed_sources(layout: Layout) -> list[str]:
-    """Return the sources of the table's vector columns that are not declared INDEX OFF."""
+    """Return the stored names (``c<oid>``) of the table's vector columns that are not declared INDEX OFF."""
     columns = layout.definition.columns
     return [
         f"c{column.oid}" for column in columns if column.type.kind == TypeKind.FLOAT_VECTOR and column.index != "off"
@@ -55,7 +55,10 @@ def indexed_sources(layout: Layout) -> list[str]:
 
 
 def missing_indexes(segment: Segment, layout: Layout) -> list[str]:
-    """Return the sources of the vector columns that should have an index in this segment but do not."""
+    """Return the stored names of the vector columns that should have an index in this segment but do not.
+
+    A segment with fewer than ``VECTOR_INDEX_ROWS_MIN`` rows needs none.
+    """
     wanted = indexed_sources(layout) if segment.rows >= limits.VECTOR_INDEX_ROWS_MIN else ()
     return [source for source in wanted if segment.blocks[0].has(source) and source not in segment.vector_files]
 
@@ -91,9 +94,10 @@ def find_nearest(
     *,
     uses_index: bool,
 ) -> list[Neighbour]:
-    """Return the ``count`` rows nearest to ``target``, nearest first.
+    """Return up to ``count`` rows whose vector in column ``source`` is nearest to ``target``, nearest first.
 
-    ``allowed`` has a row mask for each block, or None to allow all rows.
+    ``allowed`` has a row mask for each block, or None to allow all rows. Distances are squared Euclidean. With
+    ``uses_index``, segments that have a vector index may be searched with it, so the result is approximate.
     """
     found: list[Neighbour] = []
     for segment, group in itertools.groupby(range(len(blocks)), lambda number: blocks[number].live.segment):
@@ -129,9 +133,10 @@ def _search_exact(
 def _search_index(
     blocks: dict[int, tuple[LiveBlock, np.ndarray | None]], source: str, target: np.ndarray, count: int
 ) -> list[Neighbour]:
-    """Search one segment's vector index, requesting extra candidates because it knows neither filters nor deletes.
+    """Search one segment's vector index, asking for extra candidates as it knows neither filters nor deletes.
 
-    Returns fewer than ``count`` rows if too few candidates qualify or the index would not pay off.
+    Returns up to ``count`` rows for each block, not sorted across blocks. There are fewer than ``count`` in all if too
+    few candidates qualify, and none if the index would not pay off.
     """
     some, _ = next(iter(blocks.values()))
     segment = some.live.segment

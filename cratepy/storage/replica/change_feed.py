@@ -118,7 +118,10 @@ class ChangeFeed:
         return core.tombstones.after(cursor.deletes)
 
     def oldest_ids(self, *, until: int) -> list[str]:
-        """Return up to one block of ids whose last change has a seq_no of at most ``until``, oldest first."""
+        """Refresh, and return up to one block of live ids whose last change has a seq_no of at most ``until``.
+
+        The oldest comes first.
+        """
         self._maintainer.refresh()
         try:
             for block, positions, seq_nos in _blocks_after(self._core.state.segments, -1):
@@ -162,8 +165,10 @@ def _blocks_after(segments: Sequence[LiveSegment], after: int) -> Iterator[tuple
 def _rows_after(
     segments: Sequence[LiveSegment], after: int, layout: Layout, wanted: HashRange | None
 ) -> tuple[pa.RecordBatch | None, int | None]:
-    """Return a page of the rows with a seq_no above ``after``, and the last seq_no it covers (None if
-    no rows remain).
+    """Return a page of the live rows with a seq_no above ``after``, and the last seq_no that it covers.
+
+    The page is None if it has no rows, and the seq_no is None if no rows remain after it. If ``wanted`` is given, only
+    rows whose routing hash is in that range are included.
     """
     names = [*(source for _, source in layout.columns), ID, VERSION]
     schema = pa.schema([pa.field(name, stored_type(layout.types[name])) for name in names])

@@ -74,10 +74,9 @@ class ShardFollower:
         return self._known_global_checkpoint
 
     def load(self, following: PrimaryHistory) -> None:
-        """Queue the logged operations that replay did not apply, and discard those that are not in the primary's
-        history.
+        """Queue the logged operations that replay did not apply, and discard those that the primary does not have.
 
-        Raises Diverged if an applied operation is not in that history.
+        Discarding requires a flush. Raises Diverged if an applied operation is not in the primary's history.
         """
         core = self._core
         if not core.history.is_prefix_of(following.lineage):
@@ -97,8 +96,9 @@ class ShardFollower:
     def follow(self, following: PrimaryHistory, *, primary_term: int) -> int:
         """Start following a primary, new or unchanged, and return the last seq_no that both copies have.
 
-        Raises StaleRouting if a newer primary is known, and Diverged. Call on a worker thread, because discarding
-        operations requires a flush.
+        Logged operations that the primary does not have are discarded, and those up to its global checkpoint are
+        applied. Raises StaleRouting if a newer primary is known, and Diverged if an operation that was already applied
+        is not in the primary's history. Call on a worker thread, because discarding operations requires a flush.
         """
         core, lineage = self._core, following.lineage
         with core.write_lock:
@@ -174,9 +174,10 @@ class ShardFollower:
             self._writer.apply_logged(operation.header, ids, rows, uncompressed_size(operation.body))
 
     def promote(self, primary_term: int) -> int:
-        """Promote this replica to primary, apply all logged operations, and return the last known global checkpoint.
+        """Make this replica the primary, apply all logged operations, and return the last known global checkpoint.
 
-        The copy is in sync, so no operation beyond its log can have been acknowledged.
+        The copy is in sync, so no operation beyond its log can have been acknowledged. Raises StaleRouting unless
+        ``primary_term`` is higher than the copy's.
         """
         core = self._core
         with core.write_lock:

@@ -39,6 +39,7 @@ class _IncomingFile:
         self.lock = threading.Lock()
 
     def close(self) -> None:
+        """Close the file without syncing it, after any write in progress. Do nothing if it is already closed."""
         with self.lock:
             if self.file is not None:
                 self.file.close()
@@ -137,7 +138,10 @@ class IncomingCopy:
         arriving.close()
 
     def is_complete(self, name: str) -> bool:
-        """Return True if all bytes of the file have been received."""
+        """Return True if all bytes of the file have been received through :meth:`add`.
+
+        A file that was already intact in the staging directory does not count.
+        """
         arriving = self._arriving.get(name)
         return arriving is not None and arriving.size == self._entries[name].size
 

@@ -40,8 +40,9 @@ class Claim:
         self._was_late = False
 
     def renew(self) -> None:
-        """Write or renew the claim. If it may have expired meanwhile it stays invalid, because a
-        cleanup may have run.
+        """Write or renew the object in the repository that tells other nodes that this one is using it.
+
+        If the claim may have expired meanwhile it stays invalid, because a cleanup may have run.
         """
         begun_at = self._clock.monotonic()
         self._was_late = self._was_late or self._is_late
@@ -102,9 +103,10 @@ class CleanupResult:
 
 
 def clean(library: SnapshotLibrary, *, id: str, clock: Clock) -> CleanupResult:
-    """Remove every object that no snapshot needs.
+    """Remove every object that no snapshot needs, and return their number and size.
 
-    Does nothing if a snapshot is in progress. Raises RepositoryFailed.
+    Nothing is removed if a snapshot is in progress or an existing one is damaged; the result then gives the reason.
+    Raises RepositoryFailed.
     """
     claim = Claim(library.store, "cleaning", id=id, clock=clock)
     try:

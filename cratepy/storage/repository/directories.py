@@ -68,7 +68,10 @@ class DirectoryStore:
             raise _repository_error(path, error) from error
 
     def pieces(self, name: str, size: int) -> Iterator[bytes]:
-        """Yield an object's content in chunks. Raise ObjectMissing if it does not exist."""
+        """Yield an object's whole content in chunks. Raise ObjectMissing if it does not exist.
+
+        ``size`` is ignored; only remote stores need it.
+        """
         path = self._path / name
         try:
             yield from self._files.chunks(path, limits.REPOSITORY_PIECE_BYTES)

@@ -86,7 +86,10 @@ def _parse_copy_to(
     where: Node | None = None,
     query: Query | None = None,
 ) -> Statement:
-    """Parse ``TO DIRECTORY …`` of a COPY whose table or query has already been parsed."""
+    """Parse ``TO DIRECTORY …`` of a COPY whose table or query has already been parsed.
+
+    For any other target, skip the rest of the statement and return an UnsupportedCopyNode.
+    """
     cursor.expect("to")
     if not cursor.take("directory"):
         cursor.skip_rest()

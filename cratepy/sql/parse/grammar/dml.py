@@ -158,7 +158,10 @@ def parse_truncate(cursor: Cursor) -> Statement:
 
 
 def _parse_dml_alias(cursor: Cursor, following: str) -> str | None:
-    """Parse the optional alias of a statement's target table. The keyword ``following`` is not taken as an alias."""
+    """Parse the alias of a statement's target table, or return None if there is none.
+
+    RETURNING and the keyword ``following`` are not taken as an alias.
+    """
     if cursor.take("as"):
         return cursor.name()
     if cursor.is_name() and cursor.key not in (following, "returning"):

@@ -119,7 +119,11 @@ def _parse_query_or_expression(cursor: Cursor) -> Node | Query:
 
 
 def _parse_keyword_predicate(cursor: Cursor, node: Node) -> Node | None:
-    """Parse a keyword predicate (IS, IN, BETWEEN, LIKE …) applied to ``node``. Return None if none follows."""
+    """Parse a keyword predicate (IS, IN, BETWEEN, LIKE …) applied to ``node``. Return None if none follows.
+
+    The cursor must be at one of ``_PREDICATE_WORDS``. ``OPERATOR(…)`` is parsed here too. A COLLATE clause is skipped,
+    and ``node`` is returned unchanged.
+    """
     key = cursor.key
     if key == "is":
         return _parse_is(cursor, node)
@@ -493,7 +497,7 @@ def _parse_list_item(cursor: Cursor) -> Node:
 
 
 def starts_query(cursor: Cursor) -> bool:
-    """Return True if a query begins at the cursor, possibly inside parentheses."""
+    """Return True if SELECT, WITH or ``VALUES (`` is at the cursor, after any number of opening parentheses."""
     ahead = 0
     while (cursor.peek(ahead) if ahead else cursor.key) == "(":
         ahead += 1
@@ -524,7 +528,10 @@ def holds_query(cursor: Cursor) -> bool:
 
 
 def _find_end_of_parentheses(cursor: Cursor, offset: int) -> int:
-    """Return the lookahead offset just after the parenthesis that closes the one open at ``offset``."""
+    """Return the lookahead offset just after the parenthesis that closes the innermost one open at ``offset``.
+
+    The opening parenthesis lies before ``offset``. If it is never closed, return the offset of the statement's end.
+    """
     depth = 1
     while depth:
         key = cursor.peek(offset)

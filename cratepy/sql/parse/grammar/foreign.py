@@ -41,7 +41,11 @@ def parse_foreign(cursor: Cursor, action: str) -> ForeignNode | None:
 
 
 def parse_import(cursor: Cursor) -> ForeignNode:
-    """Parse IMPORT FOREIGN SCHEMA."""
+    """Parse IMPORT FOREIGN SCHEMA.
+
+    The node's only name is (remote schema, local schema, listed tables …). Its ``is_optional`` is True if the tables
+    are listed by LIMIT TO, and False otherwise.
+    """
     for word in ("import", "foreign", "schema"):
         cursor.expect(word)
     remote, is_limited = cursor.name(), cursor.take_words("limit", "to")

@@ -37,9 +37,10 @@ _UNSUPPORTED_OBJECTS: Final = {
 
 
 def parse_no_op_statement(cursor: Cursor) -> Statement | None:
-    """Parse a statement that is accepted without effect, such as VACUUM or CREATE INDEX. Return None for any other.
+    """Parse a statement that is accepted without effect, such as VACUUM or CREATE INDEX.
 
-    Raises UnsupportedFeature for an attempt to create an unsupported kind of object.
+    Return None for any other statement. CREATE UNIQUE INDEX and LOCK are also recorded in ``cursor.unenforced``. Raises
+    UnsupportedFeature for an attempt to create an unsupported kind of object.
     """
     for words, reason in _NO_OP_REASONS.items():
         if cursor.take_words(*words.split()):

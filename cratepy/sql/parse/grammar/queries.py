@@ -75,7 +75,10 @@ def _parse_names(cursor: Cursor) -> tuple[str, ...]:
 
 
 def _parse_limit(cursor: Cursor) -> tuple[Node | None, Node | None]:
-    """Parse LIMIT, OFFSET, FETCH and row-locking clauses in any order, and return the limit and the offset."""
+    """Parse LIMIT, OFFSET, FETCH and row-locking clauses in any order, and return the limit and the offset.
+
+    Each is None if its clause is absent; LIMIT ALL gives a NULL literal. Row locks are only recorded as unenforced.
+    """
     limit = offset = None
     while True:
         if cursor.key == "limit" and limit is None:
@@ -99,7 +102,10 @@ def _parse_limit(cursor: Cursor) -> tuple[Node | None, Node | None]:
 
 
 def _parse_row_count(cursor: Cursor) -> Node:
-    """Parse the count of LIMIT, OFFSET or FETCH: an integer, a parameter, NULL or a subquery, possibly with casts."""
+    """Parse the count of LIMIT, OFFSET or FETCH: an integer, a parameter, NULL or a subquery, possibly cast.
+
+    A string is accepted too if it consists of digits or is cast. Anything else is a syntax error.
+    """
     start = cursor.index
     node = parse_value(cursor)
     inner = node

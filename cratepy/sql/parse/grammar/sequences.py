@@ -41,6 +41,10 @@ def parse_create_sequence(cursor: Cursor) -> Statement:
 
 
 def parse_alter_sequence(cursor: Cursor) -> Statement:
+    """Parse the rest of ALTER SEQUENCE … RESTART.
+
+    OWNED BY and OWNER TO become a statement without effect. Any other action raises UnsupportedFeature.
+    """
     is_optional = cursor.take_words("if", "exists")
     name = parse_qualified_name(cursor)
     if cursor.key in ("owned", "owner"):

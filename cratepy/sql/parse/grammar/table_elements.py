@@ -50,10 +50,10 @@ _LIKE_PARTS = ("comments", "constraints", "defaults", "generated", "identity", "
 
 
 def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> ColumnDef:
-    """Parse a column definition, ``name [type] constraint*``. In ALTER TABLE ADD the name may be a path such as
-    ``o['k']``.
+    """Parse a column definition, ``name [type] constraint*``.
 
-    A UNIQUE constraint is appended to ``uniques`` if that is given, and is otherwise recorded as unenforced.
+    In ALTER TABLE ADD the name may be a path such as ``o['k']``. A SERIAL type becomes an integer type with an
+    identity. A UNIQUE constraint is appended to ``uniques`` if that is given, and is otherwise recorded as unenforced.
     """
     name, *path = parse_column_path(cursor)
     written = None
@@ -95,7 +95,10 @@ def parse_column_path(cursor: Cursor) -> tuple[str, ...]:
 def _parse_constraint(
     cursor: Cursor, fields: dict[str, Any], checks: list[tuple[str | None, Node, str]], name: str | None
 ) -> bool:
-    """Parse one column constraint into ``fields`` or ``checks``. Return False if there is none at the cursor."""
+    """Parse one column constraint into ``fields`` or ``checks``. Return False if there is none at the cursor.
+
+    ``name`` is the constraint's name, if it has one. A REFERENCES constraint is only recorded as unenforced.
+    """
     if cursor.take_words("primary", "key"):
         fields["is_primary_key"] = True
         fields["primary_key_name"] = name
@@ -283,7 +286,10 @@ def parse_table_elements(cursor: Cursor) -> dict[str, Any]:
 def _record_unenforced_uniques(
     cursor: Cursor, uniques: list[list[str]], columns: list[ColumnDef], listed: tuple[Node, ...]
 ) -> None:
-    """Record each UNIQUE constraint as unenforced, unless it contains the whole primary key and so holds anyway."""
+    """Record each UNIQUE constraint as unenforced, unless it contains the whole primary key and so holds anyway.
+
+    ``listed`` are the columns of the table's PRIMARY KEY (…) clause, if it has one.
+    """
     key = {node.parts[0] if isinstance(node, tree.Name) else "" for node in listed}
     key |= {column.name for column in columns if _is_in_key(column)}
     for names in uniques:

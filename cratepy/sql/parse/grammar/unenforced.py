@@ -6,14 +6,14 @@ from cratepy.sql.parse.tokens import Cursor
 
 
 def record_unenforced_unique(cursor: Cursor, what: str) -> None:
-    """Record that a UNIQUE constraint or index is not enforced."""
+    """Add a message to ``cursor.unenforced`` that the UNIQUE constraint or index ``what`` is not enforced."""
     cursor.unenforced.append(
         f"UNIQUE {what} is not enforced: only rows with the same primary key are guaranteed to be on the same shard"
     )
 
 
 def record_unenforced_lock(cursor: Cursor, what: str) -> None:
-    """Record that a lock is not enforced."""
+    """Add a message to ``cursor.unenforced`` that the locking clause or statement ``what`` is not enforced."""
     cursor.unenforced.append(f"{what} is not enforced: there are no locks; compare _seq_no and _primary_term instead")
 
 

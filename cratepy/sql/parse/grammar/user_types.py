@@ -19,6 +19,10 @@ def parse_create_type(cursor: Cursor) -> Statement:
 
 
 def parse_alter_type(cursor: Cursor) -> Statement:
+    """Parse the rest of ALTER TYPE … ADD VALUE.
+
+    OWNER TO becomes a statement without effect. Any other action raises UnsupportedFeature.
+    """
     name = parse_qualified_name(cursor)
     if cursor.take_words("owner", "to"):
         cursor.name()

@@ -39,7 +39,11 @@ _SMALL_GROUP_ROWS: Final = 4
 
 
 def estimate_cardinality(relation: Relation, estimates: Estimates) -> float | None:
-    """Estimate the relation's rows after filters, at least 1. Return None if the table sizes are unknown."""
+    """Estimate the number of rows that the relation returns after filters, at least 1.
+
+    Return None if the table sizes are unknown. Filters below other operators than filters, projections, sorts, joins
+    and GROUP BY are ignored.
+    """
     match relation:
         case Scan(filter=condition):
             rows = estimates.rows(relation)
@@ -127,7 +131,10 @@ def _selectivity(condition: Expression | None, relation: Relation, estimates: Es
 
 
 def _fraction_outside_range(condition: Expression, relation: Relation, estimates: Estimates) -> float | None:
-    """Estimate the fraction of rows that a range comparison with a number or time rejects, or None without min/max."""
+    """Estimate the fraction of rows that a range comparison of a column with a number or time rejects.
+
+    Return None for any other condition, or if the column's minimum and maximum are unknown or equal.
+    """
     match condition:
         case Call("op_<" | "op_<=" | "op_>" | "op_>=" as operator, (operand, Literal(int() | float() as value))):
             origin = _find_source_column(operand, relation)
@@ -182,7 +189,11 @@ def _statistics(scan: Scan, column: ScanColumn, estimates: Estimates) -> ColumnS
 
 
 def _find_source_column(expression: Expression, relation: Relation) -> tuple[Scan, ScanColumn] | None:
-    """Trace an expression back through casts and operators to the scan and table column that it comes from, or None."""
+    """Return the scan and the table column that an expression refers to, ignoring casts.
+
+    The column is traced down through projections, group keys, filters, sorts, limits and joins. Return None if it is
+    computed or comes from any other operator.
+    """
     while isinstance(expression, Cast):
         expression = expression.argument
     if not isinstance(expression, Column):

@@ -64,7 +64,11 @@ class Estimates:
         return estimates
 
     def rows(self, relation: Relation) -> int | None:
-        """Return an upper estimate of the relation's rows that ignores filters, or None if it is unknown."""
+        """Estimate the number of rows that the relation returns, ignoring filters and the effect of GROUP BY.
+
+        Return None if it is unknown. The estimate tends to be high, but it is not a bound: an inner or outer join is
+        taken to be as large as its larger input.
+        """
         match relation:
             case Scan():
                 known = self.table_rows.get(relation.table_uuid)

@@ -40,9 +40,10 @@ def _join_key_ids(join: Join) -> set[int]:
 
 
 def _is_unique(relation: Relation, ids: set[int], estimates: Estimates, joins: _JoinColumns) -> bool:
-    """Return True if no two rows of the relation can have the same values in these columns.
+    """Return True if no two rows of the relation can have the same values in the columns ``ids``.
 
-    This is a proof, not an estimate.
+    This is a proof, not an estimate; False means only that no proof was found. ``joins`` caches the columns of the
+    joins that were visited.
     """
     match relation:
         case Scan():

@@ -33,7 +33,11 @@ from cratepy.sql.plan.repeatability import is_repeatable_relation
 
 
 def mark_common_aggregations(plan: QueryPlan, estimates: Estimates) -> QueryPlan:
-    """Return the plan and its subplans with ``shared`` set on the outermost aggregations that occur more than once."""
+    """Return the plan with ``shared`` set on the outermost aggregations that occur more than once in it.
+
+    Subplans are included. Only aggregations that ``_may_be_shared`` accepts are marked, and equal ones get the same
+    hash as their mark.
+    """
     found = [
         (operator, phase)
         for one in (plan, *(sub.plan for sub in plan.subplans))

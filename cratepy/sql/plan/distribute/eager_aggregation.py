@@ -72,7 +72,8 @@ def _group_before_join(
 ) -> Relation | None:
     """Rewrite an aggregation over a join so that one side is grouped first.
 
-    Return None if that is invalid or not worthwhile.
+    Return None if that is invalid or not worthwhile. ``known`` holds upper bounds on the distinct values of columns, by
+    id, from the joins above.
     """
     join = aggregation.child
     assert isinstance(join, Join)
@@ -148,7 +149,10 @@ def _may_group(column: OutputColumn) -> bool:
 
 
 def _bounds_of_keys(join: Join, side: Relation, estimates: Estimates) -> dict[int, float]:
-    """Bound the distinct values of each join key of ``side`` by the row count of the table that it is joined to."""
+    """Return an upper bound on the distinct values of each join key of ``side``, by column id.
+
+    The bound is the row count of the table that the key is joined to, or infinity if that is unknown.
+    """
     is_left = side is join.left
     other = join.right if is_left else join.left
     found: dict[int, float] = {}
@@ -160,9 +164,9 @@ def _bounds_of_keys(join: Join, side: Relation, estimates: Estimates) -> dict[in
 
 
 def _max_groups(ids: Iterable[int], relation: Relation, bounds: Bounds, estimates: Estimates) -> float:
-    """Return an upper bound on the distinct combinations of these columns.
+    """Estimate the most distinct combinations that the columns ``ids`` can have, or infinity if it is unknown.
 
-    Each joined table contributes at most its rows.
+    Each joined table contributes at most its estimated rows, and at most the product of its columns' ``bounds``.
     """
     wanted, groups = set(ids), 1.0
     for member in _join_inputs(relation):

@@ -108,7 +108,10 @@ def plan_query(
 
 
 def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
-    """Assign a relation to nodes and return its top fragment. The phases that it reads are closed in ``builder``."""
+    """Assign a relation to nodes and return its top fragment, to which more operators can still be added.
+
+    The parts below an exchange are added to ``builder`` as finished phases.
+    """
     match relation:
         case Scan():
             sources = shard_sources(

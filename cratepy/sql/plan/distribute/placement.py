@@ -32,10 +32,11 @@ def shard_sources(
     busy: Set[str] = frozenset(),
     primaries_only: bool = False,
 ) -> tuple[ShardSource, ...]:
-    """Return the shards that a scan reads, grouped by node and sorted by node id. Raises ShardUnavailable.
+    """Return the shards that a scan reads, grouped by node and sorted by node id.
 
-    For a partitioned table, only partitions that the filter allows are included. The copies of each partition are
-    chosen independently of the others, so that several scans of the table agree.
+    Raises ShardUnavailable if a shard has no copy to read, and RelationUnknown if the table no longer exists. For a
+    partitioned table, only partitions that the filter allows are included. The copies of each partition are chosen
+    independently of the others, so that several scans of the table agree.
     """
     table = state.tables.get(scan.table_uuid)
     if table is None:

@@ -42,7 +42,12 @@ ORDERED: Final = frozenset({"array_agg", "string_agg"})
 
 
 def split_distinct_aggregates(relation: Relation) -> Relation:
-    """Rewrite DISTINCT aggregates that share one argument as ordinary aggregates over deduplicated rows."""
+    """Rewrite DISTINCT aggregates that share one argument as ordinary aggregates over deduplicated rows.
+
+    An aggregation is left as it is if it also has an aggregate to which duplicates matter, or one with another
+    argument, FILTER or ORDER BY. In every aggregation, approximate distinct counts are first made exact by
+    ``rewrite_as_count_distinct``.
+    """
     ids = unused_ids(relation)
 
     def change(operator: Relation) -> Relation:

@@ -117,7 +117,10 @@ def _with_columns(
 
 
 def _prune_scan(scan: Scan, needed: Ids) -> Relation:
-    """Remove from a scan the columns that are not needed, and the matches that are neither required nor read."""
+    """Remove from a scan the columns that are not needed, and the matches that are neither required nor read.
+
+    If no column is needed, a cheap one is kept. A match is a full-text or vector search of the scan.
+    """
     required = {match.source for match in scan.matches if match.is_required}
     kept = tuple(column for column in scan.columns if column.id in needed)
     if not kept and scan.columns:

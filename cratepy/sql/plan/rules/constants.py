@@ -50,9 +50,10 @@ _LAZY_FUNCTIONS: Final = frozenset({"coalesce", "if", "nullif"})
 
 
 def fold_constants(relation: Relation, fold: Fold) -> Relation:
-    """Replace each maximal constant subexpression in the tree with its value.
+    """Replace each maximal constant subexpression in the tree with its value, and simplify conditions.
 
-    Raises the CrateError of a constant expression that cannot be evaluated.
+    Raises the CrateError of a constant expression that cannot be evaluated, unless it is in a part of a conditional
+    expression, such as CASE, that may never run. There it is left unevaluated.
     """
     relation = simplify_booleans(relation)
     wanted: list[Expression] = []
@@ -158,7 +159,10 @@ def try_fold_call(call: Expression, fold: Fold) -> Expression:
 
 
 def simplify_booleans(relation: Relation) -> Relation:
-    """Simplify AND, OR, NOT, IN, CASE and COALESCE with constant operands, in every expression of the tree."""
+    """Apply ``simplify_node`` to the tree's expressions, except in ProjectSet and TableFunction operators.
+
+    That simplifies AND, OR, NOT, IN, CASE and COALESCE with constant operands, and calls and casts of NULL.
+    """
 
     def change(operator: Relation) -> Relation:
         if isinstance(operator, ProjectSet | TableFunction):

@@ -39,8 +39,10 @@ def split_disjunctions(relation: Relation) -> Relation:
 
 
 def _factor_disjunction(condition: Expression, tables: Sequence[frozenset[int]]) -> list[Expression]:
-    """Return conjuncts equivalent to an OR: its common terms, an implied filter for each table, and
-    the remaining OR.
+    """Return conjuncts equivalent to an OR: its common terms, an implied filter per table, and the remaining OR.
+
+    ``tables`` holds the column ids of each table. Return ``[condition]`` if it is not an OR, is too large, refers to
+    only one table, may fail or is volatile.
     """
     branches, named = [conjuncts(branch) for branch in disjuncts(condition)], column_ids(condition)
     if len(branches) < 2 or sum(map(len, branches)) > limits.SPLIT_DISJUNCTION_PARTS_MAX:

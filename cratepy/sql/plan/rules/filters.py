@@ -148,9 +148,10 @@ def _push_project(project: Project, predicates: Predicates) -> Relation:
 
 
 def _rewrite_over(predicate: Expression, values: Mapping[int, Expression]) -> Expression | None:
-    """Return the predicate with its columns replaced by their defining expressions, or None if it must stay above them.
+    """Return the predicate with its columns replaced by their defining expressions in ``values``.
 
-    It stays if it would grow too much: through a chain of projections like ``x + x`` it would double at each one.
+    Return None if it must stay above them: if it would become volatile or correlated, or would grow too large or deep.
+    Through a chain of projections like ``x + x`` it would double at each one.
     """
     used = [values[node.id] for node in subexpressions(predicate) if isinstance(node, Column) and node.id in values]
     computed = [value for value in used if not isinstance(value, Column | Literal)]
@@ -347,7 +348,10 @@ STRICT_FUNCTIONS: Final = frozenset(
 
 
 def rejects_nulls(predicate: Expression, ids: frozenset[int]) -> bool:
-    """Return True if the predicate cannot be true when all the columns ``ids`` are NULL."""
+    """Return True if the predicate is known not to be true when all the columns ``ids`` are NULL.
+
+    False means only that this could not be shown.
+    """
     match predicate:
         case Call(function="op_and"):
             return any(rejects_nulls(argument, ids) for argument in predicate.arguments)

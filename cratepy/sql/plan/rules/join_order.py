@@ -92,7 +92,11 @@ def order_joins(relation: Relation, estimates: Estimates = UNKNOWN) -> Relation:
 
 
 def _push_semi_join_down(test: Join, estimates: Estimates) -> Relation:
-    """Push a semi or anti join down to the one member of the inner joins that it tests, if that has no more rows."""
+    """Push a semi or anti join below the inner joins on its left, to the one input whose columns it tests.
+
+    Return ``test`` unchanged if there is no such input, if that input has more estimated rows than the joins, or if the
+    condition is volatile or may fail.
+    """
     joins = test.left
     while isinstance(joins, Project) and all(map(is_pass_through, joins.items)):
         joins = joins.child

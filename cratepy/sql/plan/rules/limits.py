@@ -60,7 +60,10 @@ def push_limits_down(relation: Relation) -> Relation:
 
 
 def _push_limit(relation: Relation) -> Relation:
-    """Push a LIMIT through projections into UNION ALL branches and scans. LIMIT 0 becomes an empty relation."""
+    """Push a LIMIT through projections into UNION ALL branches, unfiltered table scans and external scans.
+
+    LIMIT 0 becomes an empty relation. Any other operator, and a negative count or offset, is returned unchanged.
+    """
     if not isinstance(relation, Limit) or any(_is_negative_count(part) for part in (relation.count, relation.offset)):
         return relation
     if isinstance(relation.count, Literal) and relation.count.value == 0:

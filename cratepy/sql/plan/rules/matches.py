@@ -66,7 +66,11 @@ def take_best_matches(relation: Relation) -> Relation:
 
 
 def _push_top_k(relation: Relation) -> Relation:
-    """If the operator is a limit over a sort by score over a full-text scan, add a top-k limit to the scan."""
+    """If the operator is a limit over a sort by score over a full-text scan, add a top-k limit to the scan.
+
+    It is left unchanged if the scan has a ``knn_match``. If the text index alone does not determine the scan's rows,
+    the score must be the only sort key and a MATCH must be required.
+    """
     match relation:
         case Limit(child=Sort(child=Scan(best=None, limit=None) as scan, keys=(first, *others)) as sort):
             wanted = max_input_rows(relation)
