@@ -46,7 +46,7 @@ class Setting:
 
     @property
     def default_value(self) -> bool | int | float | str | None:
-        """The default as a boolean or a number if it is one, and otherwise as text."""
+        """The default as a boolean or a number if it is one, otherwise as text, or None if there is no default."""
         if self.default is None:
             return None
         if self.type == "boolean":

@@ -62,7 +62,7 @@ psql_log = logging.getLogger("cratepy.psql")
 
 
 def run_node(config: NodeConfig, *, node_name: str, clock: Clock) -> None:
-    """Run a node until SIGTERM or SIGINT. Raises StartError and SecurityError if it cannot start."""
+    """Run a node until SIGTERM, SIGINT or its decommission. Raises StartError or SecurityError if it cannot start."""
     log.info("initializing ...")
     log.info("version %s (speaks CrateDB %s), Python %s", __version__, CRATEDB_VERSION, platform.python_version())
     for name in config.without_effect:
@@ -110,7 +110,10 @@ def run_node(config: NodeConfig, *, node_name: str, clock: Clock) -> None:
 
 
 def _find_expected_error(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
-    """Return the error in an exception group that is reported without a traceback: a SecurityError or a taken port."""
+    """Return the error in an exception group that is reported without a traceback, or None if it has none.
+
+    That is a SecurityError, or a port that is in use, which is returned as a StartError.
+    """
     found: BaseException | None = group.subgroup(
         lambda error: (
             isinstance(error, SecurityError) or (isinstance(error, OSError) and error.errno == errno.EADDRINUSE)
@@ -208,7 +211,8 @@ def _choose_transport_host(config: NodeConfig, security: TransportSecurity | Non
 def _transport_security(config: NodeConfig) -> TransportSecurity | None:
     """Return the certificates or secret that protect the transport port, or None if it is unprotected.
 
-    Raises StartError if the port would be open to other machines without the settings explicitly allowing that.
+    Raises StartError if certificate settings are missing, or if other nodes are configured and the port would be open
+    to other machines without the settings explicitly allowing that.
     """
     if config.ssl_transport_mode == "on":
         files = (config.ssl_certificate, config.ssl_key, config.ssl_authority)
@@ -370,14 +374,17 @@ class _Node:
         self._log_exposure_warning()
 
     def _make_tls_getter(self, protocol: str, *, is_wanted: bool) -> Callable[[], ClientTls | None]:
-        """Return a function that gives the protocol's current TLS configuration, or None if TLS is off."""
+        """Return a function that gives the protocol's current TLS configuration. It gives None if TLS is off."""
         certificates = self._certificates
         if certificates is None or not is_wanted:
             return lambda: None
         return lambda: certificates.for_protocol(protocol)
 
     def _log_exposure_warning(self) -> None:
-        """Log a warning if the node listens on a network address but its rules admit every remote client or none."""
+        """Log a warning if the node listens on a network address and its login rules are too open or too strict.
+
+        That is, any remote client can act as the superuser, or none can log in.
+        """
         if self._ports.are_loopback_only:
             return
         roles = self._cluster.state.roles.values()

@@ -42,7 +42,10 @@ class RetentionSchedule:
         self._clock = services.clock
 
     async def run(self) -> None:
-        """Apply the policy of every table once per ``cluster.retention.interval``, until cancelled."""
+        """Apply the retention policy of every table once per ``cluster.retention.interval``, until cancelled.
+
+        Nothing is done unless this node is the master and the interval is positive.
+        """
         last = self._clock.monotonic()
         while True:
             await trio.sleep(limits.RETENTION_WATCH_S)
@@ -56,7 +59,10 @@ class RetentionSchedule:
                 last = self._clock.monotonic()
 
     async def _apply_policy(self, uuid: str) -> None:
-        """Remove a table's expired rows and make its old partitions read-only. Errors are only logged."""
+        """Remove a table's expired rows and make its old partitions read-only, as its retention policy specifies.
+
+        A table that is read-only, closed or being restored is skipped. A CrateError is only logged.
+        """
         entry = self._cluster.state.tables.get(uuid)
         policy = None if entry is None else retention_policy(entry.definition)
         if entry is None or policy is None or _is_exempt(entry.definition):
@@ -74,9 +80,10 @@ class RetentionSchedule:
     def _find_old_partitions(
         self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int
     ) -> list[TableDefinition] | None:
-        """Return the partitions, except exempt ones, whose rows are all older than ``bound_ms``.
+        """Return the partitions whose rows are all older than ``bound_ms``, in milliseconds since 1970.
 
-        Return None if the partitioning does not determine the time.
+        Those that are read-only, closed or being restored are left out. Return None if the partitioning does not
+        determine the time.
         """
         state = self._cluster.state
         columns = compile_partition_columns(table, state=state, fold=fold, new_id=self._clock.new_id)
@@ -86,7 +93,11 @@ class RetentionSchedule:
         return [partition for uuid in uuids if not _is_exempt(partition := state.tables[uuid].definition)]
 
     async def _remove_old_rows(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
-        """Remove the rows older than ``bound_ms``, by dropping partitions if possible and with a DELETE otherwise."""
+        """Remove the rows older than ``bound_ms``, by dropping partitions if possible and with a DELETE otherwise.
+
+        If the partitioning determines the time, only whole partitions are dropped, so old rows remain in a partition
+        that may also hold newer ones.
+        """
         partitions = self._find_old_partitions(table, policy, bound_ms)
         if partitions is None:
             await self._delete_rows(table, policy, bound_ms)

@@ -37,7 +37,10 @@ def reply(
     extra: str = "",
     is_head: bool = False,
 ) -> bytes:
-    """Build a complete HTTP response. ``extra`` holds further header lines, each ending in CRLF."""
+    """Build a complete HTTP response. ``extra`` holds further header lines, each ending in CRLF.
+
+    With ``is_head``, the body is left out, but Content-Length still gives its size.
+    """
     kind = f"content-type: {content_type}\r\n" if content_type else ""
     head = f"HTTP/1.1 {status} {_REASONS[status]}\r\n{kind}{extra}content-length: {len(body)}\r\n\r\n"
     return head.encode("latin-1") if is_head else head.encode("latin-1") + body
@@ -87,7 +90,10 @@ def count_body(
 
 
 def _body_end(warnings: Sequence[str]) -> bytes:
-    """Close a reply, after its warnings if it has any. CrateDB has no such key, and its clients ignore it."""
+    """Return the JSON that ends a reply body: the key ``warnings`` if there are any, and the closing brace.
+
+    CrateDB has no such key, and its clients ignore it.
+    """
     return b',"warnings":' + _dump(list(warnings)) + b"}" if warnings else b"}"
 
 
@@ -131,7 +137,10 @@ def _dump(value: Any) -> bytes:
 
 
 def _replace_surrogates(value: Any) -> Any:
-    """Replace the lone surrogates in all strings of a JSON value, so that it can be encoded."""
+    """Return the JSON value with ``?`` for each lone surrogate in its strings, so that it can be encoded.
+
+    The keys of objects are not changed.
+    """
     if isinstance(value, str):
         return value.encode("utf-8", "replace").decode()
     if isinstance(value, dict):

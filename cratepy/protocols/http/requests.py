@@ -81,7 +81,7 @@ class RequestParser:
         self._reset()
 
     def _reset(self) -> None:
-        """Clear the state of the current request."""
+        """Discard what has been parsed of the current request, to prepare for the next one."""
         self._url = b""
         self._headers: dict[str, str] = {}
         self._repeated = ""
@@ -181,7 +181,10 @@ class RequestParser:
             self._events.append(ContinueExpected())
 
     def on_chunk_header(self) -> None:
-        """Reset the count of pending bytes at the start of a body chunk (httptools callback)."""
+        """Restart the count of framing bytes, which the header size limit bounds, at each chunk of a body.
+
+        This is an httptools callback.
+        """
         self._pending_bytes = 0
 
     def on_body(self, data: bytes) -> None:

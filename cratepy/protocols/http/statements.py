@@ -115,7 +115,8 @@ def _token_name(value: Any) -> str:
 def value_type(value: Any, *, depth: int = 0) -> DataType | None:
     """Infer the SQL type of a JSON value. Return None for null, which fits any type.
 
-    Raises SQLParseError for arrays that are nested too deeply for any column.
+    The result is also None for an array whose elements are all null or disagree in type. Raises SQLParseError for
+    arrays that are nested too deeply for any column.
     """
     if value is None:
         return None

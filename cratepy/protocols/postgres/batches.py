@@ -42,8 +42,9 @@ _INTEGERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER
 
 
 def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"D") -> bytes | memoryview:
-    """Encode a batch as DataRow messages or, with ``kind=b"d"``, as binary CopyData, which differs only
-    in that letter.
+    """Encode a batch as DataRow messages or, with ``kind=b"d"``, as binary CopyData messages.
+
+    The two differ only in that letter. ``kind`` is ignored if the encoder has columns and date or interval styles.
     """
     count = batch.num_rows
     if count == 0:
@@ -107,9 +108,10 @@ def _pack_rows(encoder: RowEncoder, batch: pa.RecordBatch, kind: bytes) -> bytes
 
 
 def _fixed_values(array: pa.Array, data_type: DataType) -> Any:
-    """Return a fixed-width column as the NumPy numbers that go on the wire.
+    """Return a fixed-width column as a NumPy array of the numbers that PostgreSQL's binary format uses.
 
-    Values at NULL positions are placeholders.
+    Timestamps become microseconds and dates become days, both since 2000-01-01. Values at NULL positions are
+    placeholders. Raises an error if a timestamp is out of range.
     """
     if data_type.kind == TypeKind.BOOLEAN:
         return pc.fill_null(array, False).to_numpy(zero_copy_only=False)

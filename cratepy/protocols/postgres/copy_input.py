@@ -150,8 +150,9 @@ class _LineInput:
         return whole
 
     def _toggles_quoting(self, line: bytes) -> bool:
-        """Return True if the line opens a quoted value without closing it, or closes one that an
-        earlier line opened.
+        """Return True if the line opens a quoted value without closing it, or ends one from an earlier line.
+
+        A line that closes one quoted value and leaves another open gives False.
         """
         if self._format.escape == self._format.quote:
             return bool(line.count(self._quote) % 2)

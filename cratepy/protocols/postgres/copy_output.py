@@ -110,7 +110,10 @@ class LineOutput:
         )
 
     def _line(self, values: list[bytes]) -> bytes:
-        """Join escaped values into a line in the output encoding, and wrap it in a CopyData message."""
+        """Join escaped values into a line in the output encoding, and wrap it in a CopyData message.
+
+        A character that the encoding lacks becomes ``?``.
+        """
         line = self._delimiter.join(values) + b"\n"
         if self._format.encoding != "utf-8":
             line = line.decode().encode(self._format.encoding, "replace")
@@ -171,7 +174,10 @@ class _CellEscaper:
         self._is_forced = copy_format.force_quote == ("*",) or name in copy_format.force_quote
 
     def escape(self, value: bytes) -> bytes:
-        """Quote the value for CSV, or escape it with backslashes for the text format, if it needs that."""
+        """Quote the value for CSV, or escape it with backslashes for the text format, if it needs that.
+
+        In a FORCE_QUOTE column, every value is quoted.
+        """
         if not self._is_forced and value not in self._alone and not self._special.search(value):
             return value
         if not self._is_csv:

@@ -169,7 +169,7 @@ class FrontendDecoder:
         )
 
     def has_next(self, frames: bytes) -> bool:
-        """Return True if the undecoded data starts with exactly these bytes."""
+        """Return True if the undecoded data starts with these bytes. Nothing is consumed."""
         return self._buffer.startswith(frames, self._position)
 
     def skip(self, size: int) -> None:

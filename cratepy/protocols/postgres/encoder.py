@@ -89,7 +89,11 @@ def row_description(columns: Sequence[OutputColumn], formats: Sequence[int] = ()
 
 
 def column_formats(formats: Sequence[int], count: int) -> tuple[int, ...]:
-    """Expand the format codes of a Bind to one code for each of ``count`` columns."""
+    """Expand the format codes of a Bind (0 for text, 1 for binary) to one for each of ``count`` columns.
+
+    No code means text for all, and a single code applies to all. Several codes are returned as they are, without
+    checking their number.
+    """
     if not formats:
         return (0,) * count
     if len(formats) == 1:

@@ -84,9 +84,10 @@ def parameter_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool
 
 
 def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -> ColumnDecoder:
-    """Return the function that decodes one parameter of many rows.
+    """Return the function that decodes the values that one parameter has in many rows.
 
-    A fixed-width binary column without NULLs is read in one step and stays a NumPy array.
+    It returns a list, with two exceptions for a RepeatedColumn, which are read in one step: most fixed-width binary
+    values without NULLs give a NumPy array, and short texts give an Arrow array.
     """
     decode = _items_decoder(data_type, declared_oid, is_binary=is_binary)
     kind = data_type.kind
@@ -109,8 +110,10 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
 
 
 def is_vectorized_column(data_type: DataType, declared_oid: int, column: RepeatedColumn, *, is_binary: bool) -> bool:
-    """Return True if :func:`column_decoder` decodes this column vectorized, at nanoseconds per value instead of
-    microseconds.
+    """Return True if :func:`column_decoder` is expected to decode this column in one vectorized step.
+
+    That takes nanoseconds per value instead of microseconds. This is an estimate: long texts and infinite timestamps,
+    for example, are still decoded one by one.
     """
     if data_type.kind == TypeKind.TEXT:
         return declared_oid not in (BYTEA_OID, JSONB_OID)
@@ -168,7 +171,7 @@ def _decode_distinct(column: Sequence[bytes | None], one: Decoder) -> list[Any]:
 
 
 def _text_column(column: Sequence[bytes | None], one: Decoder) -> list[Any]:
-    """Decode a column of UTF-8 parameters, falling back to the decoder ``one`` if any is invalid."""
+    """Decode a column of UTF-8 parameters, falling back to the decoder ``one`` if any is invalid. NULLs stay None."""
     try:
         return [None if item is None else item.decode() for item in column]
     except UnicodeDecodeError:
@@ -397,7 +400,11 @@ def _decode_items(data: bytes, position: int, count: int, decode: Decoder) -> li
 
 
 def _fixed_items(data: bytes, position: int, count: int, element: DataType) -> list[Any] | None:
-    """Decode fixed-width array elements in one step. Return None if there is a NULL or the type has no fixed width."""
+    """Decode ``count`` fixed-width elements of a binary array in one step, starting at ``position``.
+
+    Return None if they must be decoded one by one: the type has no fixed width, or an element is NULL, has another size
+    or is an infinite timestamp.
+    """
     dtype = _COLUMN_DTYPES.get(element.kind)
     if dtype is None or len(data) - position != count * (4 + np.dtype(dtype).itemsize):
         return None

@@ -30,7 +30,10 @@ _ZONE: Final = r"(?:Z|[+-][0-9]{2}(?::?[0-9]{2})?)$"
 
 
 def text_column_reader(data_type: DataType) -> Reader | None:
-    """Return the fast column decoder for a type, or None if it has none."""
+    """Return the fast decoder for a column of text-format parameters of the type, or None if it has none.
+
+    The decoder itself returns None if the values must be decoded one by one.
+    """
     kind = data_type.kind
     if kind in _INTEGERS:
         bound = _INTEGERS[kind]
@@ -61,7 +64,11 @@ def _read_doubles(column: Sequence[bytes | None]) -> list[Any] | None:
 
 
 def _read_timestamps(column: Sequence[bytes | None], *, with_zone: bool) -> list[Any] | None:
-    """Parse a column of timestamps into ticks, or return None if it is short or they lack a common form."""
+    """Parse a column of timestamp texts into milliseconds since 1970, keeping NULLs.
+
+    Return None if the column has few values, one is invalid, or they do not share one form: all without a time zone or,
+    if ``with_zone``, all with one.
+    """
     if len(column) < _VALUES_MIN:
         return None
     texts = pa.array(column, pa.binary())

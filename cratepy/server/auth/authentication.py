@@ -83,7 +83,8 @@ class Authenticator:
     async def select_method(self, client: Client) -> str:
         """Return the authentication method of the first rule that matches the client.
 
-        Raises Unauthorized if no rule matches.
+        Return ``trust`` if host-based authentication is disabled. A rule whose DNS lookup times out is skipped. Raises
+        Unauthorized if no rule matches.
         """
         if self._rules is None:
             return "trust"
@@ -104,11 +105,11 @@ class Authenticator:
         )
 
     def trusts_browser_at(self, host: str) -> bool:
-        """Return True if the method ``trust`` applies to a browser that requests this host. An empty host means a
-        client that is not a browser.
+        """Return True if the method ``trust`` may apply to a browser that requests this host.
 
-        The owner of any other name can point it at this node (DNS rebinding), and a page of that name would then be
-        trusted like the person who opened it. An IP address cannot be pointed elsewhere.
+        That holds for the node's own host names, for IP addresses, and for an empty host, which means a client that is
+        not a browser. The owner of any other name can point it at this node (DNS rebinding), and a page of that name
+        would then be trusted like the person who opened it. An IP address cannot be pointed elsewhere.
         """
         if not host or any(fnmatchcase(host, own) for own in self._own_hosts):
             return True
@@ -139,9 +140,11 @@ class Authenticator:
     async def check_token(
         self, token: str, address: str, *, is_encrypted: bool, browser_host: str = ""
     ) -> tuple[str, float]:
-        """Authenticate a bearer token.
+        """Authenticate a bearer token, and return its user and the number of seconds for which it remains valid.
 
-        Return its user and the number of seconds for which it remains valid. Raises Unauthorized.
+        If the user's method is ``trust`` and :meth:`trusts_browser_at` accepts ``browser_host``, the token only names
+        the user: it is not verified and never expires. Raises Unauthorized if the token is invalid or the user must log
+        in by another method.
         """
         role = self._tokens.find_claimed_user(token)
         client = Client(user=role.name, address=address, protocol="http", is_encrypted=is_encrypted)

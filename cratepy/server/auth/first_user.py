@@ -30,8 +30,9 @@ _DEFAULT_NAME: Final = "admin"
 
 
 def read_first_user(environment: Mapping[str, str]) -> Role | None:
-    """Return the user that the environment specifies, or None if it sets no password.
+    """Return the initial user, with all privileges, that the environment specifies, or None without a password.
 
+    The name comes from CRATEPY_USER or is the default, and the password from CRATEPY_PASSWORD or CRATEPY_PASSWORD_FILE.
     Raises BadRequest or OSError if the name or the password cannot be read or used.
     """
     password = environment.get("CRATEPY_PASSWORD")
@@ -48,7 +49,10 @@ def read_first_user(environment: Mapping[str, str]) -> Role | None:
 
 
 async def create_first_user(user: Role, cluster: ClusterService) -> None:
-    """Ask the master to create the user, and retry until the user exists."""
+    """Ask the master to create the user, and retry until the user exists.
+
+    An existing user or role of that name is left unchanged, including its password.
+    """
     while user.name not in cluster.state.roles:
         await cluster.wait_for(lambda state: state.master_id is not None, timeout_s=float("inf"))
         try:

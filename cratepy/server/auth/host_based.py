@@ -74,10 +74,10 @@ DEFAULT_RULES: Final = (Rule(user=SUPERUSER, address=_LOCAL), Rule(method="passw
 
 
 def read_rules(given: Mapping[str, Any]) -> tuple[Rule, ...] | None:
-    """Parse the rules from the settings, in order. Return None if host-based authentication is disabled, so that all
-    existing users are trusted.
+    """Parse the host-based authentication rules from the settings, ordered by their keys.
 
-    Raises ConfigError.
+    Return None if host-based authentication is disabled, so that all existing users are trusted. If no rule is
+    configured, return the default rules, or no rules if it is explicitly enabled. Raises ConfigError.
     """
     enabled = str(given.get("auth.host_based.enabled", "")).lower()
     if enabled not in ("", "true", "false"):
@@ -98,9 +98,10 @@ def read_rules(given: Mapping[str, Any]) -> tuple[Rule, ...] | None:
 
 
 def get_exposure_warning(rules: Sequence[Rule] | None, *, has_passwords: bool) -> str:
-    """Return a warning for a node that listens on a network address, if the rules admit every remote client or none.
+    """Return the warning for a node on a network address whose rules are too open or too strict, or else "".
 
-    Otherwise return an empty string.
+    They are too open if any remote client is trusted as the superuser. They are too strict if there is no rule, or if
+    no user has a password and remote clients have no other way to log in.
     """
     if rules is not None and not rules:
         return (

@@ -22,7 +22,10 @@ class RefusedLogins:
         self._count = 0
 
     def add(self, address: str, reason: str) -> None:
-        """Log a refused login, unless the limit for the current minute has been reached."""
+        """Log a refused login, unless the limit for the current minute has been reached.
+
+        The number of those left out is logged with the first refusal after that minute.
+        """
         now = self._clock.monotonic()
         if now - self._since >= 60:
             left_out = self._count - limits.REFUSED_LOGINS_TOLD_MAX

@@ -130,7 +130,11 @@ class TokenChecker:
         return key_id not in known.by_id and now >= known.fetched_at + limits.ISSUER_PAUSE_S
 
     async def _download_keys(self, issuer: str) -> IssuerKeys:
-        """Download the issuer's keys. If that fails, the cached keys stay in use until they expire."""
+        """Download and return the issuer's keys, without storing them.
+
+        A failure is logged, not raised. The result then has the cached keys if they have not expired, and otherwise no
+        keys.
+        """
         from cratepy.server.auth.issuers import fetch_keys  # imported late, because few clients use tokens
 
         now = self._clock.monotonic()

@@ -142,7 +142,10 @@ def _detach_cluster(run: _ToolContext) -> None:
 
 
 def _repurpose(run: _ToolContext) -> None:
-    """After confirmation, delete a non-data node's shards, and its cluster state if it is not master-eligible."""
+    """After confirmation, delete a non-data node's shards, and its cluster state if it is not master-eligible.
+
+    The node's id is deleted with the cluster state. Raises ToolError if the node is configured to hold data.
+    """
     path, config = run.directory.path, run.config
     if config.node_data:
         raise ToolError("nothing to repurpose: this node holds data (set -C node.data=false to take that from it)")

@@ -48,9 +48,10 @@ def argument_types(arguments: Sequence[Any]) -> tuple[DataType | None, ...]:
 
 
 def get_target_types(compiled: CompiledStatement, suggested: Sequence[DataType | None]) -> tuple[DataType, ...]:
-    """Return the types to convert the arguments to.
+    """Return the types to convert the arguments to: normally the statement's parameter types.
 
-    A parameter whose raw value goes to a column with a guessed type gets UNDEFINED, and stays unconverted.
+    A parameter that is written to a column whose type was guessed from earlier values gets UNDEFINED, so that its
+    argument stays unconverted, unless ``suggested`` gives it a numeric (decimal) type.
     """
     if not compiled.raw_parameters:
         return compiled.parameter_types
@@ -63,9 +64,10 @@ def get_target_types(compiled: CompiledStatement, suggested: Sequence[DataType |
 def convert_arguments(
     arguments: Sequence[Any], suggested: Sequence[DataType | None], inferred: Sequence[DataType]
 ) -> tuple[Any, ...]:
-    """Convert the arguments to the statement's parameter types, and return one value per parameter.
+    """Return one value per parameter, converted to its ``inferred`` type where that is needed.
 
-    Raises SQLParseError or ConversionError.
+    Only lists, arguments whose ``suggested`` type is None or numeric (decimal), and arguments for JSON parameters are
+    converted. Others are returned unchanged, and surplus ones are dropped. Raises SQLParseError or ConversionError.
     """
     check_parameter_count(len(arguments), len(inferred))
     return tuple(
@@ -75,6 +77,7 @@ def convert_arguments(
 
 
 def _needs_conversion(value: Any, suggestion: DataType | None) -> bool:
+    """Return True if a JSON argument is a list, or the type that it suggests is unknown or numeric (decimal)."""
     return suggestion is None or suggestion.kind == TypeKind.NUMERIC or isinstance(value, list)
 
 
@@ -136,6 +139,10 @@ def _build_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | No
 
 
 def _build_generic_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | None]:
+    """Return a bulk column as Python values, and the SQL type that they suggest or None if there is none.
+
+    The values are converted only if that type is numeric (decimal).
+    """
     suggested = column_type(values)
     if suggested is not None and suggested.kind == TypeKind.NUMERIC:
         return [coerce(value, suggested) for value in values], suggested
@@ -143,7 +150,7 @@ def _build_generic_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataT
 
 
 def _matches_type(suggested: DataType | None, data_type: DataType) -> bool:
-    """Return True if values of the suggested type can be used as ``resolve_type_name`` without conversion."""
+    """Return True if values of the suggested type can be used as ``data_type`` without conversion."""
     if data_type is UNDEFINED:
         return True
     return suggested is not None and (suggested == data_type or suggested.kind == data_type.kind == TypeKind.OBJECT)

@@ -122,7 +122,10 @@ class _Blob:
             await self._run(f"DELETE FROM {self._table} WHERE digest = $1 AND part = $2", f"{upload}/{start}")
 
     async def _read_row(self, part: str) -> tuple[Any, ...] | None:
-        """Return (size, content) of one of the blob's rows, or None. The empty ``part`` is the head row."""
+        """Return (size, content) of one of the blob's rows, or None if that row does not exist.
+
+        The empty ``part`` is the head row, whose content is the id of the upload that wrote the blob's chunks.
+        """
         rows = await collect_rows(
             await self._run(f"SELECT size, content FROM {self._table} WHERE digest = $1 AND part = $2", part)
         )

@@ -124,6 +124,10 @@ class HttpConnection:
             return
 
     async def aclose(self) -> None:
+        """Close the connection's SQL session, if it has one, which cancels a running statement.
+
+        The socket stays open.
+        """
         if self._session is not None:
             await self._session.aclose()
 
@@ -255,7 +259,10 @@ class HttpConnection:
     # --- /_sql -------------------------------------------------------------------------------------------------------
 
     def _get_session(self, request: Request, user: str) -> Session:
-        """Return the connection's session, or a new one if there is none yet or the user has changed."""
+        """Return the connection's session, or replace it with a new one if there is none or the user has changed.
+
+        The request's Default-Schema header applies only to a new session.
+        """
         if self._session is None or self._session.login_user != user:
             if self._session is not None:
                 self._services.sessions.remove(self._session.id)
@@ -406,7 +413,11 @@ class _SqlReply:
         return is_kept
 
     async def _execute_bulk(self, text: str, arguments: BulkArguments | None) -> None:
-        """Execute the statement for each row of bulk arguments, and write the row counts as the response."""
+        """Execute the statement for each row of bulk arguments, and write the row counts as the response.
+
+        If ``arguments`` is None, there are no rows, and the statement is not even compiled. Raises UnsupportedFeature
+        for a statement that returns rows or cannot run in bulk.
+        """
         if arguments is None:
             self._reply(replies.bulk_body((), self._duration_ms()))
             return

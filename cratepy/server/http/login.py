@@ -53,9 +53,11 @@ class HttpLogin:
         return admitted[2]
 
     async def _log_in(self, header: str | None, host: str) -> tuple[str, float]:
-        """Check an Authorization header.
+        """Authenticate the client by its Authorization header.
 
-        Return the user and the number of seconds for which the credentials are valid. Raises Unauthorized.
+        Without a header, the user is the one in its certificate, or else the default user. ``host`` is the host name
+        that a browser requested, or "" for other clients. Return the user and the number of seconds for which the
+        credentials are valid. Raises Unauthorized.
         """
         client = self._client
         scheme, _, token = (header or "").partition(" ")
@@ -91,7 +93,7 @@ class HttpLogin:
                 raise Unauthorized(f'User "{claim.user}" has to log in by {method}, with a Bearer token')
 
     def _parse_credentials(self, header: str | None) -> tuple[str, str | None]:
-        """Return the user and password of a Basic Authorization header, or the default user if there is no header.
+        """Return the user and password of a Basic Authorization header, or (default user, None) without a header.
 
         Raises Unauthorized for any other header.
         """

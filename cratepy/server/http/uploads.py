@@ -36,9 +36,10 @@ _EXTENSIONS: Final = re.compile(
 
 
 async def upload(session: Session, request: Request) -> Result:
-    """Load the request's body into a table. This needs the privileges of CREATE TABLE AS or INSERT.
+    """Insert the rows of the file in the request's body into a table, which is created if it does not exist.
 
-    With the flag ``preview``, write nothing and return the first rows as they would be read.
+    This needs the privileges of CREATE TABLE AS or INSERT. With the flag ``preview``, write nothing and return the
+    first rows as they would be read.
     """
     if request.method not in ("POST", "PUT") or request.headers.get("content-type", "").startswith("multipart/"):
         raise BadRequest("The body of a POST or PUT has to be the file itself: curl --data-binary @file")
@@ -94,9 +95,10 @@ def _resolve_table_name(given: str, catalog: CatalogView) -> tuple[tuple[str, ..
 async def _match_columns(
     session: Session, table: TableDefinition, uri: str, options: dict[str, str], types: dict[str, str]
 ) -> tuple[str, list[str]]:
-    """Return a query that reads the file's columns as the table's types, and the table's column for each of them.
+    """Return a query that reads the file's columns as the table's types, and the table's column for each.
 
-    Columns are matched by name. A column with a guessed type is read so that no value changes.
+    Columns are matched by name. ``types`` holds the types that the client chose, which win, and is extended in place. A
+    column whose type was guessed from earlier values is read so that no value changes.
     """
     from cratepy.execution.external.files.formats.csv_header import match_table_columns
 

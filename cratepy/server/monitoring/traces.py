@@ -36,6 +36,7 @@ class Traces:
         self._ratio, self._clock = sample_ratio, clock
 
     def close(self) -> None:
+        """Export the spans that are still queued, and stop the exporter."""
         self._sender.shutdown()
 
     def export_statement(self, ended: CompletionEvent) -> None:
@@ -53,7 +54,11 @@ class Traces:
             )
 
     def _get_trace_ids(self, context: StatementContext) -> tuple[int, int | None] | None:
-        """Return the trace id and the id of the client's parent span, if any. Return None if the job is not sampled."""
+        """Return the trace id and the id of the client's parent span, if any. Return None if the job is not sampled.
+
+        They come from the ``traceparent`` of the request or of a SQL comment. Without one, the trace id is a hash of
+        the job id, and the configured ratio decides on sampling.
+        """
         if given := _HEADER.fullmatch(context.traceparent) or _COMMENTED.search(context.text):
             return (int(given[1], 16), int(given[2], 16)) if int(given[3], 16) & TraceFlags.SAMPLED else None
         made = xxhash.xxh128_intdigest(context.job_id.encode())

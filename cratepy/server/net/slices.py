@@ -14,9 +14,10 @@ from cratepy.types.memory_checks import row_bytes_max
 
 
 def rows_per_slice(batch: pa.RecordBatch, size_bytes: int) -> int:
-    """Return the number of rows, at least one, whose values take about ``size_bytes``.
+    """Return how many rows of a non-empty batch to encode at a time: about ``size_bytes``, but at least one.
 
-    Raises CircuitBreaking if the average row is too large to send.
+    The limits on the rows of a slice and on memory can make it fewer. Raises CircuitBreaking if the average row is too
+    large to send.
     """
     row_bytes = max(1, batch_bytes(batch) // batch.num_rows)
     if row_bytes > row_bytes_max():

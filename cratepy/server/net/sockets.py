@@ -129,9 +129,9 @@ class ClientSocket:
         poll.add(client.fileno(), self)
 
     def when_hung_up(self, callback: Callable[[], None] | None) -> None:
-        """Register a callback for when the client closes its side of the connection.
+        """Set the callback for when the client closes its side of the connection, or remove it with None.
 
-        It is called once, and immediately if that has already happened.
+        It replaces any earlier callback. It is called once, and immediately if that has already happened.
         """
         self._on_hangup = callback
         if self._is_hung_up and callback is not None:
@@ -164,9 +164,9 @@ class ClientSocket:
             trio.lowlevel.reschedule(task)
 
     async def receive(self) -> bytes:
-        """Wait for data and return it. The result is empty after :meth:`wake`, or if :attr:`on_readable` left work for
-        the task.
+        """Wait for data and return it, decrypted if the connection uses TLS.
 
+        The result is empty if :meth:`wake` interrupts the wait, or if :attr:`on_readable` left work for the task.
         Raises ClientGone at the end of the stream.
         """
         while (data := self.receive_nowait()) is None:
@@ -300,6 +300,7 @@ class ClientSocket:
                 await trio.lowlevel.checkpoint()
 
     def close(self) -> None:
+        """Stop watching the socket and close it. Buffered data that was not flushed is discarded."""
         self._poll.remove(self._socket.fileno())
         self._socket.close()
 

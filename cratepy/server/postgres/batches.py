@@ -91,9 +91,10 @@ class ExecuteBatch:
         return self.count >= limits.PG_BATCH_EXECUTES_MAX or self._bytes >= limits.PG_BATCH_BYTES_MAX
 
     def record_execute(self, decoder: FrontendDecoder) -> None:
-        """Record the Execute of the open item, and consume all similar items that follow it in the decoder's buffer.
+        """Record the Execute of the last Bind, and move the repetitions that follow in the decoder into the batch.
 
-        Nothing is run yet.
+        A repetition is a Bind and Execute that differ only in their values. They are taken up to the batch's limit of
+        items. Nothing is run yet.
         """
         self.is_open = False
         portal = self.bind.portal.encode() + b"\0"
@@ -136,7 +137,7 @@ class ExecuteBatch:
         )
 
     async def run(self, session: Session, client: ClientSocket) -> None:
-        """Execute all items and write their replies.
+        """Execute all items (pairs of Bind and Execute) and write their replies.
 
         If an item fails, write the replies before it and raise its error.
         """
@@ -187,10 +188,10 @@ class ExecuteBatch:
         return ParameterColumns([concat_column_chunks(parts) for parts in zip(*pieces, strict=True)], self.count)
 
     def _decode_eagerly(self, taken: RepeatedBinds) -> None:
-        """Decode the collected items now if that is cheap, while the client is still sending more. Otherwise a worker
-        thread decodes them later.
+        """Decode the items collected so far now if that is cheap, while the client is still sending more.
 
-        Decoding errors are ignored here. They occur again, and are reported, when the batch runs.
+        The cost is judged by ``taken``, the newest of them. Otherwise these and all later items are decoded when the
+        batch runs. Decoding errors are ignored here. They occur again, and are reported, when the batch runs.
         """
         count = taken.count * len(self.bind.parameters)
         if count > limits.BULK_INLINE_VALUES and (
@@ -245,7 +246,10 @@ class ExecuteBatch:
         return encoder.BIND_COMPLETE + (encoder.NO_DATA if self.is_described else b"")
 
     def _reply(self, items: list[BulkItem], session: Session, client: ClientSocket) -> None:
-        """Write the reply to each item in order, and raise the error of the first item that failed."""
+        """Write the reply to each item in order, and raise the error of the first item that failed.
+
+        DocumentMissing does not count as a failure.
+        """
         before = self._reply_prefix
         replies: dict[int, bytes] = {}
         for item, count in run_length_encode(items):

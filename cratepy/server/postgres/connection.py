@@ -322,7 +322,10 @@ class PostgresConnection:
     def _write_command_complete(
         self, compiled: CompiledStatement, count: int, status: str, result: Result | None
     ) -> None:
-        """Finish the statement, and write its notices, any changed parameters and CommandComplete."""
+        """Finish the statement, and write its notices, any changed parameters and CommandComplete.
+
+        ``status`` is the transaction status before the statement ran. Without a ``result``, there are no notices.
+        """
         self.session.finish()
         if result is not None and (result.notices or result.warnings):
             write_notices(self._client, result, self.session.settings)
@@ -338,7 +341,7 @@ class PostgresConnection:
             self._client.write(encoder.command_complete(command_tag(compiled, count, status)))
 
     async def _send_ready_for_query(self) -> None:
-        """Send ReadyForQuery, after closing the portals unless a transaction block is in progress."""
+        """Send ReadyForQuery, after closing the portals unless a transaction block is open and has not failed."""
         if self._portals and self.session.transaction_status != "T":
             await self._close_portals()
         self._client.write(encoder.READY_FOR_QUERY[self.session.transaction_status])

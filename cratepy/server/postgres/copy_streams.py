@@ -114,7 +114,10 @@ class _CopyWriter:
         await self._write(partial(self._reader.feed, data))
 
     async def end(self, data: bytes) -> Result:
-        """Write the remaining rows and return the result, with a warning if any rows were skipped."""
+        """Parse the final ``data``, insert the remaining rows, and return the result of the whole COPY.
+
+        It has a warning if any rows were skipped.
+        """
         await self.add(data)
         await self._write(self._reader.end)
         left_out = self._count - self._written
@@ -129,7 +132,11 @@ class _CopyWriter:
         return f"COPY {self._plan.table}, {'row' if self._plan.format.name == 'binary' else 'line'} {row + header}"
 
     async def _write(self, read: Callable[[], list[Row]]) -> None:
-        """Call ``read`` on a worker thread and insert its rows. Raises BadCopyData at a malformed row."""
+        """Call ``read`` on a worker thread and insert its rows into the table.
+
+        Raises BadCopyData for malformed data, or for a row with the wrong number of values after inserting the rows
+        before it.
+        """
         try:
             rows = await trio.to_thread.run_sync(read)
         except BadCopyData as error:
@@ -150,7 +157,11 @@ class _CopyWriter:
             raise BadCopyData(f"{what} ({self._describe_position(self._count + 1)})")
 
     async def _write_batch(self, rows: list[Row], before: int) -> None:
-        """Decode and insert one batch of rows. ``before`` is the number of earlier rows, for error messages."""
+        """Decode and insert one batch of rows. ``before`` is the number of earlier rows, for error messages.
+
+        If the COPY skips errors, rejected rows are left out and the first error is remembered. Otherwise the error of
+        the first rejected row is raised, and the rows before it stay inserted.
+        """
         compiled = await self._insert.prepare(self._session)
         values, refused = await trio.to_thread.run_sync(self._decode, rows)
         indexes = [index for index in range(len(rows)) if index not in refused]

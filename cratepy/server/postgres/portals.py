@@ -65,7 +65,8 @@ def decode_parameters(decoders: Sequence[Decoder], values: Sequence[bytes | None
 def _decode_raw(decode_text: Decoder, data_type: DataType, data: bytes) -> Any:
     """Decode a text parameter to ``data_type`` if that loses nothing.
 
-    Otherwise return the raw value, which the write path then stores in a widened column or refuses.
+    Otherwise return the value as it was parsed (an integer as a Decimal). The write path then widens the column for it
+    or refuses it.
     """
     value = read_text(decode_text(data), data_type)
     try:
@@ -106,8 +107,10 @@ class PreparedStatement:
         self._declined: tuple[Bind, CompiledStatement, list[object]] | None = None
 
     def get_valid_plan(self, session: Session) -> CompiledStatement | None:
-        """Return the cached plan if it is valid for the current cluster state and session view and may still be used,
-        otherwise None.
+        """Return the cached plan, or None if the statement has to be compiled first.
+
+        That is so if there is no plan, if the cluster state or the session's user, search path or planning settings
+        have changed, or if a non-cacheable plan has already been executed.
         """
         compiled = self.compiled
         if (
@@ -120,8 +123,9 @@ class PreparedStatement:
         return None
 
     async def prepare(self, session: Session) -> CompiledStatement:
-        """Return the plan, and recompile it if the cluster state or the session's view has changed.
+        """Return the statement's plan, compiling it first unless :meth:`get_valid_plan` has one.
 
+        It is recompiled if the cluster state or the session's user, search path or planning settings have changed.
         Raises UnsupportedFeature with PostgreSQL's message, which drivers match on, if the result columns have changed.
         """
         current = self.get_valid_plan(session)
@@ -227,9 +231,10 @@ class PreparedStatement:
         ]
 
     def _raw_decoder(self, position: int, data_type: DataType, *, is_binary: bool) -> Decoder | None:
-        """Return a lossless decoder for a text parameter whose type comes only from a column with a guessed type.
+        """Return a lossless decoder for a text-format parameter that is written to a column with a guessed type.
 
-        Return None for any other parameter.
+        A guessed type was inferred from earlier values. Return None for any other parameter, if the client declared its
+        type, or if the type needs no such decoder.
         """
         assert self.compiled is not None
         is_raw = position in self.compiled.raw_parameters and self._declared_oid(position) in UNSPECIFIED_OIDS
@@ -281,9 +286,9 @@ def check_result_formats(formats: tuple[int, ...], columns: tuple[OutputColumn, 
 
 
 def _get_client_visible_shape(columns: tuple[OutputColumn, ...] | None) -> list[tuple[str, DataType | int]] | None:
-    """Return the names and types of the columns as a client sees them.
+    """Return the names and types of the columns as a client sees them, or None if ``columns`` is None.
 
-    An enum is identified by its OID, so new labels do not count as a change.
+    A named type, such as an enum, is identified by its OID, so new labels do not count as a change.
     """
     if columns is None:
         return None

@@ -140,7 +140,7 @@ def write_notices(client: ClientSocket, result: Result, settings: SessionSetting
 async def copy_with_notices(
     client: ClientSocket, session: Session, compiled: CompiledStatement, parameters: Sequence[Any]
 ) -> Result:
-    """Run a COPY FROM, and periodically send the client a notice with this node's progress."""
+    """Run a COPY FROM, and periodically send the client a notice with this node's progress. Return its result."""
     is_done = trio.Event()
 
     async def tell() -> None:

@@ -141,7 +141,10 @@ def _decode_scram_message(data: bytes) -> str:
 
 
 def open_session(message: StartupMessage, services: SessionServices, user: str, client: ClientSocket) -> Session:
-    """Create a session with the settings of the startup message. Raises a CrateError for an invalid setting."""
+    """Create a session with the settings of the startup message. Raises a CrateError for an invalid setting.
+
+    A database name other than ``crate`` becomes the search path.
+    """
     parameters = dict(message.parameters)
     parameters.pop("user")
     session = Session(

@@ -87,6 +87,7 @@ class Cursor:
         return new
 
     async def aclose(self) -> None:
+        """Close the result of the cursor's query, without reading its remaining rows."""
         await self._result.aclose()
 
     @property

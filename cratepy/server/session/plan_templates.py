@@ -100,7 +100,10 @@ class PlanTemplate:
     reads_partitions: bool
 
     def fill_in(self, split: SplitText) -> CompiledStatement | None:
-        """Return the statement for a text of the template's shape, or None if that text has to be compiled."""
+        """Return the template's compiled statement with the literals of a text that differs only in those.
+
+        Return None if the literals do not fit the template, so that the text has to be compiled.
+        """
         literals = split.literals
         for index, text in self.fixed:
             if literals[index] != text:
@@ -141,7 +144,10 @@ class PlanTemplates:
         self._shapes.clear()
 
     def find(self, split: SplitText, view_key: tuple[Any, ...]) -> CompiledStatement | None:
-        """Return the statement for the text from a template, or None if it has to be compiled."""
+        """Return the compiled statement for the text from a cached plan template, or None if it has to be compiled.
+
+        A template is the plan of an earlier text that differs only in its literals.
+        """
         shape = self._shapes.get(key := (split.shape, view_key))
         if shape is None or shape.template is None:
             return None
@@ -161,7 +167,10 @@ class PlanTemplates:
         return frozenset() if is_covered or shape.failures >= limits.PLAN_TEMPLATE_FAILURES_MAX else shape.varied
 
     def add(self, split: SplitText, view_key: tuple[Any, ...], template: PlanTemplate | None) -> None:
-        """Keep a template for the text's shape. None counts as a failed attempt to make one."""
+        """Keep a plan template for the texts that differ from this one only in the literals that they compare with.
+
+        None counts as a failed attempt to make one, and leaves an earlier template in place.
+        """
         if (shape := self._shapes.get((split.shape, view_key))) is not None:
             shape.template = template or shape.template
             shape.failures += template is None
@@ -212,9 +221,10 @@ def _kind_of(literal: str) -> tuple[str, bool]:
 def make_template(
     split: SplitText, varied: frozenset[int], compiled: CompiledStatement, state: ClusterState, compile_text: Compile
 ) -> PlanTemplate | None:
-    """Compile the text with parameters for the ``varied`` literals, and return the template if it is faithful.
+    """Make a plan template by compiling the text with parameters for the literals at the ``varied`` indexes.
 
-    ``compiled`` is what the compiler made of the text itself.
+    ``compiled`` is what the compiler made of the text itself. Return None if the statement is unsuitable, or if filling
+    the template with the text's own literals does not give an equivalent plan.
     """
     indexes = sorted(varied)
     kinds = [_kind_of(split.literals[index])[0] for index in indexes]
@@ -260,7 +270,8 @@ class _Unsuitable(Exception):
 def _choose_converter(kind: str, target: DataType) -> _Converter:
     """Return the converter from a kind of literal to a parameter's type.
 
-    Raise _Unsuitable for a pair of types for which the analyzer's choices depend on the value.
+    The converter returns None for a literal that the compiler must handle itself. Raise _Unsuitable for a pair of types
+    for which the analyzer's choices depend on the value.
     """
     if kind == "text" and target == TEXT:
         return _unquote
@@ -292,9 +303,10 @@ class _PlanCopier:
         self._nodes_left = limits.PLAN_TEMPLATE_NODES_MAX
 
     def make_builder(self, node: Any) -> _Builder | None:
-        """Return the builder for a part of a plan, or None if it has no parameter.
+        """Return a function that copies a part of a plan with given literals in place of its parameters.
 
-        Raise _Unsuitable if the plan is too large, or has a join, whose best order depends on the values.
+        Return None if the part has no parameter. Raise _Unsuitable if the plan is too large, uses a parameter with
+        another type, or has a join, whose best order depends on the values.
         """
         if not isinstance(node, tuple | msgspec.Struct) or isinstance(node, DataType | Literal):
             return None

@@ -482,10 +482,10 @@ class Session:
         return outcome
 
     def _find_tables_to_refresh(self, plan: Plan) -> list[tuple[set[str], str]]:
-        """Return the tables that must be refreshed so that the statement sees this session's writes and committed
-        transaction blocks.
+        """Return the tables to refresh so that the statement sees this session's writes and committed transactions.
 
-        Each table's uuid comes with the set in which to record the refresh.
+        Each entry is (set in which to record the refresh, uuid of the table or partition). The list is empty for an
+        HTTP session, for access by primary key, and if the session has turned off reading its own writes.
         """
         own, committed = self._written, self.services.committed
         if not (own.tables or committed.tables) or is_by_key(plan) or self.protocol == "http":
@@ -509,7 +509,10 @@ class Session:
                 self.temporary_relations.record(plan.command, self.services.cluster.state)
 
     def _record_write(self, plan: Plan) -> None:
-        """Record the tables that a plan writes, for read-your-writes and for the transaction block."""
+        """Record the tables that a plan writes, for read-your-writes and for the transaction block.
+
+        An HTTP session only counts the write in an open block, and records no tables.
+        """
         if self.transaction_status != "I":
             self.transaction_block.writes += 1
         if self.protocol == "http":
@@ -639,11 +642,11 @@ def check_parameter_count(given: int, wanted: int) -> None:
 
 
 def command_tag(compiled: CompiledStatement, result_rowcount: int, transaction_status: str) -> str:
-    """Return the command tag of a completed statement, with its row count. ``transaction_status`` is the status before
-    the statement ran.
+    """Return the command tag of a completed statement, with its row count.
 
-    Transaction commands have no count, as in PostgreSQL. All other tags are CrateDB's word and count, but DDL without a
-    count omits it (CrateDB sends ``ALTER -2``).
+    ``transaction_status`` is the status before the statement ran: COMMIT of a failed block gives ROLLBACK. Transaction
+    commands, TRUNCATE TABLE, COMMENT and statements without effect have no count. All other tags are CrateDB's word and
+    count, but DDL without a count omits it (CrateDB sends ``ALTER -2``).
     """
     plan = compiled.plan
     tag = compiled.tag
@@ -655,7 +658,10 @@ def command_tag(compiled: CompiledStatement, result_rowcount: int, transaction_s
 
 
 def _translate(text: str, dialect: str) -> list[tuple[int, str]] | None:
-    """Translate SQL text from another dialect into statements with their offsets, importing sqlglot lazily."""
+    """Translate SQL text from another dialect into statements with their offsets, importing sqlglot lazily.
+
+    None means that the text was not translated, and is to be read in cratepy's own dialect.
+    """
     from cratepy.sql.dialects.translation import translate_statements  # It loads all of sqlglot.
 
     return translate_statements(text, dialect)

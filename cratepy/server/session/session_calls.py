@@ -60,9 +60,10 @@ async def _call(session: Session, context: StatementContext, name: str, argument
 
 
 def _signal(session: Session, pid: int, *, terminates: bool) -> bool:
-    """Cancel the statement of the local session with this pid, or terminate that session.
+    """Cancel the statement of the local session with this pid or, with ``terminates``, end that session.
 
-    Return False if there is no such session.
+    Return False if there is no such session. Raises MissingPrivilege if it is another user's and the caller is not the
+    superuser.
     """
     other = next((one for one in session.services.sessions if one.backend_pid == pid > 0), None)
     if other is None:

@@ -76,7 +76,7 @@ async def _set(session: Session, compiled: CompiledStatement, parameters: Sequen
 def _evaluate_constant(
     session: Session, expression: Expression, compiled: CompiledStatement, parameters: Sequence[Any]
 ) -> Any:
-    """Evaluate the value expression of a SET statement."""
+    """Evaluate the value expression of a SET statement. A cast of a literal gives the literal's value, uncast."""
     if isinstance(expression, Literal):
         return expression.value
     if isinstance(expression, Cast) and isinstance(expression.argument, Literal):

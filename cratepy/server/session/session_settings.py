@@ -60,9 +60,10 @@ class SessionSettings:
         self.is_read_only = False
 
     def set(self, name: str, value: Any) -> str | None:
-        """Validate and store a setting.
+        """Validate and store a setting, and return a notice for the client or None.
 
-        ``value`` is a SQL value, a list of them, or None for DEFAULT. Return a notice for the client, or None.
+        ``value`` is a SQL value, a list of them, or None for DEFAULT. Unknown names are accepted. ``timezone`` is
+        ignored, because sessions are always in UTC, and ``optimizer`` sets all ``optimizer_*`` settings.
         """
         name = name.lower()
         self._overridden.pop(name, None)
@@ -124,6 +125,7 @@ class SessionSettings:
         return ("DateStyle", f"{styles.date}, {styles.order}"), ("IntervalStyle", styles.interval)
 
     def use_temporary_schema(self, name: str) -> None:
+        """Make ``name`` the session's temporary schema, which puts it first in the search path."""
         self.temporary_schema = name
         self._on_change()
 

@@ -109,7 +109,11 @@ logger = logging.getLogger(__name__)
 
 
 async def sweep_temporary_tables(cluster: ClusterService, sessions: SessionRegistry) -> None:
-    """Periodically drop the temporary schemas whose session has ended, until cancelled."""
+    """Periodically drop the temporary schemas whose session has ended, until cancelled.
+
+    Each node drops those of its own sessions. The master also drops those of node processes that are no longer in the
+    cluster.
+    """
     version, schemas = -1, set[str]()
     while True:
         await trio.sleep(limits.TEMPORARY_SWEEP_S)

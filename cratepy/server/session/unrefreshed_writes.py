@@ -20,7 +20,10 @@ class UnrefreshedWrites:
         self.tables: dict[str, set[str]] = {}
 
     def add(self, table_uuid: str) -> None:
-        """Remember that a table was written, forgetting the oldest entry if there are too many."""
+        """Remember that a table was written and needs a refresh before it is read.
+
+        Earlier refreshes of it no longer count. The oldest entry is forgotten if there are too many.
+        """
         # Use a new set, so that a refresh already in progress does not count for this write.
         self.tables[table_uuid] = set()
         if len(self.tables) > limits.SESSION_WRITTEN_TABLES_MAX:

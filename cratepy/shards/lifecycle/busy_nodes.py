@@ -29,7 +29,7 @@ _STABLE_ROUNDS: Final = 30
 
 
 def find_busy_nodes(loads: Mapping[str, int], before: Set[str]) -> frozenset[str]:
-    """Return the nodes whose load is far above the median.
+    """Return the nodes whose load, the percentage of time in which they are busy, is far above the median.
 
     The nodes in ``before`` were busy until now and have a lower threshold.
     """
@@ -58,7 +58,7 @@ class BusyNodes:
 
     @property
     def own_load(self) -> int:
-        """The load that this node last published."""
+        """The load that this node last published: the smoothed percentage of time in which it is busy."""
         return self._loads[self._node_id]
 
     def record_own_load(self, share: float) -> bool:
@@ -76,6 +76,7 @@ class BusyNodes:
         return True
 
     def record_load(self, node_id: str, load: int) -> None:
+        """Record the load that a node has published: the percentage of time in which it is busy."""
         self._loads[node_id] = load
 
     def forget(self, node_id: str) -> None:
@@ -83,7 +84,10 @@ class BusyNodes:
         self._loads.pop(node_id, None)
 
     def recompute(self) -> bool:
-        """Recompute the set of busy nodes and return True if it changed. Call once per round."""
+        """Recompute the set of busy nodes and return True if it changed. Call once per round.
+
+        After a change, the set is kept as it is for a minimum number of rounds.
+        """
         self._rounds_since_change += 1
         busy = find_busy_nodes(self._loads, self.nodes) if self._rounds_since_change >= _STABLE_ROUNDS else self.nodes
         if busy == self.nodes:

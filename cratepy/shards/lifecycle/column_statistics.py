@@ -31,10 +31,10 @@ _SATURATION_RATIO: Final = 0.87
 def estimate_column_statistics(
     shards: Sequence[Shard], source: str, table_rows: int | None = None
 ) -> ColumnStatistics | None:
-    """Estimate the min/max, null fraction, distinct count and stored size of the column ``source``. Return None if no
-    sampled block has it.
+    """Estimate a column's min/max, null fraction, distinct count and stored bytes per row from sampled blocks.
 
-    ``table_rows`` is the table's row count across all nodes, if known.
+    ``source`` is the name under which the column is stored. ``table_rows`` is the table's row count across all nodes,
+    if known. Return None if no sampled block has the column.
     """
     all_segments = [segment for shard in _sample(shards) for segment in shard.segments()]
     blocks = _sample([block for segment in _sample(all_segments) for block in _sample(segment.blocks)])

@@ -92,10 +92,10 @@ class EarlyCopies:
     def track_table(
         self, table: TableState, definition: TableDefinition, version: int, node_id: str
     ) -> list[Assignment]:
-        """Start tracking a table that the uncommitted state ``version`` creates, and return the copies to open early.
+        """Track a table that the uncommitted state ``version`` creates, and return the copies to open early.
 
-        ``definition`` is the table's full definition. The list is empty if the table is already tracked or its copies
-        start with data.
+        ``definition`` is the table's full definition. The list is empty, and nothing is done, if the table is already
+        tracked, has no initializing primary on the node, or its copies start with data.
         """
         uuid = table.definition.uuid
         wanted = find_assigned_primaries(table, node_id)
@@ -116,7 +116,8 @@ class EarlyCopies:
     def take_committed(self, version: int, tables: Mapping[str, object]) -> list[tuple[Assignment, OpenResult]]:
         """Stop tracking the tables that were committed, and return the results of opening their copies.
 
-        The arguments describe the applied cluster state.
+        The arguments describe the applied cluster state. A table with a copy that is still being opened is left for a
+        later call.
         """
         return [
             opened
@@ -125,9 +126,10 @@ class EarlyCopies:
         ]
 
     def take_abandoned(self, version: int, tables: Mapping[str, object]) -> list[tuple[str, list[Assignment]]]:
-        """Return the tables that were never committed, with their opened copies.
+        """Remove and return the tables whose creation was never committed, with their opened copies.
 
-        They stay reserved until :meth:`forget` is called.
+        The arguments describe the applied cluster state. A table with a copy that is still being opened is left for a
+        later call. The returned tables stay reserved until :meth:`forget` is called.
         """
         gone = self._find_resolved(version, lambda uuid: uuid not in tables)
         self._abandoned.update(gone)

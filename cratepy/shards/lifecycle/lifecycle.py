@@ -210,7 +210,10 @@ class ShardLifecycle:
         return found
 
     def on_failed(self, shard: Shard) -> None:
-        """Queue a report to the master that an open shard has failed. The master may then have it reopened."""
+        """Queue a report to the master that an open shard has failed. The master may then have it reopened.
+
+        Nothing is done if the copy is not started on this node, or a report about it is under way.
+        """
         table = self._cluster.state.tables.get(shard.table_uuid)
         if table is None:
             return
@@ -235,7 +238,10 @@ class ShardLifecycle:
             self._changed.set()
 
     async def _report_runtime_failure(self, assignment: Assignment, reason: str) -> None:
-        """Report the failure of an open shard to the master, pausing before a retry if that fails."""
+        """Report the failure of an open shard to the master once.
+
+        If that fails, pause before a later call of :meth:`on_failed` may report it again.
+        """
         if not await self._submit_failure(assignment, reason):
             await trio.sleep(limits.SHARD_RETRY_S)
         self._failing.discard((assignment.allocation_id, assignment.primary_term))
@@ -413,7 +419,11 @@ class ShardLifecycle:
         return sum([await self._remove(uuid) for uuid in unknown])
 
     async def _remove(self, table_uuid: str) -> bool:
-        """Delete a dropped table's local files, after waiting for its readers. Return True if they were deleted."""
+        """Delete a dropped table's local files, after a limited wait for its readers. Return True if they were deleted.
+
+        A table that exists or is being created is left alone. If the cluster state has no record that it was dropped,
+        its shards are only closed, and a warning says that the files are kept.
+        """
         with trio.move_on_after(limits.TABLE_READERS_WAIT_S):
             await self._readers.wait_table_released(table_uuid)
         state = self._cluster.state

@@ -99,7 +99,10 @@ class Schedule:
         self._seen: dict[int, _ShardTimes] = {}
 
     def find_due_work(self, shards: Iterable[Shard], now: float) -> tuple[DueWork, float]:
-        """Return the work that is due, and the number of seconds until the next check."""
+        """Return the due refreshes, flushes, merges and translog syncs, and the seconds until the next check.
+
+        The due periodic refreshes and syncs are recorded as done, so the caller must start them.
+        """
         due = DueWork()
         wait_s = _TICK_S_MAX
         known, self._seen = self._seen, {}

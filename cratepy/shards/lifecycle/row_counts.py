@@ -104,7 +104,10 @@ class RowCounts:
         return self._busy.nodes
 
     def statistics(self, table_uuid: str, source: str) -> ColumnStatistics | None:
-        """Estimate the statistics of a table's column from this node's shards, or return None if there are none."""
+        """Estimate a column's statistics from this node's shards, or return None if they lack its data.
+
+        ``source`` is the name under which the column is stored.
+        """
         state = self._cluster.state
         parts = set(tables_with_shards(state, table_uuid)) if table_uuid in state.tables else ()
         return estimate_column_statistics(
@@ -114,7 +117,10 @@ class RowCounts:
         )
 
     def _look_up_for_plan(self, table_uuid: str) -> int | None:
-        """Return a table's estimated row count, and remember it as the count that plans are based on."""
+        """Return a table's estimated row count, or None if none has been reported.
+
+        The first answer since plans were last invalidated is remembered as the count that plans are based on.
+        """
         rows = self._estimate_total(table_uuid)
         self._planned.setdefault(table_uuid, rows)
         return rows
@@ -132,8 +138,9 @@ class RowCounts:
         return self._partitioned[table_uuid]
 
     def _estimate_entry_total(self, table_uuid: str) -> int | None:
-        """Estimate the rows of one unpartitioned table or one partition by scaling the reported counts to all its
-        shards.
+        """Estimate the rows of an unpartitioned table or a partition by scaling the reported counts to all shards.
+
+        Return None if it does not exist or none of its shards has been reported.
         """
         table = self._cluster.state.tables.get(table_uuid)
         parts = [counts[table_uuid] for counts in list(self._reported.values()) if table_uuid in counts]
@@ -161,9 +168,10 @@ class RowCounts:
             self.run_round(busy_share=meter.measure(_INTERVAL_S))
 
     def run_round(self, *, busy_share: float = 0.0) -> None:
-        """Run one round: count the local rows, publish the changes and update ``version``.
+        """Count the local rows, publish the changes, and increase ``version`` if cached plans are outdated.
 
-        ``busy_share`` is the fraction of the time since the last call in which this node was busy.
+        They are outdated if a row count has changed greatly or the set of busy nodes has changed. ``busy_share`` is the
+        fraction of the time since the last call in which this node was busy.
         """
         self._publish(self._busy.own_load if self._busy.record_own_load(busy_share) else None)
         self._partitioned.clear()
@@ -177,9 +185,9 @@ class RowCounts:
         self._busy.forget(node_id)
 
     def _publish(self, load: int | None) -> None:
-        """Send the changed counts to each peer, and all counts to new peers.
+        """Count the local rows, send the significantly changed counts to each peer, and all counts to new peers.
 
-        ``load`` is this node's load if it has changed.
+        ``load`` is the percentage of time in which this node is busy if that has changed, and otherwise None.
         """
         counted = self._count_local_rows()
         self._reported[self._cluster.node_id] = counted
@@ -208,7 +216,7 @@ class RowCounts:
         return counts
 
     def _on_counts(self, source: str, request: RowCountReport) -> Any:
-        """Record the row counts and the load that another node reports."""
+        """Record the row counts and load (percentage of busy time) that the node with the id ``source`` reports."""
         known = {} if request.is_whole else self._reported.get(source, {})
         merged = {**known, **request.counts}
         self._reported[source] = {uuid: count for uuid, count in merged.items() if count[1]}

@@ -59,7 +59,7 @@ class ChangeRequests:
         self._threads = trio.CapacityLimiter(limits.MIRROR_PAGES_IN_FLIGHT)
 
     def register(self) -> None:
-        """Register the request handler that serves the changes of local primaries."""
+        """Register the request handler that serves the changed rows of local primaries to other nodes."""
         self._cluster.transport.register(CHANGES, ReadChanges, self._on_read)
 
     async def read(self, request: ReadChanges) -> ShardChanges:

@@ -58,7 +58,10 @@ class LocalMirrors:
         )
 
     async def run(self) -> None:
-        """Keep the running mirrors in line with the cluster state and report their checkpoints, until cancelled."""
+        """Start and stop mirrors as the cluster state requires and report their checkpoints, until cancelled.
+
+        A mirror keeps copying the rows of another table into a local primary, for a subscription or a resize.
+        """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._report_checkpoints)
             while True:
@@ -67,7 +70,10 @@ class LocalMirrors:
                 await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
 
     def _find_mirrored_primaries(self, state: ClusterState) -> dict[Shard, tuple[MirrorSource, ShardRouting]]:
-        """Return the local primaries that should be mirroring a source, each with its source and routing."""
+        """Return the local primaries that should copy rows from another table, each with its source and routing.
+
+        They belong to an enabled subscription or to a resize.
+        """
         wanted = {}
         for uuid, table in state.tables.items():
             source = table.definition.mirror_of
@@ -80,7 +86,11 @@ class LocalMirrors:
         return wanted
 
     async def _apply_state(self, state: ClusterState, nursery: trio.Nursery) -> None:
-        """Stop the mirrors that are no longer wanted or whose source or term changed, and start the missing ones."""
+        """Stop the mirrors that are no longer wanted or whose source or term changed, and start the missing ones.
+
+        A mirror copies the rows of a source table into a local primary. Those that serve a resize are also told its
+        current step.
+        """
         wanted = self._find_mirrored_primaries(state)
         terms = {copy: (source, routing.primary_term) for copy, (source, routing) in wanted.items()}
         for copy, mirror in list(self._running.items()):
@@ -106,7 +116,10 @@ class LocalMirrors:
                 self._running[copy].set_resize_step(resize.step)
 
     async def _report_checkpoints(self) -> None:
-        """Send changed checkpoints to the master, periodically or when a mirror asks for it, until cancelled."""
+        """Send changed checkpoints to the master, periodically or on request, until cancelled.
+
+        A checkpoint records how far a local primary has copied the rows of another table.
+        """
         while True:
             with trio.move_on_after(limits.MIRROR_CHECKPOINT_S):
                 await self._report_requested.wait()

@@ -57,7 +57,10 @@ class MirrorService:
         self.subscriber = Subscriber(cluster=cluster, clock=clock, outside=outside)
 
     async def run(self) -> None:
-        """Register the request handler and run the background tasks until cancelled."""
+        """Serve and copy the changed rows for subscriptions and table resizes, until cancelled.
+
+        This registers the request handler and runs the background tasks.
+        """
         self._changes.register()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._mirrors.run)

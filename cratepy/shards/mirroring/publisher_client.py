@@ -47,6 +47,8 @@ class PublisherClient:
         return await self._request(request, _decode_changes)
 
     def close(self) -> None:
+        """Close the idle connections to the publisher. One that is in use is closed when its request ends."""
+
         def close() -> None:
             self._is_closed = True
             while self._idle:
@@ -55,7 +57,11 @@ class PublisherClient:
         self._loop.call(close)
 
     async def _request(self, request: ListTables | ReadChanges, decode: Callable[[bytes], _T]) -> _T:
-        """Send a request and decode the reply. Raises SubscriptionRefused or PublisherUnreachable on failure."""
+        """Send a request and decode the reply.
+
+        Raises SubscriptionRefused if the publisher answers with an error, and PublisherUnreachable for other failures.
+        MissingPrivilege is passed on unchanged.
+        """
 
         async def ask() -> _T:
             return decode(base64.b64decode(await self._read(msgspec.json.encode(request).decode())))

@@ -49,8 +49,10 @@ class Resizer:
                 await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
 
     async def _advance(self, state: ClusterState, source: TableDefinition, resize: Resize, *, waited_s: float) -> None:
-        """Submit the next step of a resize if one is due: abort after a failure, unseal after a timeout, or seal the
-        source.
+        """Submit the next step of a change in the number of shards of the table ``source``, if one is due.
+
+        That is to abort after a failure, to seal the table (block its writes for the switch) once its rows are copied,
+        or to unseal it after a timeout. ``waited_s`` is the time spent in the current step.
         """
         failure, missing = find_resize_failure(state, resize), describe_resize_wait(state, source)
         is_late = waited_s >= limits.RESIZE_SEAL_S

@@ -115,7 +115,10 @@ class ShardMirror:
             self._woken.set()
 
     async def run(self) -> None:
-        """Pull and apply changes until :meth:`stop` is called. Failures are retried with exponential backoff."""
+        """Copy the changes of the source table into this shard until :meth:`stop` is called.
+
+        Failures are retried with exponential backoff.
+        """
         retry_s = limits.MIRROR_RETRY_FIRST_S
         with self._scope:
             while True:
@@ -134,7 +137,7 @@ class ShardMirror:
         self._has_stopped.set()
 
     async def stop(self) -> None:
-        """Cancel the mirror and wait until it has stopped writing."""
+        """Stop copying changes into the shard, and wait until its last write has ended."""
         self._scope.cancel()
         await self._has_stopped.wait()
 
@@ -148,7 +151,12 @@ class ShardMirror:
             self._services.request_report()
 
     async def _pull(self) -> bool:
-        """Apply one page from each source shard. Return True if more pages are waiting."""
+        """Apply one page of changes from each shard of the source table. Return True if more pages are waiting.
+
+        Otherwise delete the rows that the source no longer has. On catching up with a new step, also make the rows
+        visible on all copies and request a report to the master. Raises StaleRouting if this copy is no longer the
+        primary.
+        """
         steps = []
         for shard in self._source_shards:
             async with self._page_limiter:

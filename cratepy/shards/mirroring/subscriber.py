@@ -103,7 +103,7 @@ class Subscriber:
                 await trio.sleep(limits.PUBLISHER_WATCH_S)
 
     async def _sync(self, subscription: Subscription, version: int) -> int:
-        """Fetch the publisher's table list and apply it to the cluster state if it is newer than ``version``.
+        """Fetch the publisher's table list and apply it to the cluster state, unless it is still at ``version``.
 
         Return the version that is now fully applied, or -1 if something has to be retried.
         """

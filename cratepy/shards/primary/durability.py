@@ -62,9 +62,10 @@ class Durability:
         await durable.wait()
 
     def when_durable(self, copy: Shard, position: int, waiter: OnDone) -> None:
-        """Call ``waiter`` once a translog position is durable. This is the callback form of `wait`.
+        """Call ``waiter`` once a translog position is durable and replicated. This is the callback form of `wait`.
 
-        The waiter is called on the event loop, possibly before this returns. Raises TooManyRequests.
+        With ASYNC durability, the local sync is not waited for. The waiter is called on the event loop, possibly before
+        this returns, with None or the failure. Raises TooManyRequests.
         """
         if copy.is_synchronous or copy.global_checkpoint is not None or is_demoted(copy):
             self._call_when_durable(copy, position, waiter)

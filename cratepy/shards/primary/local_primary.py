@@ -35,11 +35,11 @@ def primary_nowait(
 
 
 def may_decide_writes(cluster: ClusterService, copy: Shard) -> bool:
-    """Return False if a replica of this primary may have been promoted, because the node has no lease. Callable from
-    any thread.
+    """Return True if this primary may answer writes: it has no replicas, or the node holds a lease.
 
-    Replicas refuse the operations of a demoted primary. But a write that finds no row, a duplicate key or another
-    version logs no operation, and would be answered from outdated rows.
+    Without a lease, a replica may have been promoted. Replicas refuse the operations of a demoted primary. But a write
+    that finds no row, a duplicate key or another version logs no operation, and would be answered from outdated rows.
+    Callable from any thread.
     """
     return copy.global_checkpoint is None or cluster.has_lease
 

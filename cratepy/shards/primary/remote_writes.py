@@ -47,8 +47,9 @@ class RemoteWrites:
         self._operations: OrderedDict[str, Future[ShardWritten]] = OrderedDict()
 
     def write(self, request: ShardWrite) -> Future[ShardWritten] | Awaitable[ShardWritten]:
-        """Apply a write request unless its id has been seen, and return a pending reply or an awaitable with the rows'
-        outcome.
+        """Apply a write request, and return a future or an awaitable for the reply with the rows' outcome.
+
+        If the request's id is remembered, nothing is written again, and the first attempt's reply is returned.
         """
         known = self._operations.get(request.op_id)
         if known is not None:
@@ -157,7 +158,10 @@ class RemoteWrites:
         )
 
     async def _started_copy(self, request: ShardWrite) -> Shard:
-        """Wait for the local primary that the write is addressed to. Raises StaleRouting if it is not here."""
+        """Return the local primary that the write is addressed to, waiting briefly if it is about to start.
+
+        Raises StaleRouting if it is not here, or if one of its replicas may have been promoted.
+        """
         copy = await wait_for_primary(
             self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id
         )

@@ -63,7 +63,7 @@ class PrimaryWriter:
     def write_nowait(self, copy: Shard, batch: WriteBatch) -> WriteResult | None:
         """Write a small batch inline, without waiting for durability.
 
-        Return None, writing nothing, if the buffer is full.
+        Return None, writing nothing, if the shard is over its quota or the node's write buffer is found to be full.
         """
         if copy.is_over_quota or self._looks_full(is_small=True):
             return None
@@ -74,7 +74,8 @@ class PrimaryWriter:
     ) -> tuple[int, bool] | None:
         """Insert one row inline, and return its translog position and whether it was rejected as a duplicate.
 
-        Return None, writing nothing, if the buffer is full.
+        This does not wait for durability. Return None, writing nothing, if the shard is over its quota or the node's
+        write buffer is found to be full.
         """
         if copy.is_over_quota or self._looks_full(is_small=True):
             return None
@@ -112,7 +113,8 @@ class PrimaryWriter:
     ) -> list[WriteResult | CrateError | StaleRouting]:
         """Write batches to several local primaries, and return a result or an error for each.
 
-        This first waits for buffer capacity. Small writes run on the event loop and others on a worker thread.
+        This first waits for buffer capacity, and raises TooManyRequests if that takes too long. It does not wait for
+        durability. Small writes run on the event loop and others on a worker thread.
         """
         rows = sum(len(batch.ids) for _, batch in batches)
         is_small = rows <= limits.WRITE_INLINE_ROWS and _fit_inline(batches)
@@ -140,7 +142,7 @@ class PrimaryWriter:
     def _begin_sync(self, copy: Shard, position: int) -> None:
         """Start syncing a shard's translog now, so that it overlaps with writing the next shard.
 
-        Waiters are notified as usual.
+        Nothing is done with ASYNC durability. Waiters are notified as usual.
         """
         if copy.is_synchronous:
             try:

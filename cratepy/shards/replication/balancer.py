@@ -40,7 +40,10 @@ class Balancer:
         self._full_disks: Mapping[str, str] = {}
 
     async def run(self) -> None:
-        """Look for relocations after each change of the cluster state, until cancelled."""
+        """While this node is the master, start the shard relocations that each new cluster state calls for.
+
+        Runs until cancelled.
+        """
         state = self._cluster.state
         while True:
             await trio.sleep(limits.BALANCE_PAUSE_S)

@@ -39,7 +39,10 @@ class DelayedAllocator:
         self._clock = clock
 
     async def run(self) -> None:
-        """Periodically reallocate the replicas whose delay has expired, until cancelled."""
+        """While this node is the master, reallocate the replicas whose node has not returned in time.
+
+        Runs until cancelled.
+        """
         since: dict[_Missing, float] = {}
         known: object = None
         while True:

@@ -44,7 +44,7 @@ class FoundCopyReporter:
         self._workers = workers
 
     async def run(self) -> None:
-        """Report copies until cancelled."""
+        """Tell the master which copies on this node's disk belong to shards without a primary, until cancelled."""
         reported: set[_LostPrimary] = set()
         known: object = None
 
@@ -101,7 +101,10 @@ class FoundCopyReporter:
         return tuple(found)
 
     def _choose_best(self, table_uuid: str, routing: ShardRouting, allocation_ids: list[str]) -> str | None:
-        """Return a copy that is in sync, else the readable one with the most operations."""
+        """Return the allocation id of a copy that is in sync, else of the readable one with the most operations.
+
+        Return None if there is neither.
+        """
         last_seq_nos = {}
         for allocation_id in allocation_ids:
             if allocation_id in routing.in_sync:

@@ -116,7 +116,10 @@ class Replicator:
                 primary_state.group.confirmation.end(primary_changed_error(primary_state.group.shard))
 
     async def _run_tasks(self) -> None:
-        """Start the background tasks, then keep starting tasks for new links, demoted copies and handovers."""
+        """Start the background tasks, then keep starting tasks until cancelled.
+
+        These replicate to each new replica, close demoted copies, and hand a primary's role over to its successor.
+        """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._reports.run)
             nursery.start_soon(DelayedAllocator(cluster=self._cluster, clock=self._clock).run)
@@ -178,7 +181,7 @@ class Replicator:
         return self._store.copy(table_uuid, shard) is None
 
     def _report_replaced_primaries(self, uuid: str, routing: ShardRouting) -> None:
-        """Report each former primary on this node that was replaced by a relocation.
+        """Report each former primary on this node that was replaced by a relocation to the master as stale.
 
         It serves no requests now, so it can leave the in-sync set.
         """
@@ -284,7 +287,7 @@ class Replicator:
             primary_state.group.end(primary_changed_error(primary_state.group.shard))
 
     async def _close(self, copy: Shard) -> None:
-        """Close a demoted copy once the queries that read it have ended.
+        """Close a demoted copy, after a limited wait for the queries that read it.
 
         Its files are deleted later if they are no longer needed.
         """
@@ -297,7 +300,8 @@ class Replicator:
     async def wait_visible_on_replicas(self, copy: Shard) -> bool:
         """Wait until everything that is now visible on this primary is also visible on all in-sync replicas.
 
-        Return False if the copy is no longer the primary. Raises CopiesBehind on timeout.
+        A replica that is slow or whose node is gone is reported to the master as stale. Return False if the copy is no
+        longer the primary. Raises CopiesBehind on timeout.
         """
         key, seq_no = (copy.table_uuid, copy.shard), copy.visible_seq_no
         begun = self._clock.monotonic()
@@ -341,7 +345,7 @@ class Replicator:
             self._token.run_sync_soon(self._wake_links, key)
 
     def _wake_links(self, key: _Key) -> None:
-        """Wake the replica links of a local primary, and report its unassigned shard copies."""
+        """Wake the links of a local primary, and report as stale the unassigned copies that a write waits for."""
         primary_state = self._primaries.get(key)
         if primary_state is not None:
             for link in primary_state.links.values():
@@ -387,10 +391,10 @@ class Replicator:
             self._report_started(link)
 
     async def _hand_over(self, link: ReplicaLink) -> None:
-        """Pause writes, wait until those in flight are replicated, and then report the replica that will replace this
-        primary.
+        """Pause writes, let those in flight replicate, and report the successor of this primary as started.
 
-        After the handover this node could not learn the outcome of a write in flight.
+        The pause and the wait are limited in time, and the report is sent even if the wait times out. After the
+        handover this node could not learn the outcome of a write in flight.
         """
         shard = link.group.shard
         shard.replication.block_writes(limits.HANDOVER_S)

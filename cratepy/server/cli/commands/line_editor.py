@@ -44,7 +44,10 @@ class StatementHistory(History):
         self._path = path
 
     def load_history_strings(self) -> list[str]:
-        """Return the statements, newest first, and remove those above the limit from the file."""
+        """Return the saved statements, newest first, and remove the oldest from the file if it exceeds the limit.
+
+        Return an empty list if the file cannot be read or trimmed.
+        """
         try:
             lines = self._path.read_bytes().splitlines(keepends=True)
             if len(lines) > limits.SHELL_HISTORY_MAX:

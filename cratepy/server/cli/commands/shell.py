@@ -100,7 +100,10 @@ class Shell:
         return create_prompt(_PROMPTS, is_complete=_is_complete, completer=completer)
 
     def _load_catalog(self) -> dict[str, list[str]]:
-        """Return the columns of each table by its qualified name, and in the current schema by its bare name too."""
+        """Return the columns of each table by its qualified name, and in the current schema by its bare name too.
+
+        The result is cached until the next statement runs. It is empty if the query fails.
+        """
         if self._catalog is None:
             self._catalog = {}
             with contextlib.suppress(RequestFailed):  # Keywords are still completed.

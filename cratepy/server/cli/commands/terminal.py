@@ -49,7 +49,10 @@ class Progress:
         self._tenths = -1
 
     def show(self, done: int, total: int, unit: str) -> None:
-        """Update the progress bar, or print a line for each tenth if stderr is not a terminal."""
+        """Update the progress bar, or print a line for each tenth if stderr is not a terminal.
+
+        Nothing is shown during an initial delay, or if ``total`` is 0.
+        """
         if not total or time.monotonic() < self._shown_from:
             return
         if sys.stderr.isatty():
