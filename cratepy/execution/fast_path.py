@@ -200,10 +200,10 @@ class FastPath:
         await self._answer_in_task(waiting, finish, _shutdown_error())
 
     def answer_inline(self, plan: Plan, context: StatementContext) -> list[tuple[Any, ...]] | None:
-        """Return the rows of a local read by key, a constant query or a short search, or None for any other statement.
+        """Return the rows of a local read by key, a constant query or a short search, computed without waiting.
 
-        These take microseconds and cannot be cancelled, so they are logged but not registered as jobs. Raises
-        CrateError.
+        Return None for any other statement, and for one of these that cannot be answered inline now. They take
+        microseconds and cannot be cancelled, so they are logged but not registered as jobs. Raises CrateError.
         """
         if type(plan) is not QueryPlan:
             return None

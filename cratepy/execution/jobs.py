@@ -41,7 +41,8 @@ REPLICATION: Final = "REPLICATION"
 class Cancellable(Protocol):
     """Cancellable work of a job: a trio.CancelScope, or a pending write that waits for the disk."""
 
-    def cancel(self) -> None: ...
+    def cancel(self) -> None:
+        """Ask the work to stop. This may be called more than once."""
 
 
 class Job:
@@ -274,7 +275,10 @@ class JobRegistry:
         return job
 
     def finish(self, job: Job, *, error: str | None, rowcount: int) -> None:
-        """Move a job from sys.jobs to the jobs log. Calls after the first are ignored."""
+        """Move a job from sys.jobs to the jobs log. Calls after the first are ignored.
+
+        A replication job that succeeded is removed without being logged.
+        """
         if job.is_finished:
             return
         job.is_finished = True
@@ -316,7 +320,10 @@ class JobRegistry:
         return self._jobs.get(job_id)
 
     def cancel(self, job_id: str, reason: CrateError | None) -> bool:
-        """Stop the job with this id. Return False if no such job is running."""
+        """Stop the job with this id. Return False if no such job is running.
+
+        The job fails with ``reason``, or with JobKilled if that is None.
+        """
         job = self._jobs.get(job_id)
         if job is None:
             return False
@@ -328,7 +335,8 @@ class JobRegistry:
     def kill(self, job_id: str | None, *, user: str, except_job_id: str) -> int:
         """Stop one job on this node, or all if ``job_id`` is None, and return the number stopped.
 
-        Users other than the superuser can stop only their own jobs.
+        Users other than the superuser can stop only their own jobs. The job ``except_job_id`` and those already stopped
+        are skipped.
         """
         killed = 0
         for job in list(self._jobs.values()):

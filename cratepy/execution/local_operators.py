@@ -147,9 +147,10 @@ def fits_single_engine_call(relation: Relation, input_rows: Sequence[int], conte
 
 
 def row_count_upper_bound(relation: Relation, inputs: Iterator[int]) -> float:
-    """Return an upper bound on the number of rows that any operator of the tree produces.
+    """Return an upper bound on the number of rows that any operator of the tree produces, or infinity.
 
-    ``inputs`` yields the row counts of the leaves in order.
+    ``inputs`` yields the row counts of the leaves in order. A join counts as the product of its sides, which a FULL
+    JOIN with a one-row side can exceed by one.
     """
     match relation:
         case Scan() | KeyRead() | RowCount() | SystemScan() | ExchangeInput():

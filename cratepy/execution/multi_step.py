@@ -34,7 +34,9 @@ RunStep = Callable[[Plan, StatementContext], Awaitable[Result]]
 async def run_multi_step(plan: MultiStepPlan, context: StatementContext, run: RunStep) -> Result:
     """Run the steps in order, passing the rows of each step to later steps as an extra parameter.
 
-    Return the result of the last step or, for a MERGE, the number of changed rows.
+    Return the result of the last step or, for a MERGE, the number of changed rows. If a step fails, earlier changes are
+    not undone, and the error says how many rows they affected. Raise CardinalityViolation if a MERGE would affect a row
+    twice.
     """
     values, types = context.parameters[: plan.first_parameter], context.parameter_types[: plan.first_parameter]
     counts: list[int] = []

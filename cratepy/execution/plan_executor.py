@@ -212,8 +212,9 @@ class PlanExecutor:
                 assert_never(plan)
 
     async def _create_table_as(self, plan: CreateTableAsPlan, context: StatementContext) -> Result:
-        """Execute CREATE TABLE AS: create the table, insert the rows, and refresh so that they are
-        visible immediately.
+        """Execute CREATE TABLE AS: create the table, insert the rows, and refresh so that they are visible at once.
+
+        Nothing is inserted if no table was created. If the insert fails, the table remains.
         """
         created = await run_command(plan.command, self._cluster)
         if created.rowcount == 0:
@@ -247,7 +248,10 @@ class PlanExecutor:
         return result
 
     async def _check_empty(self, table_uuid: str, context: StatementContext) -> None:
-        """Raise UnsupportedFeature if the table has rows. A concurrent write may still add rows after the check."""
+        """Refresh the table, and raise UnsupportedFeature about adding a generated column if it has rows.
+
+        Do nothing if the table does not exist. A concurrent write may still add rows after the check.
+        """
         table = self._cluster.state.current(table_uuid)
         if table is None:
             return

@@ -117,7 +117,10 @@ class Result:
         return batch
 
     async def aclose(self) -> None:
-        """Stop the job if it is still running. May be called more than once, and after the end of the stream."""
+        """Discard any unread batches and stop the job if it is still running.
+
+        May be called more than once, and after the end of the stream.
+        """
         self._ready.clear()
         source, self._source = self._source, None
         if source is not None:

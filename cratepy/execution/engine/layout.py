@@ -80,14 +80,21 @@ def choose_session_config(
 
 
 def repeated_row_bytes(relation: Relation, inputs: Sequence[EngineInput]) -> int:
-    """Estimate the combined size of the inputs' widest rows if an operator may repeat a row. Otherwise return 0."""
+    """Estimate the sum of the inputs' row sizes, or return 0 if no operator may repeat a row.
+
+    Joins, set-returning calls and windows may repeat rows. A small input counts with its widest row, a large one with
+    an average row, and one with only fixed-size columns as 0.
+    """
     if not any(isinstance(node, Join | ProjectSet | WindowCalculation) for node in operators(relation)):
         return 0
     return sum(_row_bytes(given) for given in inputs if isinstance(given, FragmentInput))
 
 
 def _row_bytes(given: FragmentInput) -> int:
-    """Estimate a row's size in bytes: the widest row of a small input, or an average row of a large one."""
+    """Estimate a row's size in bytes: the widest row of a small input, or an average row of a large one.
+
+    Return 0 if all columns have a fixed size.
+    """
     if not any(has_variable_size(column.type) for column in given.columns):
         return 0
     rows = given.row_count

@@ -30,8 +30,8 @@ def profile_lines(frame: Any, rows_in_python: Counter[str]) -> Iterator[str]:
 def _operator_lines(plan: Any, depth: int, carried_ns: int = 0) -> Iterator[str]:
     """Yield an indented line of metrics for each operator in a physical plan.
 
-    Times are the operator's own, summed over threads. The time of plumbing operators and projections is added to the
-    operator below.
+    Times are the operator's own, summed over threads. Projections and other auxiliary operators (``_PLUMBING``) get no
+    line; their time is passed as ``carried_ns`` and added to the operator below.
     """
     text, metrics = plan.display(), plan.metrics()
     name = re.split(r"Exec|\W", text, maxsplit=1)[0]

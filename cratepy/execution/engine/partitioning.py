@@ -90,7 +90,7 @@ def _hash_floats(array: Any) -> np.ndarray[Any, Any]:
 
 
 def _hash_objects(array: Any) -> np.ndarray[Any, Any]:
-    """Hash strings by their bytes, and other variable-size values by their text form."""
+    """Hash strings by their bytes, decimals by their value whatever the scale, and others by their ``repr``."""
     digest = xxhash.xxh64_intdigest
     if pa.types.is_string(array.type) or pa.types.is_string_view(array.type):
         return _hash_strings(array)

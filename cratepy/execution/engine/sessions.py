@@ -96,7 +96,10 @@ class SessionPool:
         return session
 
     def put_back(self, session: SessionContext, kind: SessionOptions) -> None:
-        """Return a session to the pool. Its tables and kernels must have been deregistered."""
+        """Keep a session for reuse, or drop it if enough of its kind are idle.
+
+        Its tables and kernels must have been deregistered.
+        """
         idle = self._idle.setdefault(kind, [])
         if len(idle) < _IDLE_SESSIONS_MAX:
             idle.append(session)
@@ -104,7 +107,8 @@ class SessionPool:
     def _environment(self, kind: SessionOptions) -> RuntimeEnvBuilder:
         """Return the DataFusion runtime, with its memory pool, for a session configuration.
 
-        Parallel fragments share one pool, and fragments that may spill share another of the same size.
+        If ``kind.memory_bytes`` is set, the session gets its own pool of that size. Otherwise parallel fragments share
+        one pool, and fragments that may spill share another of the same size.
         """
         from datafusion import RuntimeEnvBuilder
 

@@ -75,8 +75,10 @@ class FragmentStream:
         return self
 
     async def _start_attempt(self, start: Callable[[], Any]) -> None:
-        """Wait for a concurrency slot, plan the fragment on a worker thread (milliseconds of CPU), and start reading it
-        on the loop thread.
+        """Start one attempt at running the fragment, first waiting for a concurrency slot if one is needed.
+
+        ``start`` plans it on a worker thread (milliseconds of CPU), and its batches are then read on the loop thread.
+        An error from planning is not raised but stored for ``receive``.
         """
 
         def begin() -> tuple[LoopThread, Any]:
@@ -104,7 +106,10 @@ class FragmentStream:
         self.close()
 
     def close(self) -> None:
-        """Stop the fragment. Its work ends within a tenth of a second."""
+        """Stop the fragment, discard its unread batches and release its concurrency slot.
+
+        This does not wait. The fragment's work ends within a tenth of a second.
+        """
         self._is_closed = True
         self._release_slot()
         self._stop()
@@ -159,7 +164,10 @@ class FragmentStream:
             self._has_capacity.set()
 
     async def _pump(self, stream: Any) -> None:
-        """Move batches from the engine's stream to the ready queue, pausing while the queue is full."""
+        """Move batches from the engine's stream to the ready queue, pausing while the queue is full.
+
+        Each batch is split into its output partitions. An error is not raised but stored for ``receive``.
+        """
         import asyncio  # already imported by the loop thread
 
         self._has_capacity = asyncio.Event()

@@ -72,7 +72,10 @@ class _Reader:
     projected_schema: pa.Schema
 
     def scanner(self, *_: Any, columns: Sequence[str] | None = None, filter: Any = None, **_options: Any) -> _Reader:
-        """Return a scanner for the given columns. A filter that is pushed down this far is always constant."""
+        """Return a reader of the given columns, or of all if ``columns`` is None.
+
+        A filter that is pushed down this far is always constant, so the reader has either all rows or none.
+        """
         schema = self.projected_schema
         has_rows = filter is None or pa.table({"any": [0]}).filter(pc.scalar(True) & filter).num_rows
         wanted = schema if columns is None else pa.schema(map(schema.field, columns))

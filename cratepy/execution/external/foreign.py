@@ -91,7 +91,11 @@ class ForeignDatabases:
                     return
 
     async def import_tables(self, plan: ImportSchemaPlan, user: str) -> list[ForeignTable]:
-        """Return the foreign table definitions for IMPORT FOREIGN SCHEMA, from the server's information_schema."""
+        """Return the foreign table definitions for IMPORT FOREIGN SCHEMA, from the server's information_schema.
+
+        Nothing is created. Raise RelationUnknown if the remote schema shows no tables, or lacks one that LIMIT TO
+        names.
+        """
         async with self._connection(plan.server, user, f"Schema {plan.remote_schema}") as connection:
             rows = await self._loop.run(connection.fetch(_COLUMNS, plan.remote_schema))
         found = {
@@ -116,9 +120,10 @@ class ForeignDatabases:
 
     @contextlib.asynccontextmanager
     async def _connection(self, server: str, user: str, what: str) -> AsyncIterator[Any]:
-        """Connect to a foreign server with the user's mapping, for the duration of the block.
+        """Connect to a foreign server for the duration of the block, with the user's mapping or the public one.
 
-        Errors are raised as RemoteFailed, with ``what`` as their subject.
+        Errors other than CrateError, including those of the block, are raised as RemoteFailed, with ``what`` as their
+        subject.
         """
         state = self._state()
         mappings = {one.name.name: one.options for one in state.objects_of_kind(UserMapping) if one.server == server}
@@ -150,7 +155,10 @@ class ForeignDatabases:
 
 
 async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence[Any]) -> Any:
-    """Open a cursor for the query, and return the prepared statement that fetches its next rows."""
+    """Begin a transaction, open a cursor for the query, and return the statement that fetches its next rows.
+
+    ``values`` are the query's parameters. The connection is set to pass values as undecoded bytes.
+    """
     is_crate = hasattr(connection.get_settings(), "crate_version")
     for oid in PARAMETER_TYPES:
         _pass_through(connection, oid)
@@ -207,7 +215,10 @@ def _decode_rows(rows: list[Any], remote: Sequence[int], scan: ExternalScan) -> 
 
 
 def _local_type_for(name: str, udt_name: str, precision: int | None, scale: int | None) -> DataType:
-    """Return the local type for a column as described by the information_schema of PostgreSQL or CrateDB."""
+    """Return the local type for a column as described by the information_schema of PostgreSQL or CrateDB.
+
+    A type that cannot be imported becomes text.
+    """
     if name == "ARRAY" or name.endswith("_array"):
         element = _local_type_for(udt_name[1:] if name == "ARRAY" else name.removesuffix("_array"), "", None, None)
         return TEXT if element.named else JSON if element.element else array_of(element)

@@ -66,7 +66,8 @@ def build_describe_sql(query: ForeignQuery) -> str:
 def adapt_sql(query: ForeignQuery, remote: Sequence[int], values: Sequence[Any], *, is_crate: bool) -> str:
     """Return the query's SQL, with remote columns cast to their declared types where that affects the result.
 
-    ``remote`` has the remote type oid of each column.
+    ``remote`` has the remote type oid of each column, and ``values`` the parameters. Unless the server ``is_crate``,
+    infinite dates and timestamps are also replaced by the years 1 and 9999 where that matters.
     """
     reaches_infinity = any(
         parameter.type.kind in DATETIME_KINDS and value is not None and not YEAR_1 + 1 < value < _LAST_DAY
@@ -125,7 +126,10 @@ def is_read_in_binary(oid: int) -> bool:
 
 
 def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa.Array:
-    """Return the cells of a result column as an array of the declared type. Raises CrateError."""
+    """Decode the cells of a result column of the remote type ``oid`` into an array of the declared type.
+
+    Infinite dates and timestamps in binary format become finite extremes. Raises CrateError.
+    """
     values: Any
     remote = PARAMETER_TYPES.get(oid, TEXT)
     if not is_read_in_binary(oid):

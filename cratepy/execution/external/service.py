@@ -60,8 +60,9 @@ class ExternalData:
     async def read(
         self, scan: ExternalScan, context: StatementContext, keep: Callable[[pa.RecordBatch], Awaitable[None]]
     ) -> None:
-        """Pass the scan's rows to ``keep`` in order, stopping once enough rows match its filter to
-        satisfy its limit.
+        """Pass the scan's batches to ``keep`` in order, until enough rows match its filter to fill its limit.
+
+        The batches are neither filtered nor cut to the limit here.
         """
         passed = 0
 
@@ -110,7 +111,10 @@ class ExternalData:
         return databases
 
     def _file_report(self, context: StatementContext) -> FileReport:
-        """Return the report of the statement. Files are scanned on its handler node, which has its job."""
+        """Return the statement's collector of file warnings, or a throwaway one if its job is not on this node.
+
+        Files are scanned on the statement's handler node, which has its job.
+        """
         job = self._jobs.job(context.job_id)
         if job is None:
             return FileReport()
@@ -125,9 +129,9 @@ class ExternalData:
     async def _read_files(
         self, scan: ExternalScan, table: FileTable, context: StatementContext, take: BatchConsumer
     ) -> None:
-        """Pass the batches of the files to ``take`` in order.
+        """Pass the non-empty batches of the files to ``take`` in order, until it returns False.
 
-        Several chunks are parsed concurrently while the next is read.
+        Unless the scan has a limit, several chunks are parsed concurrently while the next is read.
         """
         from cratepy.execution.external.files.scans import FileScan
 

@@ -64,7 +64,7 @@ def can_run_on_arrays(relation: Relation, inputs: Sequence[FragmentInput], conte
 
 
 def _is_supported(relation: Relation) -> bool:
-    """Return True if the array executor supports every operator of the tree."""
+    """Return True if the array executor supports every operator of the tree. A scan must have no filter."""
     match relation:
         case Scan() | ExchangeInput():
             return isinstance(relation, ExchangeInput) or relation.filter is None
@@ -145,7 +145,10 @@ def _execute(relation: Relation, given: pa.RecordBatch, context: StatementContex
 
 
 def _evaluate(expression: Expression, batch: pa.RecordBatch, source: Relation, context: StatementContext) -> pa.Array:
-    """Evaluate an expression over the rows of ``source``: by its kernels, or for a few rows in Python."""
+    """Evaluate an expression over the rows of ``source``: by Arrow kernels, or for a few rows in Python.
+
+    Raise Declined if neither is possible.
+    """
     if isinstance(expression, Column):
         return batch.column(f"c{expression.id}")
     item = Item(0, "", expression)
@@ -164,7 +167,10 @@ def _take(batch: pa.RecordBatch, rows: np.ndarray) -> pa.RecordBatch:
 
 
 def _sort_keys(values: pa.Array, key: SortKey) -> list[np.ndarray]:
-    """Return arrays, the most significant first, whose ascending order is the order of the key."""
+    """Return arrays, the most significant first, whose ascending order is the order of the key.
+
+    Raise Declined if a value is NaN.
+    """
     is_valid = values.is_valid().to_numpy(zero_copy_only=False) if values.null_count else None
     if values.type == pa.string_view():
         numbers = pc.rank(values.cast(pa.large_string()), tiebreaker="dense").to_numpy()
@@ -192,7 +198,11 @@ def _number_groups(keys: Sequence[pa.Array], rows: int) -> tuple[np.ndarray, int
 
 
 def _aggregate(aggregate: Aggregate, argument: pa.Array | None, groups: np.ndarray, count: int) -> pa.Array:
-    """Compute an aggregate for each of ``count`` groups. Raise Declined for values that need special care."""
+    """Compute an aggregate for each of ``count`` groups, given each row's group number in ``groups``.
+
+    ``argument`` is None for ``count(*)``. Except for a count, raise Declined for NaN, infinities, -0.0, and sums that
+    could overflow or lose integer precision.
+    """
     is_valid = None
     if argument is not None and argument.null_count:
         is_valid = argument.is_valid().to_numpy(zero_copy_only=False)

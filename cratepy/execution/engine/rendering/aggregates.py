@@ -157,9 +157,10 @@ def _render_order(keys: Sequence[SortKey], ctx: RenderContext) -> str:
 
 
 def _rewrite_hyperloglog(expression: Aggregate, ctx: RenderContext) -> Aggregate:
-    """Rewrite ``hyperloglog_distinct`` as an exact distinct count, evaluating its precision, which may be a parameter.
+    """Rewrite ``hyperloglog_distinct`` as an exact distinct count, evaluating its precision argument.
 
-    Other aggregates are returned unchanged.
+    The precision may be a parameter. A call whose precision is not constant, and any other aggregate, is returned
+    unchanged.
     """
     if expression.function != "hyperloglog_distinct":
         return expression
@@ -230,7 +231,10 @@ def _make_min_max_by(*, is_descending: bool) -> Callable[[Aggregate, RenderConte
 
 
 def _render_numeric_average(expression: Aggregate, ctx: RenderContext, over: str) -> str | None:
-    """Render ``avg`` of a numeric as its exact sum divided by the count. Return None for other types."""
+    """Render ``avg`` of a numeric as its exact sum divided by the count.
+
+    Return None for other types, and if the numeric or its sum does not fit a fixed-precision decimal.
+    """
     (argument,) = expression.arguments
     digits = decimal_digits(argument.type)
     if argument.type.kind != TypeKind.NUMERIC or digits is None:
@@ -528,8 +532,9 @@ _TIMES: Final = frozenset({TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DA
 
 
 def _check_range_offset_types(frame: WindowFrame, keys: Sequence[SortKey]) -> None:
-    """Raise SQLParseError if a RANGE offset does not suit the ORDER BY key: times need an interval, and numbers need a
-    number.
+    """Raise SQLParseError if the type of a RANGE offset does not suit the first ORDER BY key.
+
+    Times need an interval, and other keys must not have one.
     """
     if frame.unit.lower() != "range":
         return
@@ -543,7 +548,11 @@ def _check_range_offset_types(frame: WindowFrame, keys: Sequence[SortKey]) -> No
 
 
 def _render_frame(frame: WindowFrame, keys: Sequence[SortKey], ctx: RenderContext) -> str:
-    """Render a window frame clause, such as ``ROWS BETWEEN … AND …``."""
+    """Render a window frame clause, such as ``ROWS BETWEEN … AND …``.
+
+    If the offsets put the start after the end, raise SQLParseError for RANGE, and otherwise render an always empty
+    frame.
+    """
     if _starts_after_its_end(frame, ctx):
         if frame.unit == "range":
             raise SQLParseError("Frame start cannot be after frame end")
@@ -580,9 +589,9 @@ def _render_frame_bound(bound: FrameBound, ctx: RenderContext, *, has_fractions:
 
 
 def _frame_distance(offset: Expression, ctx: RenderContext) -> Any:
-    """Evaluate a frame offset as a decimal, or as the fields of an interval.
+    """Evaluate a frame offset as a decimal, or as an interval's list of months, days and time.
 
-    Raise SQLParseError if it is NULL, negative or infinite.
+    Raise SQLParseError if it is NULL, or a negative or non-finite number. The sign of an interval is not checked.
     """
     value = evaluate_expression(offset, NO_COLUMNS, ctx.context)
     if value is None:

@@ -87,8 +87,9 @@ class JoinGuard:
                 self.batch_rows = min(self.batch_rows or wanted, wanted)
 
     def _wanted_batch_rows(self, join: Join) -> int:
-        """Return the batch length at which a nested-loop join produces few enough pairs per batch, or 0 if its size is
-        unknown.
+        """Return the batch length that keeps a nested-loop join within ``_PAIRS_MAX`` row pairs per batch.
+
+        Return 0 if neither side has a known maximum size, or if the smaller side alone exceeds that number.
         """
         smaller = min(self.rows_max(join.left), self.rows_max(join.right))
         return 0 if math.isinf(smaller) else int(_PAIRS_MAX // max(smaller, 1))
@@ -100,10 +101,11 @@ class JoinGuard:
         return JoinChecks(left, right, checks.pairs)
 
     def _with_array_check(self, check: str | None, side: Relation) -> str | None:
-        """Add to ``check`` a test that the side's computed arrays are small enough to be copied into every row of a
-        batch.
+        """Add to the SQL condition ``check`` a test that the side's computed arrays are small enough to repeat.
 
-        The size of stored arrays is known before the fragment starts, and has already shortened its batches.
+        The join may copy them into every row of a batch. Return ``check`` unchanged, even if it is None, if the side
+        computes no arrays. The size of stored arrays is known before the fragment starts, and has already shortened its
+        batches.
         """
         arrays = [column for column in output_columns(side) if column.type.kind == TypeKind.ARRAY]
         if not arrays:
@@ -276,7 +278,10 @@ def _is_equality(condition: Expression, join: Join) -> bool:
 
 
 def _side(expression: Expression, left: set[int], right: set[int]) -> str:
-    """Return "left" or "right" if the expression uses only that side's columns, and "both" otherwise."""
+    """Return "left" or "right" if the expression uses only that side's columns, and "both" otherwise.
+
+    An expression without columns also gives "both".
+    """
     ids = column_ids(expression)
     if ids and ids <= left:
         return "left"

@@ -185,9 +185,11 @@ class RenderContext:
         is_light: bool = False,
         checks_sizes: bool = False,
     ) -> str:
-        """Register the kernel that ``make`` builds and return its SQL name. Calls with equal keys share one kernel.
+        """Register the Python function that ``make`` builds as an engine UDF (a kernel) and return its SQL name.
 
-        ``is_light`` says that the kernel takes nanoseconds per row. It is ignored if the result has a variable size.
+        Calls with equal keys share one kernel. ``is_light`` says that the kernel takes nanoseconds per row. It is
+        ignored unless the result is of a primitive Arrow type. Set ``has_heavy_kernels`` unless the kernel is light or
+        ``checks_sizes`` is set.
         """
         self.has_heavy_kernels |= not (checks_sizes or (is_light and pa.types.is_primitive(result)))
         name = self._known_kernels.get(key)
@@ -204,7 +206,10 @@ class RenderContext:
         return can_raise.may_fail(expression, self._constant_raises)
 
     def _constant_raises(self, expression: Expression) -> bool:
-        """Return True if evaluating this constant expression raises an error."""
+        """Return True if evaluating this constant expression raises a CrateError.
+
+        Parameters, subquery values and volatile expressions are not evaluated, and give False.
+        """
         if isinstance(expression, Parameter | SubqueryValue) or is_volatile(expression):
             return False
         try:
@@ -312,7 +317,8 @@ def _render_case(expression: Case, ctx: RenderContext) -> str:
 def _render_constant(expression: Expression, ctx: RenderContext) -> str | None:
     """Evaluate a constant expression and render it as a literal.
 
-    Return None if it fails, deferring the error to the rows that reach it.
+    Return None if it fails, deferring the error to the rows that reach it. CircuitBreaking is not deferred, and is also
+    raised if the constants rendered so far together exceed the size limit of a row.
     """
     try:
         value = evaluate_expression(expression, NO_COLUMNS, ctx.context)
@@ -327,7 +333,11 @@ def _render_constant(expression: Expression, ctx: RenderContext) -> str | None:
 
 
 def render_literal(value: Any, data_type: DataType, ctx: RenderContext) -> str:
-    """Render a value as a constant of the given type."""
+    """Render a value as SQL for a constant of the given type.
+
+    Most values are not spelled out but registered in ``ctx``: as a query parameter or, for a long array, as a UDF that
+    returns it.
+    """
     if value is None:
         return arrow_cast("NULL", data_type)
     if isinstance(value, bool):
@@ -432,7 +442,10 @@ def _render_call(expression: Call, ctx: RenderContext) -> str:
 
 
 def _comparison_operands(call: Call) -> Sequence[Expression]:
-    """Return the arguments of a call of the engine's own SQL; those of a comparison become comparison keys."""
+    """Return a call's arguments, with the floats of a comparison normalized to compare as they do in SQL.
+
+    This is for calls that use the engine's own operators. The arguments of other calls are returned unchanged.
+    """
     if call.function not in _DECIMAL_COMPARISONS and call.function not in _NULL_SAFE:
         return call.arguments
     is_equality = call.function in _EQUALITIES or call.function in _NULL_SAFE
@@ -491,7 +504,11 @@ def _bind_coalesce(call: Call, ctx: RenderContext) -> Expression | None:
 
 
 def _render_bind(expression: Call, ctx: RenderContext) -> str:
-    """Render a ``_bind``: the engine computes each operand once, and a kernel computes the body from them."""
+    """Render a ``_bind`` call, which evaluates its operands once and then a body that refers to them.
+
+    The engine computes the operands and a Python UDF computes the body. A non-boolean CASE that only compares one
+    operand with constants is rendered as the engine's own simple CASE instead.
+    """
     *given, body = expression.arguments
     constants = compared_constants(body) if len(given) == 1 and compares_like_python(given[0].type) else None
     if constants is not None and isinstance(body, Case) and body.type.kind != TypeKind.BOOLEAN:
@@ -594,7 +611,7 @@ def _render_null_safe(expression: Call, arguments: Sequence[str], template: str)
 
 
 def _engine_supports_pattern(expression: Call, ctx: RenderContext) -> bool:
-    """Return True if the engine's LIKE can use the pattern: it is constant and short.
+    """Return True if the engine's LIKE can use the pattern: it is constant, and short or NULL.
 
     Raise an error if it is malformed, which the engine does not check.
     """
@@ -731,7 +748,11 @@ def _render_kernel_call(
 
 
 def render_set_call(expression: Expression, ctx: RenderContext) -> str:
-    """Render a set-returning call as an array of the values it returns for each row."""
+    """Render a set-returning call as an array of the values it returns for each row.
+
+    A ``FIRST_ROWS`` wrapper cuts the array to its count. At run time, a function other than a plain ``unnest`` raises
+    CircuitBreaking if it returns more than ``SET_ROWS_MAX`` values for one row.
+    """
     count = SET_ROWS_MAX + 1
     match expression:
         case Call(function=name, arguments=(call, Literal(int() as wanted))) if name == FIRST_ROWS:

@@ -62,7 +62,7 @@ def membership_kernel(values: Sequence[Any], data_type: DataType, *, is_all: boo
 
 
 def _comparable(array: Any, data_type: DataType) -> Any:
-    """Normalize an array so that equal values have equal bytes."""
+    """Normalize an array of strings or floats so that equal values have equal bytes; leave others unchanged."""
     if data_type.kind in CHARACTER_KINDS:
         return array.cast(pa.string())
     return comparison_keys_of_array(array, data_type) if data_type.kind in FLOAT_KINDS else array

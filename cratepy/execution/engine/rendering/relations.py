@@ -210,15 +210,16 @@ class Renderer:
         return _Select(source=source, columns=select.columns, order=inner.order, exposes_order=exposes_order)
 
     def _hide_order(self, select: _Select) -> _Select:
-        """Return a SELECT block with the same rows, in which the engine sees no order and into which it cannot push a
-        sort.
+        """Return a SELECT block with the same rows, whose order the engine can neither see nor push a sort into.
+
+        The block is returned unchanged unless it has a limit or offset, or ``exposes_order`` is set.
         """
         return self._make_opaque(select, set()) if select.exposes_order or select.is_limited else select
 
     def _make_opaque(self, select: _Select, keys: Set[int]) -> _Select:
-        """Pass all columns of a SELECT block through ``opaque``.
+        """Wrap a SELECT block so that all its columns pass through ``opaque``, a no-op that hides their order.
 
-        For the columns in ``keys``, also hide whether they are constant.
+        For the column ids in ``keys``, also hide from the engine whether they are constant.
         """
         select = self._wrap(select)
         source = (
@@ -366,7 +367,10 @@ class Renderer:
         return select
 
     def _evaluate_limit(self, expression: Expression | None, word: str) -> int | None:
-        """Evaluate a LIMIT or OFFSET, or return None if it is absent or NULL. Raise BadRequest if it is negative."""
+        """Evaluate a LIMIT or OFFSET, or return None if it is absent or NULL.
+
+        Raise BadRequest, naming the clause ``word``, if it is negative.
+        """
         if expression is None:
             return None
         value = evaluate_expression(expression, NO_COLUMNS, self._ctx.context)
@@ -494,8 +498,10 @@ class Renderer:
         )
 
     def _render_side(self, relation: Relation, check: str | None = None, *, hides_computed: bool = False) -> str:
-        """Render one side of a join or set operation as an unordered FROM item, filtered by ``check``
-        if one is given.
+        """Render one side of a join or set operation as an unordered FROM item, filtered by ``check`` if given.
+
+        With ``hides_computed``, and only if the query uses merge joins, hide from the engine whether the columns that
+        the side computes are constant or nullable.
         """
         select = self._drop_order(self._build_select(relation))
         if check is not None:
@@ -593,9 +599,9 @@ def _hide_constants(columns: tuple[OutputColumn, ...], hidden: set[int]) -> str:
 
 
 def _opaque_columns(select: _Select, varying: Container[int] = ()) -> list[str]:
-    """Render a select list that passes a block's columns and sort keys through ``opaque``.
+    """Render a select list that passes a block's columns and sort keys through the no-op ``opaque``.
 
-    The keys must be columns of its source.
+    The keys must be columns of its source. For the column ids in ``varying``, also hide whether they are constant.
     """
     keys = [key.expression.id for key in select.order if isinstance(key.expression, Column)]
     ids = dict.fromkeys([*(column.id for column in select.columns), *keys])

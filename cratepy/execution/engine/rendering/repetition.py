@@ -136,7 +136,10 @@ def check_nesting(sql: str) -> None:
 
 
 def compared_constants(body: Expression) -> list[Literal] | None:
-    """Return the WHEN values if the body of a ``_bind`` is a simple CASE of its operand over constants."""
+    """Return the WHEN values if ``body`` is a CASE that only equates a bound operand with literals, or None.
+
+    ``body`` is that of a ``_bind`` call, which evaluates its operands once and lets the body refer to them.
+    """
     if not isinstance(body, Case):
         return None
     found: list[Literal] = []
@@ -157,7 +160,10 @@ def body_columns(body: Expression) -> list[Column]:
 def body_kernel(
     operands: Sequence[Expression], body: Expression, context: StatementContext, status: FragmentStatus
 ) -> Callable[..., Any]:
-    """Return a kernel that computes the body of a ``_bind`` from its operands and its :func:`body_columns`."""
+    """Return an Arrow function that computes the body of a ``_bind`` call, whose operands are evaluated once.
+
+    It takes the values of the operands, followed by those of :func:`body_columns`.
+    """
     columns = body_columns(body)
     ids, count = [column.id for column in columns], len(operands)
 
@@ -175,7 +181,11 @@ def body_kernel(
 
 
 def _between_kernel(body: Expression) -> Callable[[pa.Array], Any] | None:
-    """Return an Arrow kernel if the body is BETWEEN of two numbers, as in ``random() BETWEEN 0.1 AND 0.2``."""
+    """Return an Arrow kernel if the body is BETWEEN two numeric literals, or None otherwise.
+
+    An example is ``random() BETWEEN 0.1 AND 0.2``. The tested value must be the operand of a ``_bind`` call, and an
+    integer or a double. Neither end may be NULL or NaN.
+    """
     match body:
         case Call("op_and", (Call("op_>=", (one, Literal(low))), Call("op_<=", (other, Literal(high))))):
             is_operand = one == other and isinstance(one, Call) and one.function == BOUND_OPERAND

@@ -139,7 +139,10 @@ def _is_join_key(condition: Expression, left: frozenset[int]) -> bool:
 
 
 def _side(expression: Expression, left: frozenset[int]) -> str:
-    """Return "left" or "right" if the expression refers to only that side of the join, and "both" otherwise."""
+    """Return "left" or "right" if the expression refers to only that side of the join, and "both" otherwise.
+
+    ``left`` has the ids of the left side's columns. An expression without columns also gives "both".
+    """
     ids = column_ids(expression)
     if ids and ids <= left:
         return "left"

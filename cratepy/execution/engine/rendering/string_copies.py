@@ -32,7 +32,11 @@ class TextCopy:
     constant_bytes: int
 
     def needs_check(self, argument: Expression) -> bool:
-        """Return True if this argument of one of the expression's calls needs a size check."""
+        """Return True if this argument of one of the expression's string-copying calls needs a size check.
+
+        That is so for an operand of unknown size. If the expression has none but has long constants, it is so for any
+        text that is neither constant nor itself a copying call.
+        """
         if self.operands or self.constant_bytes < _LONG_CONSTANTS_BYTES:
             return _has_unknown_size(argument)
         return argument.type.kind == TypeKind.TEXT and not is_constant(argument) and not is_copying(argument)
@@ -53,9 +57,9 @@ def _has_unknown_size(argument: Expression) -> bool:
 
 
 def describe_copy(call: Call, constant_bytes: Callable[[Expression], int]) -> TextCopy:
-    """Count the operands and known bytes of a string-copying call and of those nested in it.
+    """Count the operands of unknown size, and the known bytes, of a string-copying call and those nested in it.
 
-    ``constant_bytes`` measures a constant.
+    ``constant_bytes`` measures a constant. Any other short operand counts as ``_SHORT_TEXT_BYTES``.
     """
     operands = known = 0
     waiting: list[Expression] = [call]

@@ -44,7 +44,7 @@ def render_window_memory_check(relation: WindowCalculation, rows_max: float, ctx
 
 
 def _frame_check(window: Window, ctx: RenderContext) -> str:
-    """Render a check that limits the rows of frames collected as lists.
+    """Render a condition that raises an out-of-memory error if a frame collected as a list has too many rows.
 
     The engine builds the lists of all peers of a row at once.
     """

@@ -245,7 +245,10 @@ class _Decorrelator:
         return self._join_back(left, grouped, keys), Call("coalesce", (column, Literal([], kind)), kind)
 
     def _expose_sort_keys(self, relation: Relation) -> tuple[Relation, tuple[SortKey, ...]]:
-        """Return the relation with its sort keys exposed as output columns, and the sort order over those columns."""
+        """Return the relation with its sort keys exposed as output columns, and the sort order over those columns.
+
+        Only a Sort at the top, or below limits, filters and projections, is found. Without one the order is empty.
+        """
         match relation:
             case Sort():
                 items = tuple(self._new_item("key", key.expression) for key in relation.keys)

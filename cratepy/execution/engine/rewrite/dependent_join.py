@@ -241,7 +241,10 @@ class DependentJoinPushdown:
         return self._project_with_outer_values(Decorrelated(joined, domain.outer_values), items)
 
     def _push_join(self, relation: Join) -> Decorrelated:
-        """Decorrelate a Join. If both sides are correlated, they are also joined on the outer values."""
+        """Decorrelate a Join. If both sides are correlated, they are also joined on the outer values.
+
+        Raise UnsupportedFeature for a RIGHT or FULL JOIN.
+        """
         if relation.kind in ("right", "full"):
             raise UnsupportedFeature(
                 f"A {relation.kind.upper()} JOIN in a subquery cannot use columns of an outer query"
@@ -315,7 +318,7 @@ class DependentJoinPushdown:
         return Decorrelated(SetOperation(kind=relation.kind, children=tuple(parts), columns=columns), known)
 
     def _push_recursive_query(self, relation: RecursiveQuery) -> Decorrelated:
-        """Run a recursive query for all outer values at once.
+        """Rewrite a recursive query so that it runs for all values of the outer query's columns at once.
 
         Every row of an iteration carries the outer values it belongs to.
         """
@@ -355,7 +358,10 @@ class DependentJoinPushdown:
         return Decorrelated(changed, left.outer_values)
 
     def _push_table_function(self, relation: TableFunction) -> Decorrelated:
-        """Decorrelate a table function by evaluating it for each combination of outer values."""
+        """Decorrelate a table function by evaluating it for each combination of outer values.
+
+        Raise UnsupportedFeature if it returns several columns, unless it is ``unnest`` without WITH ORDINALITY.
+        """
         own = relation.columns[:-1] if relation.with_ordinality else relation.columns
         if len(own) != 1 and (relation.with_ordinality or relation.function != "unnest"):
             raise UnsupportedFeature(f"{relation.function} of several columns cannot use columns of an outer query")

@@ -54,14 +54,15 @@ from cratepy.types.data_types import BOOLEAN, DOUBLE, INTEGER, REAL
 def apply_comparison_keys(relation: Relation) -> Relation:
     """Rewrite sorts, groups, set operations and windows to compare floats by their comparison keys.
 
-    The output columns stay the same. The tree must not contain subqueries.
+    A comparison key is a normalized value in which all NaNs are equal, as are the two zeros. The output columns stay
+    the same. The tree must not contain subqueries.
     """
 
     return _Rewriter(unused_ids(relation)).rewrite(relation)
 
 
 def key_order(keys: Sequence[SortKey]) -> tuple[SortKey, ...]:
-    """Return the same order, expressed by comparison keys."""
+    """Return the sort keys with their floats normalized, so that the engine orders NaNs and zeros as SQL does."""
     return tuple(msgspec.structs.replace(key, expression=comparison_key(key.expression)) for key in keys)
 
 
@@ -139,9 +140,9 @@ class _Rewriter:
         return Project(groups, (*shown, *identity_items(output_columns(grouping)[len(shown) :])))
 
     def _original_value(self, value: Column, key: Column, aggregates: list[Item]) -> Expression:
-        """Return an expression that recovers an original value from a group's comparison key.
+        """Return an expression that recovers one of a group's original values from its normalized grouping key.
 
-        Append the aggregate that it needs.
+        Append the aggregate that it needs to ``aggregates``.
         """
         kind = value.type
         if kind.kind not in FLOAT_KINDS:

@@ -35,8 +35,10 @@ from cratepy.model.plan.walk import (
 
 
 def key_columns(relation: Relation, *, merges_joins: bool) -> set[int]:
-    """Return the ids of the columns that rows are sorted or grouped by, and of the columns that those keys are computed
-    from.
+    """Return the ids of the columns that rows are sorted or grouped by, and of those they are computed from.
+
+    This includes all inputs of set operations and recursive queries and, with ``merges_joins``, the columns of join
+    conditions.
     """
     found: set[int] = set()
     for node in operators(relation):
@@ -66,11 +68,13 @@ def key_columns(relation: Relation, *, merges_joins: bool) -> set[int]:
 
 
 def with_key_columns(relation: WindowCalculation, ids: Iterator[int]) -> WindowCalculation:
-    """Move the keys of windows, and constant arguments of their aggregates, into a projection below them with new
-    column ids.
+    """Move the keys of windows, and some of their arguments, into a projection below them with new column ids.
+
+    The arguments moved are those of an aggregate that has only constant ones, or else a computed first argument if
+    there is no FILTER. Constant keys are dropped, except the ORDER BY keys of a frame that is not ROWS.
 
     The engine loses the order of some functions of a column, and cannot plan ``OVER (ORDER BY abs(abs(x)))``. It also
-    names aggregates after their arguments' values, and refuses two of the same name. Constant keys are dropped.
+    names aggregates after their arguments' values, and refuses two of the same name.
     """
     made: dict[bytes, Item] = {}
 

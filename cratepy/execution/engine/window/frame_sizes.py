@@ -90,8 +90,10 @@ def _add(terms: list[Expression]) -> Expression:
 
 
 def _size_window(window: Window, *, has_wide_rows: bool) -> Window | None:
-    """Return a window that computes the size in bytes of each result of ``window``, or None if the
-    results are small.
+    """Return a window that estimates the size in bytes of each result of ``window``, or None if not needed.
+
+    Aggregates that collect their frame's values are always measured. Functions that pick one value are measured only
+    with ``has_wide_rows``, and only if the value's size varies.
     """
     gathers = _collects_values(window)
     if not gathers and not (has_wide_rows and window.function in _PICKING):
@@ -118,7 +120,10 @@ def _collects_values(window: Window) -> bool:
 
 
 def _value_bytes(value: Expression) -> Expression:
-    """Return an expression that estimates the size of the value in bytes."""
+    """Return an expression that estimates the size of the value in bytes.
+
+    Only text and arrays are measured. Other values, and volatile ones, count as ``_ELEMENT_BYTES``.
+    """
     element = Literal(_ELEMENT_BYTES, INTEGER)
     # The engine holds objects as strings, but a constant is evaluated in Python, where an object is not a string.
     is_measurable_text = value.type.kind == TypeKind.TEXT or (is_text(value.type) and has_columns(value))

@@ -61,7 +61,12 @@ def make_window_udf(
 
 
 def _frame_bounds(measures: list[np.ndarray], offsets: RowOffsets) -> tuple[np.ndarray, np.ndarray]:
-    """Return the position of the first row of each row's frame, and the position after its last row."""
+    """Return the position of the first row of each row's frame, and the position after its last row.
+
+    ``measures[0]`` has each row's 1-based number in its partition. ``offsets`` are the bounds of a ROWS frame. If it is
+    None, ``measures[1]`` counts the rows from the partition's start to the frame's end, and ``measures[2]`` those in
+    the frame.
+    """
     row_numbers = measures[0]
     rows = np.arange(len(row_numbers))
     partition_starts = rows - row_numbers + 1
@@ -129,7 +134,11 @@ def _without_string_views(kind: Any) -> Any:
 
 
 def _ntile(counts: Any, starts: np.ndarray, ends: np.ndarray) -> Any:
-    """Divide each partition into buckets whose sizes differ by at most one, with the larger ones first."""
+    """Return each row's ``ntile`` bucket number, from 1. Larger buckets come first, by at most one row.
+
+    A partition's number of buckets is ``counts`` at its first row. If that is NULL, so are the results. Raise
+    SQLParseError if it is not positive.
+    """
     is_null = to_mask(counts.is_null())[starts]
     buckets = np.where(is_null, 1, to_numbers(counts)[starts])
     if (buckets <= 0).any():

@@ -67,10 +67,11 @@ _WHOLE_PARTITION: Final = WindowFrame("rows", _PARTITION_START, FrameBound("unbo
 
 
 def split_windows(relation: Relation, context: StatementContext, *, prefers_streaming: bool) -> Relation:
-    """Rewrite the window functions that the engine cannot compute correctly into two stages. The output columns stay
-    the same.
+    """Rewrite the window functions that the engine computes wrongly or slowly into two stages.
 
-    With ``prefers_streaming``, an evaluator is used only for functions that have no streaming form.
+    The first stage numbers rows and measures frames, and our own code computes the function in the second. The output
+    columns stay the same. With ``prefers_streaming``, our evaluator, which holds all rows in memory, is avoided for
+    functions that have a streaming form.
     """
 
     def is_split(item: Item) -> bool:

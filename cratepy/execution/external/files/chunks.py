@@ -84,7 +84,7 @@ def read_chunks(
 
 
 def read_beginning(file: SourceFile, options: CopyOptions) -> bytes:
-    """Return the first bytes of a text file, decompressed and in UTF-8, or the magic number of a Parquet file."""
+    """Return the first bytes of a text file, decompressed and in UTF-8, or ``b"PAR1"`` for a Parquet file."""
     with open_source_file(file) as raw:
         if _first_bytes(raw).startswith(b"PAR1"):
             return b"PAR1"
@@ -134,7 +134,11 @@ def _parquet_chunks(
     wanted: Collection[str] | None,
     ranges: Sequence[ColumnRange],
 ) -> Iterator[Chunk]:
-    """Yield the batches of a Parquet file as chunks, skipping row groups that cannot match ``ranges``."""
+    """Yield the batches of a Parquet file as chunks, skipping row groups that cannot match ``ranges``.
+
+    Only the ``wanted`` columns are read, or all if it is None. If the file repeats a column name, the names are
+    numbered, and ``wanted`` and ``ranges`` are ignored.
+    """
     with open_parquet(file, raw) as parquet:
         done, total, schema = 0, max(1, parquet.metadata.num_rows), parquet.schema_arrow
         names = list(number_repeated_names(schema.names))
@@ -240,7 +244,11 @@ class _TextChunker:
         reserve_for_parsing(f"line {self.line} of the file", self.rest, f'{delimiter},[{{"'.encode())
 
     def json_chunks(self) -> Iterator[Chunk]:
-        """Yield the complete rows as JSON Lines."""
+        """Consume the complete JSON rows in the buffer and yield them as chunks of JSON Lines.
+
+        This may wait for more text and yield nothing. Raise the splitter's error for malformed text after the rows
+        before it, and BadCopyFileFormat if one row exceeds ``COPY_LINE_BYTES_MAX``.
+        """
         is_final = self.is_eof or self.is_truncated
         # A long row is scanned again only when its text has doubled, which keeps the total time linear.
         if not is_final and len(self.rest) < min(2 * self.incomplete_bytes, limits.COPY_LINE_BYTES_MAX):
@@ -365,7 +373,8 @@ class _TextChunker:
 def _decompress(raw: IO[bytes], options: CopyOptions) -> Iterator[bytes]:
     """Yield the bytes of a file, decompressing gzip and zstd.
 
-    The format is detected from the content, not the file name.
+    The format is detected from the content, not the file name. Raise BadCopyFileFormat if the file is damaged, is in a
+    known unsupported format, or is not gzip although the options say so.
     """
     start = _first_bytes(raw)
     if start.startswith(_GZIP):
@@ -421,9 +430,10 @@ class _TruncatedFile(BadCopyFileFormat):
 
 
 def _coalesce_pieces(pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """Regroup byte strings into pieces of at least ``COPY_CHUNK_BYTES``, never splitting a CR from its LF.
+    """Regroup byte strings into pieces of about ``COPY_CHUNK_BYTES`` or more, never splitting a CR from its LF.
 
-    If the input raises BadCopyFileFormat, the data read so far is yielded first and `_TruncatedFile` is then raised.
+    The last piece may be shorter. If the input raises BadCopyFileFormat, the data read so far is yielded first and
+    `_TruncatedFile` is then raised.
     """
     held: list[bytes] = []
     failure: BadCopyFileFormat | None = None

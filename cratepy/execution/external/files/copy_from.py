@@ -161,7 +161,11 @@ class _CopyFromState:
         self._json = make_json_parse_state(self._wanted, layout, needs_absent=needs_absent)
 
     async def copy_file(self, file: SourceFile) -> None:
-        """Import all chunks of one file, and record its summary in the statement's progress."""
+        """Import all chunks of one file, and record its summary in the statement's progress.
+
+        Read errors and failed rows are recorded in the summary, not raised. An error that aborts a whole chunk, as with
+        ``fail_fast``, is raised once the chunks in flight have finished.
+        """
         summary = FileSummary(file.uri)
         self._progress.files.append(summary)
         self._progress.file = file.uri
@@ -219,7 +223,8 @@ class _CopyFromState:
     async def _add_columns(self, batch: pa.RecordBatch) -> None:
         """Add the batch's columns that the table lacks, using their Parquet types.
 
-        If a name is invalid, nothing is added; the error is reported later for each row.
+        Columns whose type is undetermined are skipped. If a name is invalid, nothing is added; the error is reported
+        later for each row.
         """
         definition = self._latest_definition()
         known = {column.name for column in definition.columns}
@@ -310,7 +315,10 @@ class _CopyFromState:
     def _with_defaults(
         self, name: str, values: list[Any] | pa.Array, parsed: ParsedBlock
     ) -> list[Any] | pa.Array | None:
-        """Return a column's values with its default filled in for rows that omit it, or None if every row omits it."""
+        """Fill in, in place, a column's default for the rows that omit it, and return the values.
+
+        Return None if every row omits the column. An Arrow array is always returned unchanged.
+        """
         absent = parsed.absent.get(name)
         if not absent or not isinstance(values, list):
             return values
@@ -399,8 +407,10 @@ def _data_warnings(progress: CopyProgress) -> tuple[str, ...]:
 
 
 def _warnings(progress: CopyProgress, options: CopyOptions) -> tuple[str, ...]:
-    """Return the statement's warnings: the number of failed rows with the first error, then those about the imported
-    data.
+    """Return the statement's warnings about failed rows and about the imported data.
+
+    The first gives the number of failed rows and the first error. It is left out with ``ignore_errors``, or if no row
+    failed.
     """
     doubts = _data_warnings(progress)
     file = next((file for file in progress.files if file.first is not None), None)

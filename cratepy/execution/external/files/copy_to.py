@@ -152,8 +152,9 @@ class _Shards:
             self.names += [f"{shard}_{partition_ident(own.partition.values)}" for shard in range(own.shards)]
 
     def shard_indexes(self, batch: pa.RecordBatch) -> list[int]:
-        """Return the shard index of each row, computed from the partition and routing columns at the
-        end of the batch.
+        """Return the index of each row's shard, counting through the shards of all exported partitions.
+
+        It is computed from the partition and routing columns at the end of the batch.
         """
         routing = batch.column(batch.num_columns - 1).to_pylist()
         if not self._definition.partitioned_by:
@@ -180,7 +181,7 @@ class _OutputFiles:
         self._temporary_paths = [os.path.join(directory, f".{name}.{job_id}.part") for name in names]
 
     def create(self) -> None:
-        """Create the directory and the empty files, so that a failure is reported before any row is read."""
+        """Create the directory and the empty temporary files, so that a failure is reported before any row is read."""
         try:
             missing = [path for path in (self._directory, *self._directory.parents) if not path.exists()]
             self._directory.mkdir(parents=True, exist_ok=True)
@@ -215,7 +216,10 @@ class _OutputFiles:
         return gzip.compress(data, compresslevel=_GZIP_LEVEL, mtime=0) if self._compression else data
 
     def publish(self) -> None:
-        """Fsync the temporary files, rename them to their final names, and fsync the directory."""
+        """Fsync the temporary files, rename them to their final names, and fsync the directory.
+
+        Existing files of those names are replaced. If this fails partway, the files already renamed remain.
+        """
         for path, part in zip(self._paths, self._temporary_paths, strict=True):
             try:
                 descriptor = os.open(part, os.O_RDONLY)

@@ -106,7 +106,11 @@ def transcode_to_utf8(pieces: Iterable[bytes], encoding: Encoding) -> Iterator[b
 def _transcode_piece(
     decoder: codecs.IncrementalDecoder, data: bytes, encoding: Encoding, *, is_end: bool = False
 ) -> bytes:
-    """Decode the next bytes of a file and return them as UTF-8. Raises BadCopyFileFormat if invalid."""
+    """Decode the next bytes of a file and return them as UTF-8.
+
+    Raise BadCopyFileFormat if the decoder fails. Invalid input that its error handler turns into lone surrogates is
+    passed on, as invalid UTF-8.
+    """
     try:
         return decoder.decode(data, is_end).encode("utf-8", "surrogatepass")
     except UnicodeDecodeError as error:

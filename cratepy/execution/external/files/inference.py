@@ -140,7 +140,10 @@ class _SchemaSurvey:
         self.is_partial = False
 
     def sample_file(self, file: SourceFile) -> None:
-        """Add the schema and a sample of the rows of one file to the survey."""
+        """Add the schema and a sample of the rows of one file to the survey.
+
+        A CSV or JSON file is skipped entirely if earlier files have already filled the sample.
+        """
         trio.from_thread.check_cancelled()
         if file.format == "parquet":
             with open_source_file(file) as raw, open_parquet(file, raw) as parquet:
@@ -261,8 +264,10 @@ class _SchemaSurvey:
     def make_column(
         self, name: str, source: str, decision: InferredType, *, given: DataType | None, earlier: DataType | None
     ) -> FileColumn:
-        """Build a file column whose type is the ``given`` one, or else the one inferred from an ``earlier`` file, or
-        else the decision's.
+        """Build the column ``name``, which is called ``source`` in the files.
+
+        Its type is the ``given`` one, or else the one inferred from an ``earlier`` file, widened for these files'
+        fractions and new keys, or else the decision's.
         """
         kind = given or decision.type
         if given is None and earlier is not None:
@@ -292,9 +297,10 @@ def _detect_format(beginning: str) -> str:
 def _path_columns(
     files: Sequence[SourceFile], options: CopyOptions, call: FileCall, content: Collection[str]
 ) -> Iterator[FileColumn]:
-    """Yield the virtual columns for partition folders and the file name. Those that no option requests are hidden.
+    """Yield the virtual columns for partition folders and the file name. Those no option requests are hidden.
 
-    ``content`` has the names of the files' own columns, which take precedence.
+    ``content`` has the names of the files' own columns, which take precedence. Raise SQLParseError if the option
+    ``filename`` asks for a name that is taken.
     """
     given, taken = {one.name: one.type for one in call.types}, set(content)
     folders = infer_folder_types(files, options)

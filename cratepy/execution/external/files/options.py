@@ -134,7 +134,7 @@ def parse_copy_options(options: Mapping[str, SettingValue], format: str | None) 
 
 
 def _parse_delimiter(value: SettingValue) -> str | None:
-    """Validate the ``delimiter`` option, which must be one ASCII character.
+    """Validate and return the ``delimiter`` option, which must be one ASCII character. None means not set.
 
     A tab may be written as a backslash followed by ``t``, because SQL strings have no escapes.
     """
@@ -169,7 +169,7 @@ def _parse_escape(options: Mapping[str, SettingValue]) -> str | None:
 
 
 def _filename_column(options: Mapping[str, SettingValue]) -> str | None:
-    """Return the name of the column for ``filename = true`` or ``filename = 'name'``."""
+    """Return the name of the column for ``filename = true`` or ``filename = 'name'``, or None if it is off."""
     value = options.get("filename")
     if isinstance(value, str) and value and value.lower() not in ("true", "t", "false", "f"):
         return value

@@ -29,10 +29,10 @@ _EPOCH: Final = datetime.date(1970, 1, 1)
 
 
 def read_folder_values(file: SourceFile, options: CopyOptions) -> dict[str, str | None]:
-    """Return the values of the file's Hive-style partition folders, keyed by name.
+    """Return the values of the file's Hive-style partition folders, keyed by name. None stands for NULL.
 
     Without the option ``hive_partitioning``, only folders from the first wildcard on count. A folder that the statement
-    names literally may contain an equals sign by chance.
+    names literally may contain an equals sign by chance. If the option is false, or the file is an upload, none count.
     """
     if options.hive_partitioning is False or file.is_upload:
         return {}
@@ -48,7 +48,7 @@ def read_folder_values(file: SourceFile, options: CopyOptions) -> dict[str, str 
 
 
 def read_path_values(file: SourceFile, options: CopyOptions) -> dict[str, str | None]:
-    """Return the values of the partition folders, and the name of the file if the options ask for it."""
+    """Return the values of the partition folders, and the file's path or URI if the options ask for it."""
     name = {options.filename_column: display_path(file)} if options.filename_column else {}
     return {**read_folder_values(file, options), **name}
 

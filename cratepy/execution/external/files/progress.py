@@ -38,7 +38,10 @@ class FileSummary:
         self.add_error(error, None)
 
     def add_error(self, error: CrateError, line: int | None) -> None:
-        """Count a failed row, and record its message and line number up to the summary's limits."""
+        """Count a failed row, and record its message and line number up to the summary's limits.
+
+        Also keep the error with the lowest line number as ``first``. ``line`` is None for an error of the whole file.
+        """
         if self.first is None or (line is not None and (self.first_line is None or line < self.first_line)):
             self.first, self.first_line = error, line
         self.error_count = (self.error_count or 0) + 1

@@ -47,7 +47,10 @@ class RangeReader(io.RawIOBase):
         return self._position
 
     def readinto(self, buffer: Any) -> int:
-        """Fill the buffer by a range request and return the byte count. Raises RemoteFailed if it is short."""
+        """Read into the buffer by a range request and return the byte count, which is 0 at the end of the file.
+
+        Raises RemoteFailed if the reply does not have the requested length.
+        """
         start, end = self._position, min(self._position + len(buffer), self._size)
         if end <= start:
             return 0
@@ -205,9 +208,9 @@ class Bucket:
 
 @contextlib.contextmanager
 def _translate_errors(what: str, proxy: StoreProxy | None = None) -> Iterator[None]:
-    """Convert any exception in the block to RemoteFailed, with ``what`` as its subject and credentials masked.
+    """Convert exceptions in the block to RemoteFailed, with ``what`` as its subject and credentials masked.
 
-    The client libraries have no common error class.
+    A CrateError passes unchanged. The client libraries have no common error class.
     """
     try:
         yield

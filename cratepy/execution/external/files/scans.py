@@ -114,7 +114,9 @@ class FileScan:
     def for_engine(self, *, is_scanned_once: bool, decoded_bytes_max: int) -> ParquetFiles | FileChunks | None:
         """Return local files in a form that the engine reads on its own threads.
 
-        Return None if the engine cannot read them, or if they fit in one chunk anyway.
+        Parquet files that it can decode itself, up to ``decoded_bytes_max`` compressed bytes, are returned as such, and
+        others as lazily parsed chunks. Return None if a file is not local, or if chunks would be needed and the files
+        are scanned more than once or fit in one chunk anyway.
         """
         if any("://" in uri.removeprefix("file://") for uri in self._table.uris):
             return None
@@ -133,10 +135,11 @@ class FileScan:
         )
 
     def _parquet_files(self, files: Sequence[SourceFile], bytes_max: int) -> ParquetFiles | None:
-        """Return the Parquet files for the engine to decode natively, or None if a wanted column needs conversion or a
-        limit is exceeded.
+        """Return the Parquet files for the engine to decode natively, or None if it cannot.
 
-        ``bytes_max`` limits the compressed size, because the engine's process grows by half of the bytes that it reads.
+        It cannot if they are not Parquet or differ in schema, a wanted column needs conversion or comes from the path,
+        errors are to be ignored, a file is listed twice, or a limit is exceeded. ``bytes_max`` limits the compressed
+        size, because the engine's process grows by half of the bytes that it reads.
         """
         table = self._table
         if self._options.format != "parquet" or table.missing_words or set(self._wanted) & set(table.converted):
@@ -225,7 +228,11 @@ class FileScan:
         return parse_csv(chunk, names, wanted, layout, self._options, self._csv, unknown="refused")
 
     def _replace_null_words(self, name: str, values: Any, *, is_csv: bool) -> Any:
-        """Replace the strings that mean NULL, such as ``n/a``, with NULL in one column's values."""
+        """Replace the strings that mean NULL, such as ``n/a``, with NULL in one column's values.
+
+        Do nothing unless the options have ``missing_words``. Those do not apply to text columns. In CSV the
+        ``null_strings`` are then also replaced, in any column.
+        """
         if not self._options.missing_words:
             return values
         words = self._options.null_strings if is_csv else ()

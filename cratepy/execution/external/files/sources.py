@@ -58,7 +58,8 @@ class SourceFile:
 def find_files(uris: Sequence[str], options: CopyOptions, outside: ExternalAccessPolicy) -> list[SourceFile]:
     """Return the files that the URIs match, in the order of the URIs and then by name.
 
-    A URI that is unreadable or matches nothing gives an entry with ``error`` set.
+    A URI that is unreadable or matches nothing gives an entry with ``error`` set. Raise BadRequest if there are more
+    than ``COPY_FILES_MAX`` files.
     """
     found: list[SourceFile] = []
     for uri in uris:
@@ -120,7 +121,11 @@ def _local_file(uri: str, path: str) -> SourceFile:
 
 
 def _with_format(file: SourceFile, options: CopyOptions, outside: ExternalAccessPolicy) -> SourceFile:
-    """Return the file with its format and delimiter set from the options, its magic number or its extension."""
+    """Return the file with its format and delimiter set from the options, its magic number or its extension.
+
+    The default is JSON. Only a local file is checked for Parquet's magic number, and gets ``error`` set if it is
+    unreadable. A Parquet file is also made to open as seekable.
+    """
     name = re.sub(r"\.(gz|gzip|zst|zstd)$", "", (file.path or file.uri.partition("?")[0]).lower())
     ending = os.path.splitext(name)[1]
     found = _FORMATS.get(ending, "json")

@@ -236,7 +236,10 @@ def _is_well_formed(text: str, delimiter: str, *, is_whole_file: bool) -> bool:
 
 
 def _find_titles(rows: Sequence[Record], first_line: int, options: CopyOptions) -> tuple[int, list[str]]:
-    """Return the number of title lines above the header, and notices about the header."""
+    """Return the number of title lines above the header, and notices about the header.
+
+    If the option ``skip`` is given, the first of ``rows`` is the header.
+    """
     header = _first_full_row(rows)
     if header is None:
         return 0, []
@@ -272,7 +275,10 @@ def _is_second_header(rows: Sequence[Record]) -> bool:
 
 
 def _first_full_row(rows: Sequence[Record]) -> Record | None:
-    """Return the first row that is not a title line. A title fills only one cell, or a few out of many."""
+    """Return the first row that is not a title line, or None if there is none.
+
+    A title fills only one cell, or a few out of many.
+    """
     filled = [sum(bool(cell.strip()) for cell in row.cells) for row in rows]
     most = min(max(filled, default=0), _most_common_width(rows)[1])
     pairs = zip(rows, filled, strict=True)

@@ -59,7 +59,8 @@ def read_header(
 ) -> tuple[Header | None, int]:
     """Parse the header from the first lines of a CSV file, and return it with the number of lines consumed.
 
-    The header is None if all the lines are blank. Raises BadCopyFileFormat.
+    The header is None if all the lines examined are blank. Without ``has_header`` it has no names, and no line is
+    consumed. Repeated names are numbered. Raises BadCopyFileFormat.
     """
     if not has_header:
         return Header(delimiter), 0
@@ -103,7 +104,10 @@ def number_repeated_names(names: Sequence[str]) -> tuple[str, ...]:
 
 
 def _header_names(record: Record, below: Sequence[Record]) -> tuple[str, ...]:
-    """Return the header's trimmed names, padded with empty names if the rows end with a delimiter."""
+    """Return the header's trimmed names, padded with empty names if the first row ends with extra delimiters.
+
+    Raise BadCopyFileFormat if there are too many columns.
+    """
     names = tuple(name.strip() for name in record.cells)
     if below and has_no_value(below[0].cells[len(names) :]):
         # The rows end with a delimiter but the header does not.

@@ -40,7 +40,11 @@ class CsvRewriter:
         self._held = b""
 
     def rewrite(self, data: bytes, *, is_last: bool) -> bytes:
-        """Append ``data`` and return the rewritten complete records, keeping the remainder for the next call."""
+        """Append ``data`` and return the complete records as RFC 4180, keeping the remainder for the next call.
+
+        Comments become empty lines, and escape characters are replaced by quoting. A line with wrong quotes is passed
+        on unchanged.
+        """
         data = self._held + data
         may_wait = not is_last and len(data) <= limits.COPY_LINE_BYTES_MAX
         # Latin-1 has one character for each byte, so the bytes of UTF-8 pass unchanged.

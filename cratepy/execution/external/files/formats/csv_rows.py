@@ -76,10 +76,11 @@ def parse_csv(
     *,
     unknown: UnknownNames,
 ) -> ParsedBlock:
-    """Parse a chunk of CSV records into a `ParsedBlock`.
+    """Parse a chunk of CSV records into a `ParsedBlock`, in which bad records have errors.
 
-    ``names`` are the file's columns and ``wanted`` are those to import. Columns that the table lacks are read as
-    strings.
+    ``names`` are the file's columns and ``wanted`` are those to import. Wanted columns that the table lacks are read as
+    strings. A name that is neither wanted nor in the table fails every row, unless ``unknown`` is "ignored". ``state``
+    remembers the parsing mode for later chunks.
     """
     if options.unquoted_empty_as_null:
         assert isinstance(chunk.data, bytes)
@@ -186,7 +187,8 @@ def _parse_by_record(
 ) -> ParsedBlock:
     """Parse a chunk record by record, with an error for each bad record.
 
-    A record with too many values fails, and one with too few gets NULL in its last columns.
+    A record with too many non-blank values fails, and one with too few gets NULL in its last columns. ``new`` is a
+    header name that the table lacks; if it is set, every record fails.
     """
     assert isinstance(chunk.data, bytes)
     names = columns.names

@@ -86,9 +86,9 @@ def make_json_parse_state(wanted: Sequence[str], layout: TableLayout, *, needs_a
 
 
 def _keeps_digits(column: ColumnDefinition) -> bool:
-    """Return True if the column's type must not round fractions.
+    """Return True if JSON fractions for this column may need to be parsed exactly, not as doubles.
 
-    This includes dynamic objects, which may gain such a key.
+    That is so if its type was inferred, or contains a NUMERIC or a dynamic object, which may gain such a key.
     """
     kinds = (innermost(kind) for _, kind in types_by_keys(column.type))
     return column.is_guessed or any(kind.kind == TypeKind.NUMERIC or kind.policy == "dynamic" for kind in kinds)
@@ -217,7 +217,8 @@ def _parse_line_by_line(
 def _cast_decimals(value: Any, column: ColumnDefinition, data_type: DataType | None, keys: Keys) -> Any:
     """Replace the Decimals in a JSON value with the strings or floats that casts to the declared types accept.
 
-    Decimals under inferred or new keys are kept.
+    Decimals under inferred or new keys are kept. ``keys`` is the value's path in the column, and ``data_type`` its
+    type, or None under a key that has no type and cannot be added.
     """
     if type(value) is Decimal:
         if data_type is None:

@@ -114,7 +114,11 @@ class JsonSplitter:
         return 0 if has_lone_cr else end
 
     def split(self, data: bytes, first_line: int, *, is_last: bool) -> JsonRows:
-        """Return the rows that are complete in ``data``. The last piece of a file must end with a line ending."""
+        """Return the rows that are complete in ``data``, and the offset at which the next call must resume.
+
+        An error that ends the file is stored in the result's ``failure``, not raised. The last piece of a file must end
+        with a line ending.
+        """
         # Latin-1 has one character for each byte, so the bytes of UTF-8 pass unchanged.
         text, rows, line = data.decode("latin-1"), JsonRows(), first_line
         may_be_listed = True
@@ -157,8 +161,9 @@ class JsonSplitter:
         return match.end()
 
     def _take_punctuation(self, text: str, offset: int, *, is_last: bool) -> bool:
-        """Return True if the character at ``offset`` is a comma between rows or a bracket around them, and update the
-        nesting state.
+        """Return True if the character at ``offset`` is a comma between rows or a bracket around them.
+
+        If so, update the nesting state. Raise `_Incomplete` if more text is needed to tell.
         """
         character = text[offset]
         if character == ",":
@@ -176,7 +181,11 @@ class JsonSplitter:
         return False
 
     def _take_row(self, text: str, offset: int, line: int, rows: JsonRows, *, is_last: bool) -> int:
-        """Append the row that begins at ``offset`` to ``rows``, even if it is malformed, and return its end offset."""
+        """Append the row that begins at ``offset`` to ``rows``, even if it is malformed, and return its end offset.
+
+        Raise `_Incomplete` if more text is needed, and BadCopyFileFormat if a malformed row in an array, or a
+        pretty-printed one, takes up the rest of the file.
+        """
         is_object = text[offset] == "{"
         end = (
             self._find_value_end(text, offset, is_last=is_last)
@@ -212,7 +221,8 @@ class JsonSplitter:
     def _find_value_end(self, text: str, offset: int, *, is_last: bool) -> int | _Fault:
         """Return the end offset of the JSON value that begins at ``offset``, or the syntax error in it.
 
-        The decoder gets only a window of the text, because the cost of an error grows with the size of its input.
+        Raise `_Incomplete` if more text is needed. The decoder gets only a window of the text, because the cost of an
+        error grows with the size of its input.
         """
         size = self._window
         while True:

@@ -48,7 +48,7 @@ UNBOUNDED: Final = Digits(DECIMAL128_DIGITS_MAX + 1, 0)
 def count_digits(texts: pa.Array) -> Digits:
     """Return the maximum digits before and after the point in an array of SQL number strings.
 
-    ``texts`` must be non-empty and have no NULLs.
+    Return UNBOUNDED if any has a letter, as an exponent does. ``texts`` must be non-empty and have no NULLs.
     """
     offsets, data = text_buffers(texts)
     if _has_letters(offsets, data):

@@ -66,8 +66,10 @@ _TYPES: Final[dict[pa.DataType, DataType]] = {
 
 
 def column_type(arrow_type: pa.DataType, seen: ParquetValueStats | None = None) -> DataType:
-    """Return the SQL type for a new column with this Arrow type, or the undefined type if its values
-    can only be NULL.
+    """Return the SQL type for a new column of this Arrow type, or the undefined type if it can only be NULL.
+
+    ``seen`` describes the column's values. Binary becomes text unless values that are not text were seen. Struct fields
+    with invalid names or undetermined types are left out, and unknown Arrow types become text.
     """
     seen = seen or ParquetValueStats()
     if is_binary(arrow_type):
@@ -124,7 +126,11 @@ def may_match(group: Any, schema: pa.Schema, ranges: Sequence[ColumnRange]) -> b
 def parse_parquet(
     batch: pa.RecordBatch, wanted: Sequence[str], layout: TableLayout, first_row: int, *, unknown: UnknownNames
 ) -> ParsedBlock:
-    """Convert a batch of a Parquet file into a `ParsedBlock`, matching columns by name."""
+    """Convert a batch of a Parquet file into a `ParsedBlock`, matching columns by name.
+
+    ``unknown`` says whether columns that are neither wanted nor in the table are ignored, added or refused. A refused
+    column or an invalid name fails every row.
+    """
     names = batch.schema.names
     errors: dict[int, CrateError] = {}
     if unknown != "ignored":
@@ -144,8 +150,9 @@ def _convert_column(
 ) -> list[Any] | pa.Array:
     """Convert one Parquet column for a table column, and record the rows that fail in ``errors``.
 
-    The result is an array in the storage representation, an array of strings or integer timestamps for
-    `convert_strings`, or a list of raw values.
+    ``column`` is None if the table lacks it. The result is an array in the storage representation, an array of strings
+    or integer timestamps for `convert_strings`, or a list of JSON-like values that are not yet cast to the column's
+    type.
     """
     data_type = UNDEFINED if column is None else column.type
     try:
@@ -191,7 +198,10 @@ def _python_values(array: pa.Array) -> list[Any]:
 def _make_converter(
     arrow_type: pa.DataType, data_type: DataType, column: ColumnDefinition | None, keys: Keys
 ) -> Callable[[Any], Any]:
-    """Return a function that turns a Python value of the Arrow type into a raw value, as JSON would have it."""
+    """Return a function that turns a Python value of the Arrow type into a JSON-like value, not yet cast.
+
+    ``data_type`` is the target type, at the path ``keys`` in ``column``. The function may raise ConversionError.
+    """
     convert: Callable[[Any], Any]
     if pa.types.is_map(arrow_type):
         of_key = _make_converter(arrow_type.key_type, UNDEFINED, None, ())
@@ -251,7 +261,11 @@ def _format_time(microseconds: int) -> str:
 
 
 def _convert_bytes(data_type: DataType, value: bytes) -> str:
-    """Convert a binary value to a string for the target type: bytea text, a UUID or decoded UTF-8."""
+    """Convert a binary value to a string for the target type: bytea text, a UUID or decoded UTF-8.
+
+    For the undefined type, bytes that are not UTF-8 or contain control characters become bytea text. Otherwise bytes
+    that must be decoded and are not UTF-8 raise ConversionError.
+    """
     if data_type.kind == TypeKind.BYTEA:
         return bytea_text(value)
     if data_type.kind == TypeKind.UUID and len(value) == 16:
@@ -317,9 +331,10 @@ def _map_types(arrow_type: pa.DataType, change: Callable[[pa.DataType], pa.DataT
 
 
 def _is_cast_by_arrow(arrow_type: pa.DataType, data_type: DataType) -> bool:
-    """Return True if Arrow's cast from this Arrow type to the SQL type gives the same result as CrateDB's.
+    """Return True if the column may be cast from this Arrow type to the SQL type as a whole array.
 
-    That is never the case when only one of the two is text.
+    That is assumed to match CrateDB's cast unless only one of the two is text, or the SQL type is undefined. Lists are
+    judged by their elements. The cast itself may still fail.
     """
     if data_type.element is not None and _is_list(arrow_type):
         return _is_cast_by_arrow(arrow_type.value_type, data_type.element)

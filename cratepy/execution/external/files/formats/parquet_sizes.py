@@ -27,10 +27,10 @@ def dictionary_columns(metadata: Any) -> list[str]:
 def choose_batch_rows(
     parquet: Any, groups: Sequence[int], columns: Collection[str] | None, *, rows_max: int, dictionaries: Any | None
 ) -> int:
-    """Return how many rows to decode per batch from these row groups. Raises CircuitBreaking if a single row is too
-    large.
+    """Return how many rows to decode per batch from these row groups, judging by their average row size.
 
-    ``dictionaries`` is a second reader of the file that reads the `dictionary_columns` as dictionaries.
+    Raises CircuitBreaking if that size is too large for a single row. ``columns`` are those read, or None for all.
+    ``dictionaries``, if given, is a second reader of the file that reads the `dictionary_columns` as dictionaries.
     """
     batch_bytes, widest = batch_bytes_max() // limits.WIDE_BATCHES_HELD, 1
     for number in groups:

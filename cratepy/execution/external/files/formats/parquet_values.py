@@ -58,7 +58,11 @@ class ParquetValueStats:
                 self.fraction_digits = max(self.fraction_digits, len(fraction.rstrip("0")))
 
     def choose_decimal_type(self, precision: int, scale: int) -> DataType:
-        """Return a type that holds the column's decimals unchanged: a NUMERIC, or text if none is wide enough."""
+        """Return a type that holds the column's decimals unchanged: a NUMERIC, or text if none is wide enough.
+
+        Precision and scale are kept unless they exceed decimal128 and ``narrows_decimals`` is set. Then the type is
+        chosen to fit the values observed.
+        """
         if precision <= DECIMAL128_DIGITS_MAX or not self.narrows_decimals:
             return numeric(precision, scale)
         room = DECIMAL128_DIGITS_MAX - self.whole_digits

@@ -164,7 +164,10 @@ def _as_string_array(values: list[Any] | pa.Array) -> pa.Array | None:
 def _convert_column(
     parsed: ParsedBlock, index: int, column: ColumnDefinition, options: CopyOptions, *, may_widen: bool
 ) -> None:
-    """Convert the strings among one column's raw values in place, and record an error for each row that fails."""
+    """Convert the strings among one column's parsed values in place, and record an error for each that fails.
+
+    A string that fails becomes None. Values other than strings are left as they are.
+    """
     values = parsed.columns[index]
     assert isinstance(values, list)
     texts = {value for value in values if type(value) is str}

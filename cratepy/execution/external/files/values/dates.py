@@ -89,7 +89,7 @@ def first_is_integer(texts: pa.Array) -> bool:
 def january_1970_example(numbers: pa.Array) -> int | None:
     """Return the smallest number if all numbers, read as milliseconds since the epoch, fall in January 1970.
 
-    Otherwise return None.
+    Otherwise return None, as also if one of them is 0 or all are NULL.
     """
     ends = pc.min_max(numbers).as_py()
     least, most = ends["min"], ends["max"]

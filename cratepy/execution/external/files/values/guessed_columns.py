@@ -106,8 +106,10 @@ def convert_cell_losslessly(text: str, data_type: DataType, *, may_widen: bool) 
 
 
 def undo_parquet_casts(parsed: ParsedBlock, batch: pa.RecordBatch, layout: TableLayout) -> None:
-    """Restore the Parquet file's original values in inferred columns where Arrow's cast may have
-    silently changed one.
+    """Restore the Parquet file's original values in inferred columns where Arrow's cast may have changed one.
+
+    ``parsed`` is changed in place. Dates and timestamps are restored as strings, and numbers and booleans as Python
+    values.
     """
     for index, name in enumerate(parsed.targets):
         column = layout.find(name)
@@ -136,8 +138,7 @@ def _is_checked_cast(source: DataType, target: DataType) -> bool:
 def fit_to_inferred_type(
     parsed: ParsedBlock, index: int, column: ColumnDefinition, *, is_csv: bool, stringifies: bool
 ) -> None:
-    """Fit the raw values of one column of a file scan to its inferred type, and fail the rows whose values it would
-    change.
+    """Fit one parsed column of a file scan to its inferred type, failing rows whose values it would change.
 
     Timestamps, and the numbers and booleans of CSV, remain strings for `convert_strings`. COPY FROM does not use this:
     its writer does the same step and can widen the type. With ``stringifies``, a text column accepts any value in its
@@ -181,9 +182,10 @@ def _decode_cell(text: str | None, data_type: DataType) -> Any:
 
 
 def _holds_all(values: list[Any], data_type: DataType) -> bool:
-    """Return True if the type certainly holds all of these raw values unchanged.
+    """Return True if the type certainly holds all of these JSON-like values unchanged.
 
-    False means they must be checked one by one.
+    False means they must be checked one by one. Any strings pass for a date or timestamp, because they are converted
+    later.
     """
     kinds = set(map(type, values)) - {type(None)}
     if kinds <= {_USUAL_VALUES.get(data_type.kind)}:
@@ -199,9 +201,10 @@ def _holds_all(values: list[Any], data_type: DataType) -> bool:
 
 
 def _convert_losslessly(value: Any, data_type: DataType, name: str, keys: Keys, *, stringifies: bool) -> Any:
-    """Convert a raw value, including nested ones, to an inferred type.
+    """Convert a JSON-like value, including nested ones, to an inferred type.
 
-    Raise ConversionError if the type would change it.
+    Raise ConversionError, naming the column ``name`` and the path ``keys``, if the type would change it. With
+    ``stringifies``, text accepts any value in its JSON form.
     """
     if value is None or data_type.kind == TypeKind.UNDEFINED:
         return value

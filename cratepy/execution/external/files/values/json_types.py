@@ -134,7 +134,8 @@ def needs_digits(kind: DataType) -> bool:
 def finalize_type(kind: DataType, path: Keys, digits: dict[Keys, Digits]) -> DataType:
     """Replace the provisional parts of an inferred type once all values have been seen.
 
-    A column of only NULLs becomes text.
+    A column of only NULLs becomes text. A NUMERIC is sized from the ``digits`` at its path (text if too long), or
+    becomes a double if none were counted. GeoJSON with mixed nesting becomes an untyped object.
     """
     if kind.element is not None:
         return array_of(finalize_type(kind.element, path, digits))
