@@ -53,6 +53,7 @@ from cratepy.model.plan.walk import (
     column_ids,
     map_relations,
     operators,
+    outer_column_ids,
     outer_references,
     output_ids,
     pass_through,
@@ -368,7 +369,7 @@ def _decorrelate_aggregate(apply: Apply, new_id: Callable[[], int]) -> Relation 
     pulled = pull_up_predicates(right.child, outer)
     if (
         pulled is None
-        or any(column_ids(i.expression) & outer for i in right.aggregates)
+        or any(outer_column_ids(i.expression) for i in right.aggregates)
         or outer_references(right) - outer
     ):
         return None
