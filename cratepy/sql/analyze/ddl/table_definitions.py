@@ -48,7 +48,7 @@ from cratepy.sql.analyze.ddl.subcolumn_constraints import (
 )
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.option_values import evaluate_constant
+from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import check_partition_column
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.expression.stored_expressions import table_scope, to_stored_sql
@@ -153,7 +153,8 @@ def column_definition(
     for option, value in written.storage:
         if option != "columnstore":
             raise SQLParseError(f"Invalid STORAGE WITH option `{option}` for column `{written.name}`")
-        has_columnstore = bool(evaluate_constant(context, value))
+        given = evaluate_constant(context, value)
+        has_columnstore = boolean_value(given) if isinstance(given, str) else bool(given)
     return ColumnDefinition(
         oid=oid,
         name=written.name,

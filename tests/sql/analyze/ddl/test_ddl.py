@@ -424,3 +424,9 @@ def test_an_analyzer_that_extends_another_inherits_the_omitted_components() -> N
 )
 def test_an_invalid_analyzer_gives_the_expected_error(text: str, error: str) -> None:
     assert error_of(text) == error
+
+
+@pytest.mark.parametrize(("value", "expected"), [("false", False), ("'false'", False), ("'true'", True)])
+def test_the_columnstore_option_may_be_quoted(value: str, expected: bool) -> None:
+    (column,) = definition(f"create table x (a text storage with (columnstore = {value}))").columns
+    assert column.has_columnstore is expected
