@@ -66,7 +66,6 @@ class SessionSettings:
         ignored, because sessions are always in UTC, and ``optimizer`` sets all ``optimizer_*`` settings.
         """
         name = name.lower()
-        self._overridden.pop(name, None)
         if value is None:
             self.reset(name)
             return None
@@ -97,6 +96,7 @@ class SessionSettings:
             is_known = name in DEFINITIONS or name in SILENT_SETTINGS
             if not is_known and (suggestion := suggest_name(name, DEFINITIONS)):
                 notice = f"{name} is not a known setting and has no effect{suggestion}"
+        self._overridden.pop(name, None)
         self._on_change()
         return notice
 
@@ -137,6 +137,7 @@ class SessionSettings:
 
     def reset(self, name: str | None) -> None:
         """Reset a setting to its default, or all settings if ``name`` is None."""
+        self._overridden = {key: text for key, text in self._overridden.items() if name and key != name.lower()}
         if name is None:
             self._values.clear()
         elif name.lower() == "optimizer":

@@ -213,3 +213,18 @@ def test_an_error_position_refers_to_the_whole_script() -> None:
 
     with pytest.raises(ParsingError, match="line 2:3: "):
         trio.run(main)
+
+
+def test_set_local_ends_with_the_transaction_unless_a_later_change_succeeds() -> None:
+    settings = SessionSettings()
+    settings.set("statement_timeout", "5s")
+    before = settings.show("statement_timeout")
+    settings.set_local("statement_timeout", "7s")
+    with pytest.raises(CrateError):
+        settings.set("statement_timeout", "soon")
+    settings.end_local()
+    assert settings.show("statement_timeout") == before
+    settings.set_local("statement_timeout", "7s")
+    settings.reset("statement_timeout")
+    settings.end_local()
+    assert settings.show("statement_timeout") == SessionSettings().show("statement_timeout")
