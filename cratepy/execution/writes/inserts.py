@@ -205,7 +205,7 @@ class InsertExecutor:
         if failures:
             if not written and not any(isinstance(error, OutcomeUnknown) for error in failures):
                 restart_if_widened(failures[0], plan.table_columns, self._layout(plan))
-            raise _error_with_row_count(failures[0], written=written, count=None)
+            raise _error_with_row_count(first_error(dict(enumerate(failures))), written=written, count=None)
         if not plan.returning:
             return Result(rowcount=written)
         layout = self._layout(plan)
