@@ -79,7 +79,7 @@ def _parse(pattern: str, options: int) -> Any:
 
 
 def _count_items(node: Any) -> int:
-    """Count the nodes that a syntax tree has once its minimum repetitions are expanded."""
+    """Count the nodes of a pattern's syntax tree. A repeated part counts once more than its minimum repetitions."""
     if isinstance(node, list | tuple):
         return sum(map(_count_items, node))
     if not isinstance(node, _PARSER.RegexBase):
