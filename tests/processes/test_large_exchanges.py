@@ -27,7 +27,9 @@ def spread(cluster):
         session.execute(
             f"CREATE TABLE spread (n int, tie int, {columns}) CLUSTERED INTO 3 SHARDS WITH (number_of_replicas = 0)"
         )
+        session.execute("SET closed_access_paths = 'id_pools'")  # Neighbouring rows have to be on different nodes.
         session.execute(f"INSERT INTO spread SELECT n, n % 2, {wide} FROM generate_series(1, 240000) g(n)")
+        session.execute("RESET closed_access_paths")
         session.execute("REFRESH TABLE spread")
         yield session
         session.execute("DROP TABLE spread")

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
-from typing import Final
 
 import pyarrow as pa
 import trio
@@ -22,9 +21,6 @@ from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.plans import Phase
 from cratepy.model.plan.relations import Limit, Project, Scan, Sort, output_columns
 from cratepy.model.plan.walk import referenced_column_ids
-
-#: An exchange of keys takes as long as reading and sending this many values on each node.
-_VALUES_MIN: Final = 2_048
 
 
 def exchanges_top_k_keys(phase: Phase, plan: RunPlan) -> bool:
@@ -39,7 +35,9 @@ def exchanges_top_k_keys(phase: Phase, plan: RunPlan) -> bool:
         case Limit(Sort(Scan() as scan)) if len(phase.nodes) > 1 and plan.engine_hash_and_top_k:
             count = limit_end(relation, plan.context) or 0
             values = count * (len(output_columns(scan)) - len(referenced_column_ids(relation)))
-            return 0 < count <= limits.TOP_ROWS_MAX and (values >= _VALUES_MIN or forces_optimizations(plan.context))
+            return 0 < count <= limits.TOP_ROWS_MAX and (
+                values >= limits.TOP_K_PEER_VALUES_MIN or forces_optimizations(plan.context)
+            )
     return False
 
 

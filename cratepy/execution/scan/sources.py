@@ -54,6 +54,7 @@ from cratepy.model.plan.relations import (
     Scan,
     ScanColumn,
     SetOperation,
+    Sort,
     SystemScan,
     children,
     output_columns,
@@ -173,10 +174,19 @@ def _read_scan(scan: Scan, phase: Phase, context: StatementContext, sources: Loc
     if not all(map(reader.bypasses_index, shards)):
         return FragmentInput(columns, [_read_shards(scan, reader, shards, limit)])
     parents = _list_parents(scan, phase.relation)
-    blocks = select_leading_rows(scan, parents, shards, ranges, context)
+    is_left_to_peers = len(phase.nodes) > 1 and _is_wide_top_k(scan, parents, context)
+    blocks = None if is_left_to_peers else select_leading_rows(scan, parents, shards, ranges, context)
     if blocks is None:
         blocks = list_block_rows(scan, shards, ranges)
     return _read_blocks(scan, phase.relation, parents, blocks, ranges, context)
+
+
+def _is_wide_top_k(scan: Scan, parents: Sequence[Relation], context: StatementContext) -> bool:
+    """Return True if the scan feeds an ORDER BY … LIMIT with so many values that nodes should compare keys first."""
+    match parents:
+        case [Sort(), Limit() as limit, *_]:
+            return (limit_end(limit, context) or 0) * len(scan.columns) >= limits.TOP_K_PEER_VALUES_MIN
+    return False
 
 
 def _read_blocks(
