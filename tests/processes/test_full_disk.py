@@ -125,7 +125,7 @@ def test_a_full_disk_refuses_writes_and_recovers(small: Cluster) -> None:
         psycopg.connect(host=node.host, port=node.psql_port, user="crate", autocommit=True) as connection,
         pytest.raises(psycopg.errors.DiskFull),
     ):
-        connection.execute("INSERT INTO filled VALUES (%s, %s)", (end, "x" * 30_000))
+        connection.execute("INSERT INTO filled VALUES (%s, %s)", (end, os.urandom(15_000).hex()))
     assert node.sql(STATES)["rows"] == [["STARTED"]]
     assert node.sql("SELECT id FROM filled WHERE id IN (?, ?, ?)", [0, end - 1, end])["rowcount"] == 2
     ballast.unlink()
