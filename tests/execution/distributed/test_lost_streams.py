@@ -86,7 +86,7 @@ def test_a_connection_that_breaks_after_its_streams_were_confirmed_fails_no_quer
         connection = made[2].transport._peers["n1"].connection
 
         async def break_the_connection():
-            await wait_until(lambda: bool(connection._unconfirmed_streams))
+            await wait_until(lambda: bool(connection._ended_streams))  # A ping confirms only streams that ended.
             connection.confirm_streams()
             await wait_until(lambda: not connection._unconfirmed_streams)
             connection.wire.close("timed out")
