@@ -10,6 +10,7 @@ from operator import attrgetter
 
 from cratepy import limits
 from cratepy.clock import Clock
+from cratepy.model.cluster.machines import is_surplus
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.records import dataclass
 
@@ -34,14 +35,14 @@ class MissingNodeTracker:
     def apply(self, old: ClusterState, new: ClusterState) -> None:
         """Record the nodes that have left between two states, and forget those that have returned or been replaced.
 
-        Decommissioned nodes are not recorded. A joining node replaces the departed node with its id, or else with its
-        name, or else the oldest with its roles.
+        Decommissioned nodes and surplus processes are not recorded. A joining node replaces the departed node with its
+        id, or else with its name, or else the oldest with its roles.
         """
         if new.nodes is old.nodes:
             return
         retired = {*old.coordination.retired, *new.coordination.retired}
         left = (node for node in old.nodes.values() if node.id not in new.nodes and node.id not in retired)
-        departures = [*self._departures, *((node, self._clock.wall_ms()) for node in left)]
+        departures = [*self._departures, *((node, self._clock.wall_ms()) for node in left if not is_surplus(node))]
         joined = [node for node in new.nodes.values() if node.id not in old.nodes]
         for key in attrgetter("id"), attrgetter("name"), attrgetter("is_data", "is_master_eligible"):
             for node in list(joined):

@@ -36,6 +36,7 @@ from cratepy.cluster.allocation.shard_copies import (
 from cratepy.errors import VersionConflict
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import CopiesFound, CopyStale, StartedCopy
+from cratepy.model.cluster.machines import count_data_machines
 from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
 from cratepy.model.cluster.table_health import wanted_replicas
 
@@ -186,9 +187,9 @@ def reroute(
     Empty copies go to nodes outside ``avoided`` where possible. ``table_uuids`` limits the search to those tables, if
     the caller knows that no others have such copies.
     """
-    data_nodes = sum(1 for node in state.nodes.values() if node.is_data)
+    machines = count_data_machines(state)
     asked = state.tables if table_uuids is None else table_uuids
-    unsettled = [uuid for uuid in asked if _table_needs_allocation(state.tables[uuid], data_nodes)]
+    unsettled = [uuid for uuid in asked if _table_needs_allocation(state.tables[uuid], machines)]
     if not unsettled:
         return state
     counts = shard_counts(state)
@@ -223,9 +224,9 @@ def _read_cluster_rules(state: ClusterState) -> tuple[object, ...]:
     return state.settings_persistent, state.settings_transient, state.full_disks, state.coordination.retired
 
 
-def _table_needs_allocation(table: TableState, data_nodes: int) -> bool:
+def _table_needs_allocation(table: TableState, machines: int) -> bool:
     """Return True if a shard of the table has an unassigned or relocating copy, or the wrong number of copies."""
-    copies = 1 + wanted_replicas(table.definition, data_nodes)
+    copies = 1 + wanted_replicas(table.definition, machines)
     return any(_shard_needs_allocation(routing, copies) for routing in table.routing)
 
 
@@ -269,7 +270,7 @@ def _reroute_table(
     """
     in_table = Counter(nodes_of(table))
     place = build_placement(table, state, deciders, in_table, avoided)
-    replicas = wanted_replicas(table.definition, len(place.data_nodes))
+    replicas = wanted_replicas(table.definition, deciders.data_machines)
     result = []
     for routing in table.routing:
         settled = (

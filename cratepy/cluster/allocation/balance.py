@@ -94,12 +94,13 @@ class DrainStatus:
     stuck: tuple[str, ...]
 
 
-def get_drain_status(state: ClusterState, node_id: str) -> DrainStatus:
-    """Return the shards that the node must hand over to be decommissioned, and those that no node can take.
+def get_drain_status(state: ClusterState, *node_ids: str) -> DrainStatus:
+    """Return the shards that the nodes of a machine must hand over to be decommissioned, and those that no other node
+    can take.
 
     The result is the same whether or not decommissioning has begun.
     """
-    retired = tuple(sorted({*state.coordination.retired, node_id}))
+    retired = tuple(sorted({*state.coordination.retired, *node_ids}))
     state = replace(state, coordination=replace(state.coordination, retired=retired))
     counts = shard_counts(state)
     deciders = Deciders(state, counts)
@@ -107,7 +108,7 @@ def get_drain_status(state: ClusterState, node_id: str) -> DrainStatus:
     for table in state.tables.values():
         place = build_placement(table, state, deciders)
         for routing in table.routing:
-            copy = next((copy for copy in routing.copies if copy.node_id == node_id and copy.state != "leaving"), None)
+            copy = next((copy for copy in routing.copies if copy.node_id in node_ids and copy.state != "leaving"), None)
             if copy is None or not place.deciders.must_relocate_before_stop(copy, routing.copies):
                 continue
             name = f"[{table.definition.name}][{routing.shard}]"
@@ -119,7 +120,7 @@ def get_drain_status(state: ClusterState, node_id: str) -> DrainStatus:
                         f"{', '.join(place.deciders.reasons_against(other, routing.copies, copy))}"
                     )
                     for other in place.data_nodes
-                    if other != node_id
+                    if other not in node_ids
                 ]
                 stuck.append(f"{name} ({'; '.join(reasons) or 'there is no other data node'})")
     return DrainStatus(tuple(shards), tuple(stuck))
@@ -149,7 +150,7 @@ class _MovePlanner:
     def plan_forced_moves(self, capacity: float) -> list[CopyMove]:
         """Return up to ``capacity`` relocations of copies that must leave their nodes."""
         moves: list[CopyMove] = []
-        is_simple = self._deciders.is_simple and not self._deciders.hosts_differ
+        is_simple = self._deciders.is_simple and not (self._deciders.hosts_differ or self._deciders.machine_ids)
         for table in self._state.tables.values():
             if is_simple and not any(name.startswith("routing.") for name in table.definition.settings):
                 continue

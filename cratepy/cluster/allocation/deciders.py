@@ -16,12 +16,14 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
+from cratepy.model.cluster.machines import count_data_machines, get_machine_id, get_machine_name, is_surplus
 from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy
 from cratepy.records import dataclass
 
 _PREFIX: Final = "cluster.routing.allocation."
 #: The node fields that a filter may test, in addition to custom attributes.
 _NODE_FIELDS: Final = {"_id": "id", "_name": "name", "_host": "host", "_ip": "host", "_publish_ip": "host"}
+_SAME_MACHINE: Final = "a copy of this shard is on another process of the same machine"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +42,9 @@ class _Filter:
         """Return True if this allocation filter rules out the node."""
         field = _NODE_FIELDS.get(self.attribute)
         value = getattr(node, field) if field is not None else node.attributes.get(self.attribute, "")
-        is_met = any(fnmatch.fnmatchcase(value, pattern) for pattern in self.patterns)
+        # The id or name of a machine stands for all its processes.
+        of_machine = get_machine_id(node) if field == "id" else get_machine_name(node) if field == "name" else value
+        is_met = any(fnmatch.fnmatchcase(text, pattern) for pattern in self.patterns for text in {value, of_machine})
         return is_met if self.kind == "exclude" else not is_met
 
     def __str__(self) -> str:
@@ -76,10 +80,15 @@ class Deciders:
         self.enable = str(settings.get("cluster.routing.allocation.enable") or "all")
         self.shards_max = _parse_shard_limit(settings.get("cluster.routing.allocation.total_shards_per_node"))
         self.awareness = _collect_awareness_values(state.nodes, settings)
-        self.full_disks = (
-            state.full_disks if settings.get("cluster.routing.allocation.disk.threshold_enabled") is not False else {}
-        )
-        self.retired = frozenset(state.coordination.retired)
+        #: The machine of each node that is not its machine's first process.
+        self.machine_ids = {
+            node.id: machine_id for node in state.nodes.values() if (machine_id := get_machine_id(node)) != node.id
+        }
+        self.data_machines = count_data_machines(state)
+        has_watermarks = settings.get("cluster.routing.allocation.disk.threshold_enabled") is not False
+        self.full_disks = _share_disk_levels(state) if has_watermarks and state.full_disks else {}
+        self.surplus = frozenset(node.id for node in state.nodes.values() if is_surplus(node))
+        self.retired = self.surplus.union(state.coordination.retired)
         self.availability = str(settings.get("cluster.graceful_stop.min_availability") or "primaries")
         self.hosts_differ = len({node.host for node in state.nodes.values() if node.is_data}) > 1
 
@@ -93,6 +102,17 @@ class Deciders:
     def for_table(self, definition: TableDefinition, in_table: Mapping[str, int]) -> TableDeciders:
         """Return the deciders for one table. ``in_table`` is the number of the table's copies on each node."""
         return TableDeciders(self, definition, in_table)
+
+
+def _share_disk_levels(state: ClusterState) -> dict[str, str]:
+    """Return the exceeded watermark of each node, including the nodes for which only another process on the same disk
+    has reported one yet.
+    """
+    reported = {
+        get_machine_id(node): state.full_disks[node.id] for node in state.nodes.values() if node.id in state.full_disks
+    }
+    shared = {node.id: reported[key] for node in state.nodes.values() if (key := get_machine_id(node)) in reported}
+    return shared | state.full_disks
 
 
 def _parse_shard_limit(value: SettingValue) -> int | None:
@@ -157,7 +177,7 @@ class TableDeciders:
         ``moving`` is the copy that the new one would replace, in a relocation.
         """
         if self.is_simple:
-            return all(copy.node_id != node_id for copy in copies)
+            return all(copy.node_id != node_id for copy in copies) and not self.shares_machine(node_id, copies, moving)
         return next(self.reasons_against(node_id, copies, moving), None) is None
 
     def reasons_against(
@@ -170,6 +190,8 @@ class TableDeciders:
         cluster, node = self._cluster, self._cluster.nodes[node_id]
         if any(copy.node_id == node_id for copy in copies):
             yield "a copy of this shard is on the node already"
+        elif self.shares_machine(node_id, copies, moving):
+            yield _SAME_MACHINE
         if node_id in cluster.retired:
             yield "the node is being taken out of service"
         if node_id in cluster.full_disks:
@@ -228,6 +250,8 @@ class TableDeciders:
         cluster, node = self._cluster, self._cluster.nodes[copy.node_id]
         if node.id in cluster.retired and self.must_relocate_before_stop(copy, copies):
             yield "the node is being taken out of service"
+        if not copy.is_primary and self.shares_machine(node.id, copies, copy):
+            yield _SAME_MACHINE  # A master of an earlier version does not know machines.
         yield from self._filter_reasons(node)
         if cluster.full_disks.get(node.id) in ("high", "flood_stage"):
             yield "its disk is fuller than the high watermark"
@@ -239,8 +263,10 @@ class TableDeciders:
 
     def must_relocate_before_stop(self, copy: ShardCopy, copies: Sequence[ShardCopy]) -> bool:
         """Return True if ``cluster.graceful_stop.min_availability`` requires the copy to be relocated before its node
-        is decommissioned.
+        is decommissioned. A surplus process hands over all its copies.
         """
+        if copy.node_id in self._cluster.surplus:
+            return True
         match self._cluster.availability:
             case "full":
                 return True
@@ -248,6 +274,18 @@ class TableDeciders:
                 return False
             case _:
                 return not any(other is not copy and other.state == "started" for other in copies)
+
+    def shares_machine(self, node_id: str, copies: Iterable[ShardCopy], moving: ShardCopy | None = None) -> bool:
+        """Return True if another process of the node's machine has one of the copies, other than ``moving``."""
+        machine_ids = self._cluster.machine_ids
+        if not machine_ids:
+            return False
+        mine = machine_ids.get(node_id, node_id)
+        return any(
+            machine_ids.get(copy.node_id, copy.node_id) == mine
+            for copy in copies
+            if copy.node_id is not None and copy.node_id != node_id and copy is not moving
+        )
 
     def shares_host(self, node_id: str, copies: Iterable[ShardCopy]) -> bool:
         """Return True if one of the copies is on the same host as the node. Always False if all data nodes share one

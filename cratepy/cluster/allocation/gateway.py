@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from cratepy.model.cluster.machines import count_machines
 from cratepy.model.cluster.state import NodeInfo
 from cratepy.records import dataclass
 
@@ -44,11 +45,12 @@ class Gateway:
 
         The wait ends when the configured minimum of nodes is present and either all expected nodes have joined or the
         time is up. The time counts from the call that first saw that minimum, and restarts if the count falls below it.
+        A machine counts once, so that the settings do not depend on the number of its processes.
         """
         options = self._options
-        data_nodes = sum(1 for node in nodes if node.is_data)
-        expected = ((options.expected_data_nodes, data_nodes), (options.expected_nodes, len(nodes)))
-        least = ((options.recover_after_data_nodes, data_nodes), (options.recover_after_nodes, len(nodes)))
+        all_nodes, data_nodes = count_machines(nodes), count_machines(node for node in nodes if node.is_data)
+        expected = ((options.expected_data_nodes, data_nodes), (options.expected_nodes, all_nodes))
+        least = ((options.recover_after_data_nodes, data_nodes), (options.recover_after_nodes, all_nodes))
         is_expected = [there >= wanted for wanted, there in expected if wanted is not None]
         if not all(there >= wanted for wanted, there in least if wanted is not None):
             self._enough_since = None

@@ -255,7 +255,8 @@ def _assign_replicas(routing: ShardRouting, place: Placement) -> ShardRouting:
             continue
         taken = {other.node_id for other in copies}
         may_return = copy.failed_attempts < _SAME_NODE_ATTEMPTS and copy.last_node_id not in taken
-        if copy.allocation_id and may_return and place.has_data_node(copy.last_node_id):
+        is_back = copy.allocation_id and may_return and place.has_data_node(copy.last_node_id)
+        if is_back and not place.deciders.shares_machine(copy.last_node_id or "", copies):
             # The node has most of the data, and recovery sends the rest.
             copies[number] = replace(copy, node_id=copy.last_node_id, state="initializing", last_node_id=None)
         elif not (

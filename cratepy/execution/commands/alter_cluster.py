@@ -3,7 +3,8 @@
 Decommissioning has three steps. The node is retired: it loses its vote and, if it is the master, hands over. Its shards
 then move away, either all of them or only those without another copy, according to
 ``cluster.graceful_stop.min_availability``. Finally the node is stopped. The semantics follow CrateDB's ALTER CLUSTER;
-STEP DOWN is an extension.
+STEP DOWN is an extension. The processes of a machine are decommissioned together: when one of them stops for that
+reason, their supervisor stops the others.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from cratepy.cluster.allocation.rerouting import find_node
 from cratepy.errors import BadRequest, CrateError, NodeUnavailable, PeerUnavailable, RequestTimeout
 from cratepy.execution.results import Result
 from cratepy.model.cluster.commands import RetireNodes, RetryFailedShards
+from cratepy.model.cluster.machines import find_machine_nodes, get_machine_id, get_machine_name
 from cratepy.model.cluster.state import NodeInfo
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import ClusterPlan, StatementContext
@@ -119,27 +121,33 @@ class AlterClusterExecutor:
         return Removed(await self._remove_dangling_here())
 
     async def _decommission(self, node: NodeInfo) -> None:
-        """Mark the node as being decommissioned, wait for its shards to move as required, and then stop it.
+        """Mark the node's machine as being decommissioned, wait for its shards to move as required, and then stop it.
 
-        The only node of a cluster is stopped without moving anything. If moving fails, the node returns to normal
+        The only machine of a cluster is stopped without moving anything. If moving fails, the node returns to normal
         service. Raise BadRequest if a shard cannot move or time runs out, unless ``cluster.graceful_stop.force`` is
         set. For another node, wait until it has left the cluster, and raise CrateError if it does not in time.
         """
         state = self._cluster.state
+        if get_machine_id(node) != node.id:
+            raise BadRequest(
+                f"node [{node.name}] is one process of the machine [{get_machine_name(node)}]: decommission the "
+                "machine, or start it with fewer --processes"
+            )
+        node_ids = {process.id for process in find_machine_nodes(state, node.id)}
         is_forced = state.setting("cluster.graceful_stop.force") is True
-        problem = _stuck_shards_message(node, get_drain_status(state, node.id))
+        problem = _stuck_shards_message(node, get_drain_status(state, *node_ids))
         if problem is not None and not is_forced:
             raise BadRequest(problem)
-        if len(state.nodes) > 1:
-            await self._cluster.submit(RetireNodes((*state.coordination.retired, node.id)))
+        if len(state.nodes) > len(node_ids):
+            await self._cluster.submit(RetireNodes((*state.coordination.retired, *node_ids)))
             try:
-                await self._drain(node, is_forced=is_forced)
+                await self._drain(node, node_ids, is_forced=is_forced)
             except BaseException:
                 # The node stays in the cluster, so return it to normal service.
                 with trio.move_on_after(limits.DDL_TIMEOUT_S, shield=True):
-                    await self._unretire(node)
+                    await self._unretire(node_ids)
                 raise
-        if node.id == self._cluster.node_id:
+        if self._cluster.node_id in node_ids:
             self.stop_node()
             return
         try:
@@ -151,22 +159,25 @@ class AlterClusterExecutor:
                 "node %s left the cluster before it received the request to stop after decommissioning", node.name
             )
         try:
-            await self._cluster.wait_for(lambda state: node.id not in state.nodes, timeout_s=limits.NODE_STOP_TIMEOUT_S)
+            await self._cluster.wait_for(
+                lambda state: node_ids.isdisjoint(state.nodes), timeout_s=limits.NODE_STOP_TIMEOUT_S
+            )
         except RequestTimeout as late:
             raise CrateError(
                 f"node [{node.name}] was asked to stop, and is still in the cluster after "
                 f"{limits.NODE_STOP_TIMEOUT_S:g} s"
             ) from late
         # A node with this name and id may rejoin later, and must then be able to vote.
-        await self._unretire(node)
+        await self._unretire(node_ids)
 
-    async def _unretire(self, node: NodeInfo) -> None:
-        """Return a retired node to normal service."""
+    async def _unretire(self, node_ids: set[str]) -> None:
+        """Return retired nodes to normal service."""
         retired = self._cluster.state.coordination.retired
-        await self._cluster.submit(RetireNodes(tuple(known for known in retired if known != node.id)))
+        await self._cluster.submit(RetireNodes(tuple(known for known in retired if known not in node_ids)))
 
-    async def _drain(self, node: NodeInfo, *, is_forced: bool) -> None:
-        """Wait until enough shards have moved off a node to satisfy ``cluster.graceful_stop.min_availability``.
+    async def _drain(self, node: NodeInfo, node_ids: set[str], *, is_forced: bool) -> None:
+        """Wait until enough shards have moved off the processes ``node_ids`` of a machine to satisfy
+        ``cluster.graceful_stop.min_availability``.
 
         Unless ``is_forced`` is set, raise BadRequest if a shard cannot move or the timeout expires.
         """
@@ -175,8 +186,8 @@ class AlterClusterExecutor:
         with trio.move_on_after(timeout_s):
             while True:
                 state = self._cluster.state
-                left = get_drain_status(state, node.id)
-                if not left.shards or node.id not in state.nodes:
+                left = get_drain_status(state, *node_ids)
+                if not left.shards or node_ids.isdisjoint(state.nodes):
                     return
                 if left.stuck and not is_forced:
                     raise BadRequest(_stuck_shards_message(node, left) or "")

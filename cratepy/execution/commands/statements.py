@@ -90,6 +90,7 @@ from cratepy.model.cluster.commands import (
     SwapTables,
     SyncSubscription,
 )
+from cratepy.model.cluster.machines import count_data_machines
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_health import has_active_copies, wanted_replicas
@@ -211,7 +212,7 @@ def _replica_count_warnings(table: TableState, state: ClusterState) -> tuple[str
 
     Such a table can still be read and written, but has less redundancy than its settings suggest.
     """
-    data_nodes = sum(1 for node in state.nodes.values() if node.is_data)
+    data_nodes = count_data_machines(state)
     wanted = wanted_replicas(table.definition, data_nodes)
     if wanted < data_nodes:
         return ()

@@ -1,7 +1,7 @@
 """Chooses the nodes that read the files of a COPY FROM, and combines their results.
 
 Files in buckets are divided among all data nodes. Other files are read by the handler node, unless ``node_filters``
-selects nodes: each of those then reads its own files or, with ``shared``, its share of them. Every reader runs the
+selects nodes: each machine then reads its own files or, with ``shared``, its share of them. Every reader runs the
 statement as a job with the same id, so KILL reaches all of them.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -21,6 +21,7 @@ from cratepy.errors import OutcomeUnknown, PeerUnavailable, RequestTimeout
 from cratepy.execution.column_values import evaluate_constants
 from cratepy.execution.distributed.messages import KILL, Killed, KillJobs
 from cratepy.execution.results import Result
+from cratepy.model.cluster.machines import get_machine_id
 from cratepy.model.plan.plans import CompiledStatement, CopyFromPlan, StatementContext
 
 if TYPE_CHECKING:
@@ -92,15 +93,22 @@ class DistributedCopy:
                 )
 
         async with trio.open_nursery() as nursery:
-            for number, node_id in enumerate(nodes):
-                nursery.start_soon(
-                    read, node_id, replace(plan, share=(number, len(nodes)) if is_shared else (0, 1), waits=True)
-                )
+            for readers in [nodes] if is_shared else self._group_by_machine(nodes):
+                for number, node_id in enumerate(readers):
+                    nursery.start_soon(read, node_id, replace(plan, share=(number, len(readers)), waits=True))
         warnings = tuple(warning for report in reports for warning in report.warnings)
         if plan.returns_summary:
             summary = [row for report in reports for row in report.summary]
             return Result(columns=compiled.columns, rows=summary, warnings=warnings)
         return Result(rowcount=sum(report.rowcount for report in reports), warnings=warnings)
+
+    def _group_by_machine(self, node_ids: Sequence[str]) -> list[Sequence[str]]:
+        """Group the readers that see the same local files, and so have to divide them."""
+        nodes = self._cluster.state.nodes
+        groups: dict[str, list[str]] = {}
+        for node_id in node_ids:
+            groups.setdefault(get_machine_id(nodes[node_id]) if node_id in nodes else node_id, []).append(node_id)
+        return list(groups.values())
 
     async def _run_on_node(self, node_id: str, share: _Share) -> _Report:
         """Make another node import its share of the files, and return its report.

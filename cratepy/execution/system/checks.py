@@ -20,6 +20,7 @@ from cratepy.cluster.missing_nodes import MissingNode
 from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.machines import count_data_machines, count_machines
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.cluster.table_health import table_health, tolerated_node_failures, wanted_replicas
 from cratepy.model.cluster.watermarks import levels_reached
@@ -97,7 +98,7 @@ def _check_max_voters(state: ClusterState) -> Check:
 
 def _check_min_voters(state: ClusterState) -> Check:
     """Check that a cluster of several nodes has at least three voters, so that it survives the loss of any node."""
-    voters, nodes = len(_voters(state)), len(state.nodes)
+    voters, nodes = len(_voters(state)), count_machines(state.nodes.values())
     text = (
         f"A cluster of several nodes ({nodes}) should have at least 3 voting nodes, to take changes when one is lost; "
         f"it has {voters}. Add master-eligible nodes."
@@ -124,7 +125,8 @@ def _zone_problem(state: ClusterState, named: list[NodeInfo]) -> str:
     members = Counter(node.attributes[ZONE] for node in named if node.id in voters)
     # With a single voter, losing its zone always loses the majority. Check 103 reports that.
     fatal = sorted(zone for zone, count in members.items() if 2 * (len(voters) - count) <= len(voters))
-    return f"Losing zone {', '.join(fatal)} leaves no majority." if fatal and len(state.nodes) > 1 else ""
+    is_alone = count_machines(state.nodes.values()) < 2
+    return f"Losing zone {', '.join(fatal)} leaves no majority." if fatal and not is_alone else ""
 
 
 def _check_same_version(state: ClusterState) -> Check:
@@ -141,7 +143,7 @@ def redundancy_checks(state: ClusterState, visible: ClusterState, missing: Seque
 
     The checks of tables cover only those in ``visible``, the state that the user may see.
     """
-    data_nodes = sum(node.is_data for node in state.nodes.values())
+    data_nodes = count_data_machines(state)
     tables = list(entries_with_shards(visible))
     return (
         _check_missing_nodes(missing),
@@ -182,7 +184,9 @@ def _check_fault_tolerance(state: ClusterState, missing: Sequence[MissingNode]) 
         "A cluster of several nodes should keep a majority of its voting nodes and a copy of every shard when any one "
         f"node fails. The number of nodes that it can lose now is {tolerated}."
     )
-    return Check(107, HIGH, text, tolerated > 0 or len(state.nodes) + len(missing) < 2)
+    known = [*state.nodes.values(), *(node.info for node in missing if node.info is not None)]
+    machines = count_machines(known) + sum(node.info is None for node in missing)
+    return Check(107, HIGH, text, tolerated > 0 or machines < 2)
 
 
 def _check_tables(check_id: int, rule: str, failing: Sequence[TableDefinition]) -> Check:

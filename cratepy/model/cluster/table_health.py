@@ -6,6 +6,7 @@ Source: CrateDB's ``sys.health``.
 from __future__ import annotations
 
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.machines import count_data_machines
 from cratepy.model.cluster.state import ClusterState, ShardRouting
 from cratepy.records import dataclass
 
@@ -30,7 +31,7 @@ class TableHealth:
 def table_health(state: ClusterState, table_uuid: str) -> TableHealth:
     """Return the health of a table, which must exist."""
     table = state.tables[table_uuid]
-    wanted = wanted_replicas(table.definition, sum(1 for node in state.nodes.values() if node.is_data))
+    wanted = wanted_replicas(table.definition, count_data_machines(state))
     return TableHealth(
         missing_primaries=sum(1 for shard in table.routing if shard.primary is None),
         missing_replicas=sum(max(wanted - _count_started_replicas(shard), 0) for shard in table.routing),
@@ -55,17 +56,17 @@ def tolerated_node_failures(state: ClusterState) -> int:
     return max(0, min((spare_voters, *spare_copies)))
 
 
-def wanted_replicas(definition: TableDefinition, data_nodes: int) -> int:
+def wanted_replicas(definition: TableDefinition, machines: int) -> int:
     """Return the number of replicas that a table should have.
 
-    A range such as ``0-1`` is limited by the available data nodes, but never falls below its lower end. A fixed number
-    is returned as it is.
+    A range such as ``0-1`` is limited by the number of machines that hold shards, but never falls below its lower end.
+    A fixed number is returned as it is.
     """
     low, separator, high = definition.replicas.partition("-")
     if not separator:
         return int(low)
-    most = data_nodes - 1 if high in ("all", "") else int(high)
-    return max(int(low), min(most, data_nodes - 1))
+    most = machines - 1 if high in ("all", "") else int(high)
+    return max(int(low), min(most, machines - 1))
 
 
 def has_active_copies(routing: ShardRouting, wanted: object) -> bool:

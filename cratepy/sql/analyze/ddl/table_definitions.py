@@ -29,6 +29,7 @@ from cratepy.model.catalog.schema import (
 from cratepy.model.catalog.subcolumns import find_key_column, split_path
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateTable
+from cratepy.model.cluster.machines import count_machines, is_surplus
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import CommandPlan, InsertPlan
@@ -324,8 +325,9 @@ def _with_layout(
     settings: dict[str, SettingValue],
 ) -> TableDefinition:
     """Return the definition with its numbers of shards and replicas, its column policy and its settings."""
-    data_nodes = sum(1 for info in context.catalog.state.nodes.values() if info.is_data)
-    shards = 1 if is_temporary(definition.name.schema) else max(4, 2 * data_nodes)
+    # By default there are two shards for each machine, and at least one for each process.
+    data_nodes = [info for info in context.catalog.state.nodes.values() if info.is_data and not is_surplus(info)]
+    shards = 1 if is_temporary(definition.name.schema) else max(4, 2 * count_machines(data_nodes), len(data_nodes))
     if node.shards is not None:
         shards = validate_shard_count(evaluate_constant(context, node.shards))
     kept = dict(settings)
