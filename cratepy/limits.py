@@ -164,9 +164,13 @@ TRANSPORT_FRAME_BYTES_MAX: Final = 128 * MIB
 #: A frame before the handshake is done.
 TRANSPORT_HANDSHAKE_BYTES_MAX: Final = 4 * KIB
 TRANSPORT_CONNECT_TIMEOUT_S: Final = 3.0
-TRANSPORT_HANDSHAKE_TIMEOUT_S: Final = 3.0
+TRANSPORT_HANDSHAKE_TIMEOUT_S: Final = 10.0
 #: Handshakes that a node starts concurrently. If many share the processors, all of them time out and restart.
 TRANSPORT_HANDSHAKES_AT_ONCE: Final = 4
+#: A handshake that takes longer than this lets the next one start.
+TRANSPORT_HANDSHAKE_SLOT_S: Final = 1.0
+#: One-way requests that wait for the first connection to a peer.
+TRANSPORT_UNSENT_MAX: Final = 256
 #: Unauthenticated transport connections. Above this number the oldest is closed.
 TRANSPORT_STRANGERS_MAX: Final = 256
 #: Requests sent to one peer and not answered yet.
@@ -543,6 +547,10 @@ TRANSLOG_SYNC_INTERVAL_MS: Final = 5_000
 SEARCH_IDLE_S: Final = 30.0
 #: A shard that has had no write for this long is flushed; Elasticsearch's ``indices.memory.shard_inactive_time``.
 SHARD_INACTIVE_S: Final = 300.0
+#: A flushed shard copy that is not used for ``SHARD_INACTIVE_S`` becomes idle and releases its files. While a node has
+#: more active copies than this, the shorter time applies, and a copy that has just been opened is idle from the start.
+ACTIVE_SHARDS_SOFT_MAX: Final = 500
+SHARD_INACTIVE_CROWDED_S: Final = 60.0
 #: Rows in one block of a segment. A block is the unit of scans and of statistics.
 SEGMENT_BLOCK_ROWS: Final = 65_536
 #: The approximate size limit of a block. Large rows make shorter blocks, which bounds the memory of merges and scans.
@@ -666,7 +674,7 @@ MASTER_BATCH_MAX: Final = 1_000
 STARTED_SHARDS_GATHER_S: Final = 0.005
 #: Attempts to bring back a shard copy that fails again and again; CrateDB's ``allocation.max_retries``.
 ALLOCATION_RETRIES_MAX: Final = 5
-#: Setting ``cluster.max_shards_per_node``; CrateDB's default.
+#: Setting ``cluster.max_shards_per_node``.
 SHARDS_PER_NODE_MAX: Final = 1_000
 #: Setting ``cluster.max_partitions_per_table``: more are nearly always a mistake, such as a partition per second.
 TABLE_PARTITIONS_MAX: Final = 2_000
@@ -678,6 +686,9 @@ NO_MASTER_TOLD_S: Final = 10.0
 NO_MASTER_TOLD_MAX: Final = 10
 #: Peers that a node probes or reports at the same time, and the number of seed hosts it accepts.
 DISCOVERY_PEERS_MAX: Final = 1_000
+#: The nodes that every node stays connected to, and how long a node without a master waits before it doubles them.
+DISCOVERY_CONTACTS: Final = 5
+DISCOVERY_WIDEN_S: Final = 3.0
 #: The timeout of a seed provider, and the first and the longest delay before a failed external provider is retried.
 SEED_PROVIDER_TIMEOUT_S: Final = 5.0
 SEED_RETRY_FIRST_S: Final = 1.0
