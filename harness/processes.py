@@ -17,9 +17,11 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Any, ClassVar, Final, Self
 
 import psutil
+
+from harness.fork_server import ForkedProcess, ForkServers
 
 #: The time allowed for a cluster's nodes to start. A busy machine takes seconds for each.
 START_TIMEOUT_S: Final = 120.0
@@ -61,13 +63,16 @@ class SqlError(Exception):
 class Node:
     """One server process."""
 
+    #: The tests set this to start nodes faster. The demo and the benchmarks start them as users do.
+    fork_servers: ClassVar[ForkServers | None] = None
+
     name: str
     data: Path
     http_port: int
     psql_port: int
     transport_port: int
     settings: tuple[str, ...]
-    process: subprocess.Popen[bytes] | None = None
+    process: subprocess.Popen[bytes] | ForkedProcess | None = None
     host: str = "127.0.0.1"
     #: A command prefix that runs the node somewhere else, such as ``ip netns exec …``.
     prefix: tuple[str, ...] = ()
@@ -87,11 +92,15 @@ class Node:
     def start(self) -> None:
         """Start the process without waiting for it to be ready."""
         self.data.mkdir(parents=True, exist_ok=True)
-        command = [*self.prefix, sys.executable, "-m", "cratepy", "start", "--data", str(self.data)]
+        arguments = ["start", "--data", str(self.data)]
         for setting in self.settings:
-            command += ["-C", setting]
+            arguments += ["-C", setting]
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+            if self.fork_servers is not None and not self.prefix and self.fork_servers.can_start(self.settings):
+                self.process = self.fork_servers.start(arguments, log)
+            else:
+                command = [*self.prefix, sys.executable, "-m", "cratepy", *arguments]
+                self.process = subprocess.Popen(command, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
 
     def sql(
         self,

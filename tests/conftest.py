@@ -5,13 +5,20 @@ After updating golden files, read the diff, and commit it only if every change i
 
 from __future__ import annotations
 
+import contextlib
+import gc
 import os
 import subprocess
-from collections.abc import Callable
+import tempfile
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 from hypothesis import settings
+
+from cratepy import limits
+from harness.fork_server import ForkServers
+from harness.processes import Node
 
 # Use the same examples in every run, so that a failure means a change. HYPOTHESIS_PROFILE=default searches for new
 # ones. There is no deadline, because tests never assert on time.
@@ -24,6 +31,30 @@ FOLDER_MARKERS = {
     **dict.fromkeys(("chaos", "clients", "postgres", "processes"), "processes"),
     **dict.fromkeys(("corpus", "costs", "crash", "fuzz", "privileges", "simulation"), "slow"),
 }
+#: Temporary files go here if there is this much room, because the tests would otherwise mostly wait for fsync.
+MEMORY_FILE_SYSTEM = "/dev/shm"
+MEMORY_FILE_SYSTEM_BYTES_MIN = 8 << 30
+
+
+def pytest_configure() -> None:
+    """Keep temporary files in memory, unless TMPDIR names a place for them."""
+    with contextlib.suppress(OSError):
+        found = os.statvfs(MEMORY_FILE_SYSTEM)
+        is_usable = not found.f_flag & (os.ST_NOEXEC | os.ST_RDONLY)
+        if "TMPDIR" not in os.environ and is_usable and found.f_bavail * found.f_frsize >= MEMORY_FILE_SYSTEM_BYTES_MIN:
+            os.environ["TMPDIR"] = tempfile.tempdir = MEMORY_FILE_SYSTEM
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Configure the garbage collector as a node does, so that it never scans the modules and the collected tests."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.set_threshold(limits.GC_YOUNG_OBJECTS)
+        gc.enable()
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by marker
@@ -37,6 +68,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--update-goldens", action="store_true", help="write what the code gives into the golden files")
     parser.addoption("--long", action="store_true", help="run the long form of the tests in tests/costs")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _fork_servers() -> Iterator[None]:
+    """Start the nodes of all tests by forking."""
+    with contextlib.closing(ForkServers()) as Node.fork_servers:
+        yield
 
 
 @pytest.fixture

@@ -28,13 +28,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--every-way", action="store_true", help="run each record of the corpus in every combination")
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def executors_report(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the file in which the single node records differences between its two executors."""
     return tmp_path_factory.mktemp("executors") / "differences.jsonl"
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def corpus_clusters(tmp_path_factory: pytest.TempPathFactory, executors_report: Path) -> Iterator[dict[int, Cluster]]:
     """Yield the running clusters, keyed by their number of nodes."""
     clusters = {nodes: Cluster(tmp_path_factory.mktemp("corpus"), size=nodes) for nodes in NODES}
@@ -45,7 +45,7 @@ def corpus_clusters(tmp_path_factory: pytest.TempPathFactory, executors_report: 
         yield clusters
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def outcomes(
     request: pytest.FixtureRequest, corpus_clusters: dict[int, Cluster], executors_report: Path
 ) -> Iterator[dict[str, Future[Problems]]]:
