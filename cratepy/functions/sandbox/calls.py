@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import functools
 import importlib.util
 import json
@@ -21,6 +22,7 @@ from cratepy.types.casts import cast_json_value
 from cratepy.types.data_types import NUMERIC_KINDS, TIMESTAMP_KINDS, DataType, TypeKind, innermost
 
 _PROCESSES: Final = ProcessPool()
+atexit.register(_PROCESSES.close)
 #: The type kinds for which every Arrow value is a valid SQL value. Other results are returned as JSON and cast.
 _PLAIN: Final = NUMERIC_KINDS - {TypeKind.NUMERIC} | TIMESTAMP_KINDS | {TypeKind.BOOLEAN, TypeKind.TEXT, TypeKind.DATE}
 

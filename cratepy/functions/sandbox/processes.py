@@ -139,3 +139,10 @@ class ProcessPool:
             self._idle = kept = [one for one in known if one.is_usable][-limits.FUNCTION_PROCESSES_MAX :]
         for one in set(known) - set(kept):
             one.kill()
+
+    def close(self) -> None:
+        """Kill the idle processes."""
+        with self._lock:
+            idle, self._idle = self._idle, []
+        for one in idle:
+            one.kill()
