@@ -209,7 +209,7 @@ class Driver:
         held = self._held.setdefault(source, [])
         if len(held) < limits.COORDINATION_HELD_MAX:
             held.append(arrived)
-        self._transport.retry_now()
+        self._transport.retry_now(source)
 
     def _is_duplicate_of_live_node(self, node: NodeInfo) -> bool:
         """Return True if a different process with the same node id is a cluster member and still connected."""

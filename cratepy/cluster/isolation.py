@@ -47,7 +47,7 @@ class IsolationMonitor:
         if self._without_lease_s < limits.NO_MASTER_PATIENCE_S or self._has_master():
             return False
         transport = self._transport
-        return not self._is_quorum({transport.node_id, *filter(transport.is_connected, transport.peers)})
+        return not self._is_quorum({transport.node_id, *filter(transport.is_reachable, transport.peers)})
 
     async def run(self) -> None:
         """Until cancelled, ping the peers whenever there is no lease, and call ``on_cut_off`` while the node is cut
@@ -58,7 +58,7 @@ class IsolationMonitor:
             is_in_doubt = self._needs_peers()
             is_masterless = is_in_doubt and not self._has_master()
             self._without_lease_s = self._without_lease_s + limits.ISOLATION_WATCH_S if is_in_doubt else 0.0
-            for node_id in self._transport.peers if is_in_doubt else ():
+            for node_id in self._transport.connected_peers if is_in_doubt else ():
                 silent_s = self._transport.ping(node_id) * limits.ISOLATION_WATCH_S
                 if is_masterless and silent_s >= limits.SILENT_PEER_S:
                     self._transport.disconnect(node_id, f"it answered no ping for {silent_s:g} s")

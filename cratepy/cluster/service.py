@@ -37,6 +37,7 @@ from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import NO_MASTER, Condition, CrateError, NoMaster, RequestTimeout
 from cratepy.model.cluster.commands import Command
 from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo, TableState
+from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.storage.io.filesystem import FileSystem
 
 logger = logging.getLogger(__name__)
@@ -274,6 +275,7 @@ class ClusterService:
             is_data=options.is_data,
             version=options.version,
             attributes=dict(options.attributes),
+            protocol_level=PROTOCOL_LEVEL,
         )
 
     def _build_components(self, me: NodeInfo) -> tuple[Driver, Discovery]:
@@ -285,6 +287,7 @@ class ClusterService:
             settings=self._options.coordination,
             random=self._clock.random,
             new_id=self._clock.new_id,
+            untried_members=lambda: filter(self.transport.is_untried, self._state.nodes),
         )
         self._discovery = Discovery(
             transport=self.transport,
@@ -293,6 +296,7 @@ class ClusterService:
             master_id=lambda: self._master.id,
             cluster_uuid=self._committed_uuid,
             voters=self._voters,
+            initial_master_nodes=self._options.initial_master_nodes,
             find_interval_s=self._options.find_peers_interval_s,
             request_timeout_s=self._options.request_peers_timeout_s,
         )
@@ -307,8 +311,7 @@ class ClusterService:
             learn=self._discovery.add_node,
             monotonic=self._clock.monotonic,
         )
-        for node in self._log.state.nodes.values():
-            self._discovery.add_node(node)
+        self._discovery.add_nodes(self._log.state.nodes.values())
         return self._driver, self._discovery
 
     @property

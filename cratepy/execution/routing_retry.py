@@ -79,6 +79,6 @@ class RoutingRetrier:
         return await self.recompile(compiled, context, ())
 
     def _unreachable_nodes(self, nodes: Collection[str]) -> set[str]:
-        """Return the given nodes plus all other nodes that this node is not connected to."""
+        """Return the given nodes plus all other nodes that this node cannot reach."""
         known, transport = self._cluster.state.nodes, self._cluster.transport
-        return {*nodes, *(n for n in known if n != self._cluster.node_id and not transport.is_connected(n))}
+        return {*nodes, *(n for n in known if n != self._cluster.node_id and not transport.is_reachable(n))}

@@ -75,8 +75,8 @@ class Cluster:
 
 
 @asynccontextmanager
-async def running_cluster(path: Path) -> AsyncIterator[Cluster]:
+async def running_cluster(path: Path, *, size: int = 4) -> AsyncIterator[Cluster]:
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:
-            yield Cluster(path, nursery, free_ports(4))
+            yield Cluster(path, nursery, free_ports(size))
             nursery.cancel_scope.cancel()

@@ -330,7 +330,8 @@ async def nodes(count: int, tmp_path: Path, *, exchange_memory_bytes: int = 1_00
         state = ClusterState(version=1, nodes={node.id: node_info(node.id) for node in made})
         for node in made:
             node.cluster.state = state
-            node.transport.keep_peers({o.id: ("127.0.0.1", o.transport.port) for o in made if o is not node})
+            for other in made:
+                node.transport.add_peer(other.id, ("127.0.0.1", other.transport.port))
         for node in made:
             for other in made:
                 await wait_until(lambda node=node, other=other: node.transport.is_connected(other.id))

@@ -122,7 +122,7 @@ class _Transport:
     def peer_ephemeral_id(self, node_id: str) -> str | None:
         return None
 
-    def retry_now(self) -> None:
+    def retry_now(self, node_id: str) -> None:
         """Do nothing: simulated connections need no retries."""
 
     def notify(self, target: str, action: str, packet: Any) -> bool:

@@ -15,7 +15,7 @@ This follows CrateDB's ``Coordinator``, ``PreVoteCollector``, ``JoinHelper``, ``
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import assert_never
 
 from cratepy.cluster.coordination.coordination_state import CoordinationState, Rejected, Vote
@@ -64,7 +64,8 @@ from cratepy.model.cluster.state import ClusterState, NodeInfo
 class Coordinator:
     """The election and publication state machine of one node.
 
-    It starts from the persisted ``term`` and ``accepted`` state.
+    It starts from the persisted ``term`` and ``accepted`` state. ``untried_members`` returns the members of the running
+    cluster to which this node has not needed a connection yet. If it becomes master, it presumes that they are alive.
     """
 
     def __init__(
@@ -76,6 +77,7 @@ class Coordinator:
         settings: CoordinationSettings,
         random: Callable[[], float],
         new_id: Callable[[], str],
+        untried_members: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         self.me = me
         self.coordination_state = CoordinationState(term=term, accepted=accepted)
@@ -84,6 +86,7 @@ class Coordinator:
         self._settings = settings
         self._random = random
         self._new_id = new_id
+        self._untried_members = untried_members
         self._outbox = Outbox()
         self._leadership: Leadership | None = None
         self._connected: dict[str, None] = {}
@@ -310,7 +313,7 @@ class Coordinator:
             new_id=self._new_id,
             count_vote=self._count_late_vote,
         )
-        reachable = frozenset(node_id for node_id in self._connected if node_id != self._lost_leader)
+        reachable = frozenset(n for n in (*self._connected, *self._untried_members()) if n != self._lost_leader)
         voters = tuple(self._voters[node_id] for node_id in sorted(self._voters))
         self._leadership.enqueue(BecomeLeader(reachable, voters))
         self._lost_leader = None

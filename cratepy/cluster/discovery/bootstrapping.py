@@ -13,7 +13,7 @@ import trio
 
 from cratepy.clock import Clock
 from cratepy.cluster.coordination.messages import Bootstrapped
-from cratepy.cluster.discovery.discovery import BOOTSTRAP_GRACE_S, Discovery, bootstrap_config
+from cratepy.cluster.discovery.discovery import BOOTSTRAP_GRACE_S, PLACEHOLDER, Discovery, bootstrap_config
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.transport.security import SecurityError
 from cratepy.cluster.transport.transport import Transport
@@ -86,15 +86,19 @@ class Bootstrapper:
         """
         initial = self._options.initial_master_nodes
         majority_since: float | None = None
+        known: list[NodeInfo] | None = None
+        config: tuple[str, ...] | None = None
         while self._needs_bootstrap:
-            known, now = self._connected_nodes(), self._clock.monotonic()
-            config = bootstrap_config(initial, me=self._me, known=known, wait_for_all=False)
-            majority_since = None if config is None else majority_since if majority_since is not None else now
-            is_patient = majority_since is None or now - majority_since < BOOTSTRAP_GRACE_S
-            config = bootstrap_config(initial, me=self._me, known=known, wait_for_all=is_patient)
-            if config is not None:
-                self._bootstrap(config)
-                return
+            now = self._clock.monotonic()
+            if (connected := self._connected_nodes()) != known:
+                known = connected
+                config = bootstrap_config(initial, me=self._me, known=known, wait_for_all=False)
+                majority_since = None if config is None else majority_since if majority_since is not None else now
+            if config is not None and majority_since is not None:
+                is_complete = not any(voter.startswith(PLACEHOLDER) for voter in config)
+                if is_complete or now - majority_since >= BOOTSTRAP_GRACE_S:
+                    self._bootstrap(config)
+                    return
             await trio.sleep(_POLL_S if majority_since is None else _FAST_POLL_S)
 
     async def _bootstrap_from_expected_count(self, expected: int) -> None:

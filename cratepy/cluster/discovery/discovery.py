@@ -1,9 +1,14 @@
 """Finds and connects to the other nodes, starting from seed addresses, and computes the first voting configuration.
 
-A node without a master probes its seed hosts, the nodes of its last cluster state and every node it has learned of.
-Each replies with its identity and its peers, and connects back. A full mesh therefore grows from one live address, and
-any member can serve as a seed. The node's own address, dead addresses and those of other clusters are harmless: they do
-not reply, or they refuse the handshake, which is logged once per reason.
+A node without a master probes its seed hosts, the nodes of its last cluster state and the nodes it has learned of. Each
+replies with its identity and its peers, and connects back, so any member can serve as a seed. The node's own address,
+dead addresses and those of other clusters are harmless: they do not reply, or they refuse the handshake, which is
+logged once per reason.
+
+All nodes put the addresses in the same order, and probe only the first few that answer, the *contacts*. A contact is
+thus connected to every node and can win an election, and the number of connections grows with the number of nodes and
+not with its square. The longer there is no master, the more contacts a node takes. Followers stay connected to theirs,
+so that the election after the loss of a master needs no handshake.
 
 Bootstrapping happens once in the life of a cluster. The nodes named in ``cluster.initial_master_nodes`` become the
 first voting configuration as soon as they have found each other. After a while a majority of them is enough, and the
@@ -15,6 +20,7 @@ from __future__ import annotations
 import logging
 import os
 import socket
+import zlib
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
@@ -106,6 +112,7 @@ class Discovery:
         master_id: Callable[[], str | None],
         cluster_uuid: Callable[[], str],
         voters: Callable[[], Collection[str]] = tuple,
+        initial_master_nodes: Collection[str] = (),
         find_interval_s: float = 1.0,
         request_timeout_s: float = 3.0,
     ) -> None:
@@ -115,10 +122,14 @@ class Discovery:
         self._master_id = master_id
         self._cluster_uuid = cluster_uuid
         self._voters = voters
+        self._initial_master_nodes = frozenset(initial_master_nodes)
         self._find_interval_s = find_interval_s
         self._request_timeout_s = request_timeout_s
         self._searching = trio.Event()
         self._probed: set[Address] = set()
+        #: The addresses to probe: the contacts, and the addresses before them in the order that do not answer.
+        self._wanted: set[Address] = set()
+        self._contacts_max = limits.DISCOVERY_CONTACTS
         #: The latest addresses from the seed providers.
         self._seed_addresses: set[Address] = set()
         self._refusals: dict[Address, str] = {}
@@ -136,17 +147,25 @@ class Discovery:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._log_while_no_master)
+            nursery.start_soon(self._widen_while_no_master)
             task_status.started()
             while True:
                 # Nodes that were members when this node stopped or lost its master are as good as seeds.
-                for node in self.known.values():
-                    self._start_probing((node.host, node.transport_port))
-                found = await self._seeds.addresses()
-                self._seed_addresses = set(found)
-                for seed in found:
-                    self._start_probing(seed)
+                self._choose_contacts()
+                self._seed_addresses = set(await self._seeds.addresses())
+                self._choose_contacts()
                 await trio.sleep(self._find_interval_s)
                 await self._searching.wait()
+
+    async def _widen_while_no_master(self) -> None:
+        """Double the number of contacts at intervals for as long as no master is known."""
+        while True:
+            searching = self._searching
+            await searching.wait()
+            await trio.sleep(limits.DISCOVERY_WIDEN_S)
+            if searching is self._searching:
+                self._contacts_max = min(2 * self._contacts_max, limits.DISCOVERY_PEERS_MAX)
+                self._choose_contacts()
 
     async def _log_while_no_master(self) -> None:
         """Periodically log what discovery has found for as long as no master is known."""
@@ -162,7 +181,7 @@ class Discovery:
         Return an empty string if none are needed or known.
         """
         voters = sorted(self._voters())
-        there = [voter for voter in voters if voter == self._me.id or self._transport.is_connected(voter)]
+        there = [voter for voter in voters if voter == self._me.id or self._transport.is_reachable(voter)]
         needed = len(voters) // 2 + 1
         if not voters or len(there) >= needed:
             return ""
@@ -192,35 +211,46 @@ class Discovery:
         """Start or stop probing for other nodes."""
         if is_searching:
             self._searching.set()
-            self._transport.retry_now()
         elif self._searching.is_set():
             self._searching = trio.Event()
+            self._contacts_max = limits.DISCOVERY_CONTACTS
 
     def add_node(self, node: NodeInfo) -> None:
-        """Remember a discovered node, keep a connection to it and probe it for further peers."""
-        if node.id == self._me.id:
-            return
-        address = (node.host, node.transport_port)
-        self._transport.add_peer(node.id, address)
-        if self.known.get(node.id) == node:
-            return
-        if node.id in self.known or len(self.known) < limits.DISCOVERY_PEERS_MAX:
-            self.known[node.id] = node
-            self._start_probing(address)
+        """Remember a discovered node, and probe it for further peers if it is a contact."""
+        self.add_nodes((node,))
+
+    def add_nodes(self, nodes: Iterable[NodeInfo]) -> None:
+        """Remember discovered nodes, and probe those that are contacts for further peers."""
+        has_changed = False
+        for node in nodes:
+            known = self.known.get(node.id)
+            if node.id != self._me.id and (known is not None or len(self.known) < limits.DISCOVERY_PEERS_MAX):
+                self._transport.add_peer(node.id, _address_of(node), protocol_level=node.protocol_level)
+                self.known[node.id] = node
+                has_changed |= known != node
+        if has_changed:
+            self._choose_contacts()
 
     def update_members(self, members: Iterable[NodeInfo], removed: Iterable[NodeInfo] = ()) -> None:
-        """Reduce the peers to the members of a newly applied state and any other discovered nodes that are connected.
+        """Reduce the peers to the members of a newly applied state and the other nodes that are or are being connected.
 
         Connections to the nodes that the state has ``removed`` are closed even if they look healthy. Otherwise requests
         to a silent node would wait for a long time.
         """
-        silent = {node.id for node in removed if self._transport.peer_ephemeral_id(node.id) == node.ephemeral_id}
+        transport = self._transport
+        silent = {node.id for node in removed if transport.peer_ephemeral_id(node.id) in (None, node.ephemeral_id)}
         nodes = {node.id: node for node in members if node.id != self._me.id}
         for node in self.known.values():
-            if self._transport.is_connected(node.id) and node.id not in silent:
+            if (transport.is_connected(node.id) or transport.is_connecting(node.id)) and node.id not in silent:
                 nodes.setdefault(node.id, node)
         self.known = nodes
-        self._transport.keep_peers({node.id: (node.host, node.transport_port) for node in nodes.values()})
+        self._transport.retain_peers(nodes)
+        for node in nodes.values():
+            self._transport.add_peer(node.id, _address_of(node), protocol_level=node.protocol_level)
+        contacts = self._sort_addresses(set())[: limits.DISCOVERY_CONTACTS]
+        for node in nodes.values():
+            if _address_of(node) in contacts:
+                self._transport.keep_connected(node.id)
 
     def _on_peers_request(self, source: str, request: PeersRequest) -> PeersReply:
         """Add the sender unless it belongs to another cluster, and reply with the connected nodes and the master."""
@@ -230,24 +260,45 @@ class Discovery:
         nodes = [node for node in self.known.values() if self._transport.is_connected(node.id)]
         return PeersReply((self._me, *nodes), self._master_id(), self._cluster_uuid())
 
-    def _start_probing(self, address: Address) -> None:
-        """Start a task that probes the address repeatedly.
+    def _sort_addresses(self, seeds: set[Address]) -> list[Address]:
+        """Return the seeds and the addresses of this and all known nodes, in the order that all nodes agree on.
 
-        Do nothing if the address already has such a task or is this node's own, if the peer limit is reached, or if
-        discovery is not running yet.
+        Voters come first, and nodes that cannot be master last. A hash decides otherwise, because neighbouring
+        addresses tend to fail together.
         """
-        if self._nursery is not None and address not in self._probed and len(self._probed) < limits.DISCOVERY_PEERS_MAX:
-            if address != (self._me.host, self._me.transport_port):
-                self._probed.add(address)
-                self._nursery.start_soon(self._probe_repeatedly, address)
+        voters = set(self._voters())
+        ranks = dict.fromkeys(seeds, 1)
+        for node in (self._me, *self.known.values()):
+            names = (node.name, node.host, f"{node.host}:{node.transport_port}")
+            is_voter = node.id in voters if voters else not self._initial_master_nodes.isdisjoint(names)
+            ranks[_address_of(node)] = 0 if is_voter else 1 if node.is_master_eligible else 2
+        return sorted(ranks, key=lambda address: (ranks[address], zlib.crc32(repr(address).encode()), address))
+
+    def _choose_contacts(self) -> None:
+        """Decide which addresses to probe, and start a task for each that has none, once discovery is running."""
+        if self._nursery is None:
+            return
+        self._wanted, contacts = set(), 0
+        for address in self._sort_addresses(self._seed_addresses)[: limits.DISCOVERY_PEERS_MAX]:
+            if contacts == self._contacts_max:
+                break
+            contacts += address not in self._failures
+            if address != _address_of(self._me):
+                self._wanted.add(address)
+                if address not in self._probed:
+                    self._probed.add(address)
+                    self._nursery.start_soon(self._probe_repeatedly, address)
 
     async def _probe_repeatedly(self, address: Address) -> None:
-        """Probe the address with back-off while it belongs to a seed or a known node. Pause while there is a master."""
+        """Probe the address with back-off for as long as it is wanted. Pause while there is a master."""
         wait_s = _FIRST_PROBE_INTERVAL_S
         # A node that formed its own cluster also probes until it gets a reply: it may have been meant to join another.
         asks_in_any_case = _PROBES_WITH_MASTER
-        while self._is_wanted(address):
+        while address in self._wanted:
+            had_failed = address in self._failures
             is_heard = await self._probe(address)
+            if had_failed != (address in self._failures):
+                self._choose_contacts()
             asks_in_any_case = 0 if is_heard else asks_in_any_case - 1
             await trio.sleep(wait_s)
             wait_s = min(wait_s * 2, self._find_interval_s)
@@ -256,12 +307,6 @@ class Discovery:
                 wait_s = _FIRST_PROBE_INTERVAL_S
         self._probed.discard(address)
         self._failures.pop(address, None)
-
-    def _is_wanted(self, address: Address) -> bool:
-        """Return True if the address is a seed address or the transport address of a known node."""
-        return address in self._seed_addresses or any(
-            address == (node.host, node.transport_port) for node in self.known.values()
-        )
 
     async def _probe(self, address: Address) -> bool:
         """Send one discovery probe to the address and record the nodes in the reply.
@@ -304,8 +349,7 @@ class Discovery:
                     "or give it an empty data directory",
                 )
                 return True
-        for node in reply.nodes:
-            self.add_node(node)
+        self.add_nodes(reply.nodes)
         return True
 
     def _warn_once(self, address: Address, reason: str) -> None:
@@ -313,6 +357,10 @@ class Discovery:
         if self._refusals.get(address) != reason:
             self._refusals[address] = reason
             logger.warning("seed %s:%d: %s", *address, reason)
+
+
+def _address_of(node: NodeInfo) -> Address:
+    return node.host, node.transport_port
 
 
 def _describe_error(error: Exception) -> str:

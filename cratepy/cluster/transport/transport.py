@@ -1,8 +1,12 @@
 """Sends requests and streams from this node to any other node, addressed by node id.
 
-Each node opens one connection to every other node and accepts one from it. A node's requests and their replies use the
-connection that it opened. So its requests never queue behind a peer's, and its own connection shows whether it can
+A node opens at most one connection to each other node, and accepts one from it. A node's requests and their replies use
+the connection that it opened. So its requests never queue behind a peer's, and its own connection shows whether it can
 reach the peer (CrateDB: TransportService, ConnectionManager). A request fails immediately when the peer is gone.
+
+A connection is opened on demand: when the first message is sent to a peer, or when the peer connects to this node.
+Until that attempt has ended the peer is presumed to be reachable, and messages wait. From then on the connection is
+kept.
 
 A connection starts with a handshake (protocol version, cluster name, node ids), and both sides log the reason for a
 refusal. With a :class:`TransportSecurity`, TLS comes first, so an unauthenticated peer can send nothing else. Lost
@@ -14,7 +18,9 @@ from __future__ import annotations
 import errno
 import inspect
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
 from types import NoneType
 from typing import Any
 
@@ -25,6 +31,7 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.transport.cluster_secret import LegacyNodeTracker
 from cratepy.cluster.transport.connections import Action, Handler, IncomingConnection, OutgoingConnection, report_bug
+from cratepy.cluster.transport.handshake_slots import HandshakeSlots
 from cratepy.cluster.transport.network import Address, Listener, Network, TcpNetwork
 from cratepy.cluster.transport.security import SecureChannel, TransportSecurity
 from cratepy.cluster.transport.streams import StreamReceiver as StreamReceiver
@@ -51,18 +58,27 @@ class HandshakeRefused(Condition):
 
 
 class _Peer:
-    """A node that the transport keeps a connection to."""
+    """A node whose address the transport knows."""
 
     def __init__(self, node_id: str, address: Address) -> None:
         self.node_id = node_id
         self.address = address
+        #: The protocol level that the node is said to have, or 0 if only a handshake can tell.
+        self.protocol_level = 0
         self.connection: OutgoingConnection | None = None
-        self.scope = trio.CancelScope()
+        #: The scope of the task that keeps the node connected, or None while no connection has been needed.
+        self.scope: trio.CancelScope | None = None
         self.retry_now = trio.Event()
         #: Set once the first connection attempt has succeeded or failed. Until then, requests wait for it.
         self.was_tried = trio.Event()
+        #: The action and payload of each one-way request that waits for that attempt.
+        self.unsent: list[tuple[str, bytes]] = []
         #: The last logged reason for which the peer refused a connection.
         self.refusal = ""
+
+    @property
+    def is_untried(self) -> bool:
+        return not self.was_tried.is_set()
 
 
 class Transport:
@@ -97,13 +113,14 @@ class Transport:
         self._cluster_uuid = cluster_uuid
         #: Connections that have not finished their handshake.
         self._unauthenticated = UnauthenticatedConnections()
-        self._handshakes = trio.Semaphore(limits.TRANSPORT_HANDSHAKES_AT_ONCE)
+        self._handshakes = HandshakeSlots()
         self._bind_ports = bind_ports
         self._clock = clock
         self._actions: dict[str, Action] = {}
         self._decoders: dict[type, msgspec.msgpack.Decoder[Any]] = {}
         self._peers: dict[str, _Peer] = {}
-        self._incoming_count = 0
+        #: The number of open connections from each node.
+        self._incoming = Counter[str]()
         self._streams = StreamRegistry()
         self._on_connect: list[Callable[[str], None]] = []
         self._on_disconnect: list[Callable[[str], None]] = []
@@ -153,7 +170,8 @@ class Transport:
                 self._nursery = nursery
                 self.port = listener.port
                 for peer in self._peers.values():
-                    nursery.start_soon(self._keep_connected, peer)
+                    if peer.scope is not None:
+                        self._start_connecting(peer)
                 nursery.start_soon(self._sweep)
                 task_status.started(self.port)
                 await self._accept(listener, nursery)
@@ -183,7 +201,7 @@ class Transport:
         peer = self._peers.get(node_id)
         connection = peer.connection if peer is not None else None
         if connection is None:
-            connection = await self._get_connection(node_id)
+            connection = await self._get_connection(node_id, timeout_s)
         answer = await connection.request(action, _encode(request), timeout_s=timeout_s)
         return None if reply_type is NoneType else self._decoder(reply_type).decode(answer)
 
@@ -231,24 +249,32 @@ class Transport:
         raise RequestTimeout(f"{name} was not answered by this node within {timeout_s:g} s")
 
     def notify(self, node_id: str, action: str, request: msgspec.Struct) -> bool:
-        """Send a one-way request without blocking. Return False if the node is not connected.
+        """Send a one-way request without blocking. Return False if the node is not reachable.
 
-        One-way requests to a node arrive in the order they were sent, or are lost with the connection.
+        One-way requests to a node arrive in the order they were sent, or are lost with the connection. If they were
+        waiting for a first connection that cannot be opened, that is reported as a disconnect too.
         """
         assert node_id != self.node_id
         peer = self._peers.get(node_id)
-        if peer is None or peer.connection is None:
+        if peer is None:
             return False
-        return peer.connection.notify(action, _encode(request))
+        if peer.connection is not None:
+            return peer.connection.notify(action, _encode(request))
+        if not peer.is_untried or len(peer.unsent) >= limits.TRANSPORT_UNSENT_MAX:
+            return False
+        peer.unsent.append((action, _encode(request)))
+        self.keep_connected(node_id)
+        return True
 
-    async def _get_connection(self, node_id: str) -> OutgoingConnection:
-        """Return the connection to a peer, waiting for the first attempt if the peer is new.
+    async def _get_connection(self, node_id: str, timeout_s: float) -> OutgoingConnection:
+        """Return the connection to a peer, opening it if that was never tried.
 
         Raise PeerUnavailable if there is none.
         """
         peer = self._peers.get(node_id)
         if peer is not None:
-            with trio.move_on_after(limits.TRANSPORT_CONNECT_TIMEOUT_S):
+            self.keep_connected(node_id)
+            with trio.move_on_after(timeout_s):
                 await peer.was_tried.wait()
         if peer is None or peer.connection is None:
             raise PeerUnavailable(node_id, sent=False)
@@ -265,7 +291,7 @@ class Transport:
         if node_id == self.node_id:
             receiver = self._streams.open(key, now=self._clock.monotonic())
             return refused_stream() if receiver is None else local_stream(receiver)
-        return (await self._get_connection(node_id)).open_stream(key)
+        return (await self._get_connection(node_id, limits.REQUEST_TIMEOUT_S)).open_stream(key)
 
     def accept_stream(self, key: str) -> StreamReceiver:
         """Return the receiving end of the stream ``key``, whether or not the sender has opened it yet.
@@ -293,6 +319,19 @@ class Transport:
         peer = self._peers.get(node_id)
         return node_id == self.node_id or (peer is not None and peer.connection is not None)
 
+    def is_untried(self, node_id: str) -> bool:
+        """Return True if the node is a peer whose first connection attempt has not begun or has not ended."""
+        peer = self._peers.get(node_id)
+        return peer is not None and peer.is_untried
+
+    def is_reachable(self, node_id: str) -> bool:
+        """Return True if the node is connected, or is presumed to be reachable because no attempt has failed."""
+        return self.is_connected(node_id) or self.is_untried(node_id)
+
+    def is_connecting(self, node_id: str) -> bool:
+        """Return True if the first connection to the node is being opened."""
+        return self.is_untried(node_id) and self._peers[node_id].scope is not None
+
     def ping(self, node_id: str) -> int:
         """Ping a peer. Return how many earlier pings it has left unanswered; 0 if it is not connected."""
         peer = self._peers.get(node_id)
@@ -305,14 +344,18 @@ class Transport:
             peer.connection.wire.close(reason)
 
     def message_version(self, node_id: str) -> int:
-        """Return the protocol level that the node supports, or 1 if it is not connected.
+        """Return the protocol level that the node supports, or 1 if it is not reachable.
 
         See :mod:`cratepy.protocols.node.capabilities`.
         """
         peer = self._peers.get(node_id)
         if node_id == self.node_id:
             return PROTOCOL_LEVEL
-        return 1 if peer is None or peer.connection is None else peer.connection.messages
+        if peer is None:
+            return 1
+        if peer.connection is not None:
+            return peer.connection.messages
+        return max(1, peer.protocol_level) if peer.is_untried else 1
 
     async def wait_connected(self, node_id: str, *, timeout_s: float) -> bool:
         """Wait up to ``timeout_s`` for a connection to the node, and return True if there is one.
@@ -321,9 +364,9 @@ class Transport:
         """
         if self.is_connected(node_id):
             return True
+        self.retry_now(node_id)
         with trio.move_on_after(timeout_s):
-            while not self.is_connected(node_id):
-                self.retry_now()
+            while not self.is_connected(node_id):  # noqa: ASYNC110 - the node may not even be a peer yet
                 await trio.sleep(_CONNECTED_POLL_S)
         return self.is_connected(node_id)
 
@@ -334,44 +377,49 @@ class Transport:
 
     @property
     def peers(self) -> dict[str, Address]:
-        """The addresses of the peers that the transport keeps connections to, by node id."""
+        """The addresses of the nodes that the transport knows, by node id."""
         return {node_id: peer.address for node_id, peer in self._peers.items()}
+
+    @property
+    def connected_peers(self) -> list[str]:
+        """The ids of the other nodes to which a connection is open."""
+        return [node_id for node_id, peer in list(self._peers.items()) if peer.connection is not None]
 
     @property
     def connection_count(self) -> int:
         """The number of open connections to and from other nodes. It may be read on any thread."""
-        return self._incoming_count + sum(peer.connection is not None for peer in list(self._peers.values()))
+        return sum(list(self._incoming.values())) + len(self.connected_peers)
 
-    def keep_peers(self, addresses: Mapping[str, Address]) -> None:
-        """Make exactly these nodes the peers: connect to new ones and disconnect from all others."""
-        for node_id in [known for known in self._peers if known not in addresses]:
+    def retain_peers(self, node_ids: Collection[str]) -> None:
+        """Forget all peers except these."""
+        for node_id in [known for known in self._peers if known not in node_ids]:
             self.forget_peer(node_id)
-        for node_id, address in addresses.items():
-            self.add_peer(node_id, address)
 
-    def add_peer(self, node_id: str, address: Address) -> None:
-        """Keep a connection to the node from now on.
+    def add_peer(self, node_id: str, address: Address, *, protocol_level: int = 0) -> None:
+        """Record a node's address, which the next connection to it uses.
 
-        If its address has changed, the next connection uses the new one.
+        If the node's ``protocol_level`` is given, the connection is opened on demand. Otherwise it is opened now,
+        because plans depend on the level and only the handshake can tell it.
         """
         if node_id == self.node_id:
             return
         peer = self._peers.get(node_id)
-        if peer is not None:
-            if peer.address == address:
-                return
-            if peer.connection is not None:
-                # The connection works; only the next one goes to the new address.
-                peer.address = address
-                return
-            self.forget_peer(node_id)
-        self._start_peer(_Peer(node_id, address), None)
+        if peer is None:
+            peer = self._peers[node_id] = _Peer(node_id, address)
+        peer.protocol_level = protocol_level
+        has_moved, peer.address = peer.address != address, address
+        if has_moved and peer.connection is None and peer.scope is not None:
+            self._start_connecting(peer)
+        elif not protocol_level or node_id in self._incoming:
+            self.keep_connected(node_id)
 
     def forget_peer(self, node_id: str) -> None:
         """Close the connection to a peer and stop reconnecting to it."""
         peer = self._peers.pop(node_id, None)
         if peer is not None:
-            peer.scope.cancel()
+            if peer.scope is not None:
+                peer.scope.cancel()
+            self._on_unreachable(peer)
 
     async def connect(self, address: Address) -> str:
         """Connect to the node at the address, keep it as a peer and return its id.
@@ -382,35 +430,53 @@ class Transport:
             if known.address == address and known.connection is not None:
                 return known.node_id
         connection = await self._open(address, target_id="")
-        peer_id = connection.peer_id
-        peer = self._peers.get(peer_id)
-        if peer is not None:
-            if peer.connection is not None:
-                connection.wire.close("already connected")
-                return peer_id
-            self.forget_peer(peer_id)
-        self._start_peer(_Peer(peer_id, address), connection)
-        return peer_id
+        peer = self._peers.setdefault(connection.peer_id, _Peer(connection.peer_id, address))
+        if peer.connection is not None:
+            connection.wire.close("already connected")
+        else:
+            peer.address = address
+            self._start_connecting(peer, connection)
+        return peer.node_id
 
-    def retry_now(self) -> None:
-        """Retry all missing connections immediately, skipping their back-off."""
-        for peer in self._peers.values():
-            peer.retry_now.set()
+    def keep_connected(self, node_id: str) -> None:
+        """Open a connection to the peer unless one was asked for before, and keep it open from now on."""
+        peer = self._peers.get(node_id)
+        if peer is not None and peer.scope is None:
+            self._start_connecting(peer)
 
-    def _start_peer(self, peer: _Peer, connection: OutgoingConnection | None) -> None:
-        """Register a peer and start the task that keeps it connected, beginning with ``connection`` if there is one."""
-        self._peers[peer.node_id] = peer
+    def retry_now(self, node_id: str) -> None:
+        """Connect to the peer immediately if it is not connected, skipping any back-off."""
+        self.keep_connected(node_id)
+        if node_id in self._peers:
+            self._peers[node_id].retry_now.set()
+
+    def _start_connecting(self, peer: _Peer, connection: OutgoingConnection | None = None) -> None:
+        """Start the task that keeps a peer connected, beginning with ``connection`` if there is one.
+
+        It replaces the peer's earlier task, and requests wait for its first attempt.
+        """
+        if peer.scope is not None:
+            peer.scope.cancel()
+        peer.scope = trio.CancelScope()
+        if not peer.is_untried:
+            peer.was_tried = trio.Event()
         if self._nursery is not None:
-            self._nursery.start_soon(self._keep_connected, peer, connection)
+            self._nursery.start_soon(self._reconnect_until_cancelled, peer, peer.scope, connection)
 
-    async def _keep_connected(self, peer: _Peer, connection: OutgoingConnection | None = None) -> None:
-        """Keep a connection to the peer open, reconnecting with back-off, until the peer is removed."""
-        with peer.scope:
+    async def _reconnect_until_cancelled(
+        self, peer: _Peer, scope: trio.CancelScope, connection: OutgoingConnection | None
+    ) -> None:
+        """Keep a connection to the peer open, reconnecting with back-off, until ``scope`` is cancelled."""
+        with scope:
             backoff_s = limits.RECONNECT_FIRST_S
             while True:
                 if connection is None:
                     connection = await self._try_open(peer)
-                if connection is not None:
+                if scope.cancel_called:
+                    break  # The peer was removed while connecting, or a concurrent attempt has succeeded.
+                if connection is None:
+                    self._on_unreachable(peer)
+                else:
                     backoff_s = limits.RECONNECT_FIRST_S
                     await self._serve(peer, connection)
                     connection = None
@@ -423,12 +489,11 @@ class Transport:
 
     async def _serve(self, peer: _Peer, connection: OutgoingConnection) -> None:
         """Run an outgoing connection until it breaks, and call the connect and disconnect callbacks."""
-        if self._peers.get(peer.node_id) is not peer:
-            # The peer was removed while connecting, perhaps because a concurrent attempt succeeded.
-            connection.wire.close("the peer was removed")
-            return
         peer.connection = connection
         peer.was_tried.set()
+        for action, payload in peer.unsent:
+            connection.notify(action, payload)
+        peer.unsent.clear()
         self._run_callbacks(self._on_connect, peer.node_id)
         try:
             await connection.run()
@@ -453,45 +518,50 @@ class Transport:
         try:
             connection = await self._open(peer.address, target_id=peer.node_id)
         except OSError:
-            peer.was_tried.set()
             return None
         except HandshakeRefused as refused:
             if str(refused) != peer.refusal:  # log each reason once, since the attempt is repeated
                 logger.warning("node %s at %s:%d: %s", peer.node_id, *peer.address, refused)
             peer.refusal = str(refused)
-            peer.was_tried.set()
             return None
         peer.refusal = ""
         return connection
+
+    def _on_unreachable(self, peer: _Peer) -> None:
+        """Fail the requests that wait for the first connection to a peer, and report its unsent messages as lost."""
+        peer.was_tried.set()
+        if peer.unsent:
+            peer.unsent.clear()
+            self._run_callbacks(self._on_disconnect, peer.node_id)
 
     # --- handshakes --------------------------------------------------------------------------------------------------
 
     async def _open(self, address: Address, *, target_id: str) -> OutgoingConnection:
         """Open a connection to the address and perform the handshake. Raise OSError or HandshakeRefused on failure."""
-        with trio.move_on_after(limits.TRANSPORT_CONNECT_TIMEOUT_S):
+        with _fail_after(limits.TRANSPORT_CONNECT_TIMEOUT_S, address):
             wire = Wire(await self._network.connect(address))
-            try:
-                async with self._handshakes:
+        try:
+            async with self._handshakes.acquire():
+                with _fail_after(limits.TRANSPORT_HANDSHAKE_TIMEOUT_S, address):
                     if self._security is not None:
                         await wire.start_tls(SecureChannel(self._security.client, is_server=False))
                     welcome = await self._initiate_handshake(wire, target_id)
-            except (WireBroken, FrameError) as error:
-                wire.close(str(error))
-                hint = "" if self._security else "; if there is a node with a [cluster.secret], this one needs the same"
-                raise HandshakeRefused(f"no cratepy transport answers there: {error}{hint}") from error
-            except BaseException:
-                wire.close("handshake failed")
-                raise
-            age_s = welcome.earlier_node_age_s
-            self._legacy_nodes.record_sighting(age_s)
-            return OutgoingConnection(
-                wire,
-                peer_id=welcome.node_id,
-                ephemeral_id=welcome.ephemeral_id,
-                is_legacy=age_s is None,
-                messages=welcome.messages,
-            )
-        raise TimeoutError(errno.ETIMEDOUT, f"no connection to {address[0]}:{address[1]} in time")
+        except (WireBroken, FrameError) as error:
+            wire.close(str(error))
+            hint = "" if self._security else "; if there is a node with a [cluster.secret], this one needs the same"
+            raise HandshakeRefused(f"no cratepy transport answers there: {error}{hint}") from error
+        except BaseException:
+            wire.close("handshake failed")
+            raise
+        age_s = welcome.earlier_node_age_s
+        self._legacy_nodes.record_sighting(age_s)
+        return OutgoingConnection(
+            wire,
+            peer_id=welcome.node_id,
+            ephemeral_id=welcome.ephemeral_id,
+            is_legacy=age_s is None,
+            messages=welcome.messages,
+        )
 
     async def _initiate_handshake(self, wire: Wire, target_id: str) -> Welcome:
         """Perform the opening side of the handshake and return the peer's Welcome.
@@ -542,11 +612,12 @@ class Transport:
             incoming = IncomingConnection(
                 wire, peer_id=hello.node_id, actions=self._actions, streams=self._streams, now=self._clock.monotonic
             )
-            self._incoming_count += 1
+            self._incoming[hello.node_id] += 1
+            self.retry_now(hello.node_id)  # Whatever the peer sends is likely to need a message in return.
             try:
                 await incoming.run()
             finally:
-                self._incoming_count -= 1
+                self._incoming -= Counter([hello.node_id])
 
     async def _accept_handshake(self, wire: Wire) -> Hello | None:
         """Perform the accepting side of the handshake. Return the peer's Hello, or None after refusing the peer.
@@ -577,3 +648,12 @@ class Transport:
         )
         wire.send(Kind.WELCOME, 0, _encode(welcome))
         return hello
+
+
+@contextmanager
+def _fail_after(timeout_s: float, address: Address) -> Iterator[None]:
+    """Cancel a step of connecting to the address after the timeout, and raise TimeoutError."""
+    with trio.move_on_after(timeout_s) as scope:
+        yield
+    if scope.cancelled_caught:
+        raise TimeoutError(errno.ETIMEDOUT, f"no connection to {address[0]}:{address[1]} in time")

@@ -46,6 +46,8 @@ class NodeInfo(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     is_data: bool = True
     version: str = ""
     attributes: dict[str, str] = {}
+    #: The protocol level that the node announces in handshakes. Earlier versions leave it out, and drop it as masters.
+    protocol_level: int = 0
 
 
 class ShardCopy(msgspec.Struct, frozen=True, gc=False, kw_only=True):

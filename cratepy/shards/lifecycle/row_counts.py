@@ -195,7 +195,7 @@ class RowCounts:
         changed |= {uuid: (0, 0) for uuid in self._sent if uuid not in counted}
         self._sent = {uuid: changed.get(uuid, self._sent.get(uuid, now)) for uuid, now in counted.items()}
         transport = self._cluster.transport
-        for node_id in transport.peers:
+        for node_id in transport.connected_peers:
             if node_id in self._needs_full_report:
                 if transport.notify(
                     node_id, COUNTS, RowCountReport(self._sent, is_whole=True, load=self._busy.own_load)

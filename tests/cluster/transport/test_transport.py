@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -25,6 +26,7 @@ from cratepy.errors import (
     RequestTimeout,
     StaleRouting,
 )
+from harness.processes import free_ports
 
 BATCH = pa.record_batch({"c1": pa.array([1, 2, 3]), "c2": pa.array(["x", None, "z" * 30], pa.string_view())})
 
@@ -233,10 +235,11 @@ def test_a_request_waits_for_the_first_connection_to_a_new_peer() -> None:
     _run(check)
 
 
-def test_concurrent_handshakes_are_limited() -> None:
+def test_concurrent_handshakes_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """Thirty nodes that start together would otherwise share the CPUs among 870 handshakes, and none would finish in
     time.
     """
+    monkeypatch.setattr(limits, "TRANSPORT_HANDSHAKE_SLOT_S", math.inf)
     spoken: list[trio.SocketStream] = []
     accepted: list[trio.SocketStream] = []
 
@@ -262,6 +265,54 @@ def test_concurrent_handshakes_are_limited() -> None:
             nursery.cancel_scope.cancel()
 
     trio.run(main)
+
+
+def test_peers_that_never_answer_a_handshake_do_not_block_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "TRANSPORT_HANDSHAKE_SLOT_S", 0.01)
+    monkeypatch.setattr(limits, "TRANSPORT_HANDSHAKE_TIMEOUT_S", math.inf)
+
+    async def check(a: Transport, b: Transport, nursery: trio.Nursery) -> None:
+        third = _transport("third")
+        await nursery.start(third.run)
+        with socket.create_server(("127.0.0.1", 0)) as frozen:
+            for number in range(2 * limits.TRANSPORT_HANDSHAKES_AT_ONCE):
+                third.add_peer(f"frozen{number}", frozen.getsockname())
+            await trio.testing.wait_all_tasks_blocked()
+            third.add_peer("b", ("127.0.0.1", b.port))
+            assert await third.request("b", "echo", Text("x"), reply_type=Text) == Text("x")
+
+    _run(check)
+
+
+def test_a_peer_is_connected_on_demand_and_connects_back() -> None:
+    async def check(a: Transport, b: Transport, nursery: trio.Nursery) -> None:
+        third, heard = _transport("third"), list[str]()
+        b.register("note", Text, lambda _, request: heard.append(request.text))
+        await nursery.start(third.run)
+        third.add_peer("b", ("127.0.0.1", b.port), protocol_level=5)
+        b.add_peer("third", ("127.0.0.1", third.port), protocol_level=5)
+        await trio.testing.wait_all_tasks_blocked()
+        assert (third.connection_count, third.is_reachable("b"), third.message_version("b")) == (0, True, 5)
+        assert all(third.notify("b", "note", Text(text)) for text in "xyz")
+        await third.request("b", "nothing", Text())
+        assert heard == ["x", "y", "z"]
+        await _until(lambda: b.is_connected("third"))
+
+    _run(check)
+
+
+def test_messages_for_a_peer_that_cannot_be_connected_are_reported_as_lost() -> None:
+    async def check(a: Transport, b: Transport, nursery: trio.Nursery) -> None:
+        lost: list[str] = []
+        a.on_disconnect(lost.append)
+        a.add_peer("gone", ("127.0.0.1", *free_ports(1)), protocol_level=5)
+        sent = [a.notify("gone", "echo", Text()) for _ in range(limits.TRANSPORT_UNSENT_MAX + 1)]
+        assert sent.index(False) == limits.TRANSPORT_UNSENT_MAX
+        await _until(lambda: lost == ["gone"])
+        assert not a.is_reachable("gone")
+        assert not a.notify("gone", "echo", Text())
+
+    _run(check)
 
 
 def test_a_lost_peer_is_connected_again() -> None:

@@ -23,6 +23,10 @@ class FakeTransport:
     disconnected: list[Callable[[str], None]] = field(default_factory=list)
     sent: list[RowCountReport] = field(default_factory=list)
 
+    @property
+    def connected_peers(self) -> list[str]:
+        return list(self.peers)
+
     def register(self, action: str, request_type: type, handler: Callable[[str, Any], Any]) -> None:
         self.handlers[action] = handler
 

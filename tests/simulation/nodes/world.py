@@ -197,7 +197,7 @@ class World:
             jump()
 
         self.clock._autojump = checked_jump  # type: ignore[method-assign]
-        with deterministic_scheduling(self.chance), _small_limits(), _simulated_repositories():
+        with deterministic_scheduling(self.chance), _small_limits(self.seed), _simulated_repositories():
             try:
                 trio.run(main, clock=self.clock)
             except trio.TrioInternalError as error:
@@ -235,9 +235,11 @@ def _leader(routing: ShardRouting) -> str | None:
 
 
 @contextmanager
-def _small_limits() -> Iterator[None]:
+def _small_limits(seed: int) -> Iterator[None]:
     with (
         mock.patch.multiple(limits, **_LIMITS),
+        # With a single contact, three nodes connect on demand like those of a large cluster.
+        mock.patch.object(limits, "DISCOVERY_CONTACTS", 1 if seed % 2 else limits.DISCOVERY_CONTACTS),
         mock.patch.multiple(machine, processors=lambda: 2, processor_seconds=lambda: (0.0, 0.0)),
     ):
         yield
