@@ -4,7 +4,8 @@ The analyzer (``sql``) and the engine read the same declaration, so they always 
 
 Binding follows CrateDB's ``SignatureBinder``. It tries an exact match, then casts only to types of higher precedence,
 then any implicit cast. Among several matches, the one whose parameters have the lowest precedence wins. All arguments
-that one :class:`TypeVariable` stands for get their common type.
+that one :class:`TypeVariable` stands for get their common type. If one argument of a call has microseconds, so have
+all timestamp parameters and a timestamp result, and an implementation finds the unit in any of them.
 
 A function has up to three implementations, which must agree:
 
@@ -32,6 +33,7 @@ from cratepy.types.data_types import (
     TypeKind,
     array_of,
     innermost,
+    with_micros,
 )
 from cratepy.types.numeric_bounds import bounded_argument
 from cratepy.types.registry import DEFINITIONS, TYPE_NAMES
@@ -173,7 +175,9 @@ def _parse_type(text: str) -> DeclaredType:
     name = text.rstrip("[]")
     if len(name) == 1 and name.isupper():
         return TypeVariable(name, text.count("["))
-    data_type = TYPE_NAMES[name] if name != "record" else DataType(TypeKind.RECORD)
+    data_type = TYPE_NAMES[name.removesuffix("(6)")] if name != "record" else DataType(TypeKind.RECORD)
+    if name.endswith("(6)"):
+        data_type = with_micros(data_type)
     for _ in range(text.count("[")):
         data_type = array_of(data_type)
     return data_type
@@ -287,7 +291,14 @@ def _bind_one(signature: Signature, arguments: Sequence[DataType], coercion: str
     for parameter, declared, argument in zip(bound, parameters, arguments, strict=True):
         if not _accepts(parameter, argument, coercion, is_variable=isinstance(declared, TypeVariable)):
             return None
-    return Binding(_keep_lengths(bound, parameters, arguments), _substitute(signature.result, variables))
+    binding = Binding(_keep_lengths(bound, parameters, arguments), _substitute(signature.result, variables))
+    if not any(innermost(one).has_micros for one in (*arguments, *bound)):
+        return binding
+    pairs = zip(parameters, binding.parameters, strict=True)
+    return Binding(
+        tuple(with_micros(one) if isinstance(declared, DataType) else one for declared, one in pairs),
+        with_micros(binding.result) if isinstance(signature.result, DataType) else binding.result,
+    )
 
 
 def _keep_lengths(

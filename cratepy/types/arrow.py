@@ -3,7 +3,7 @@
 Strings have two Arrow types: ``string_view`` during execution (the engine is twice as fast on it) and ``string`` in
 storage (half the bytes). Objects, JSON and shapes are JSON strings. Numerics are decimals, except that those of
 unlimited size are strings that sort in numeric order (:mod:`cratepy.types.sortable_numbers`). Timestamps with and
-without time zone are both ``timestamp[ms]`` without a zone: a session's zone is always UTC, and the SQL type
+without time zone are both ``timestamp[ms]`` or ``timestamp[us]`` without a zone, and only the SQL type
 distinguishes the two.
 """
 
@@ -55,7 +55,7 @@ def _arrow_type(data_type: DataType, text: pa.DataType) -> pa.DataType:
     if kind == TypeKind.ARRAY:
         assert data_type.element is not None
         return pa.list_(_arrow_type(data_type.element, text))
-    return _FORMS[kind].type
+    return _FORMS[kind].type if data_type.precision is None else data_type.unit.arrow
 
 
 def decimal_type(digits: int, scale: int) -> pa.DataType:

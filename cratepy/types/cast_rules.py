@@ -24,6 +24,7 @@ from cratepy.types.data_types import (
     is_anonymous,
     object_of,
     row_of,
+    with_micros,
 )
 from cratepy.types.definition import CastRule
 from cratepy.types.registry import DEFINITIONS
@@ -78,11 +79,19 @@ def _can_cast_array(source: DataType, target: DataType, *, explicit: bool) -> bo
     return False
 
 
+def keeps_ticks(source: DataType, target: DataType) -> bool:
+    """Return True if both types are timestamps, and a cast from one to the other changes no number."""
+    if not (source.is_timestamp and target.is_timestamp):
+        return False
+    return source.unit is target.unit and (source.precision or 0) <= (target.precision or 0)
+
+
 def common_type(left: DataType, right: DataType) -> DataType:
     """Return the type to which both operands of an operation are cast: the one with the higher precedence.
 
     The analyzer decides whether that cast is allowed. Arrays combine element-wise. Objects keep the left type's fields,
-    promoted if both sides are numbers, and add the right type's fields.
+    promoted if both sides are numbers, and add the right type's fields. A timestamp that meets one with microseconds
+    gets all six digits, and so does one with microseconds that meets another type.
     """
     if left == right or right.kind == TypeKind.UNDEFINED or right == ANY_JSON:
         return left if left.kind != TypeKind.UNDEFINED else right
@@ -106,13 +115,15 @@ def common_type(left: DataType, right: DataType) -> DataType:
             return right if is_anonymous(left) else left
         if left.kind == TypeKind.IP:
             return left
+        if left.is_timestamp:
+            return with_micros(left)
         if left.length is None or right.length is None or left.kind == TypeKind.BIT:
             return DataType(left.kind)  # Bit strings are never padded.
         return left if left.length >= right.length else right
     higher = left if DEFINITIONS[left.kind].precedence > DEFINITIONS[right.kind].precedence else right
     if higher.kind == TypeKind.NUMERIC and left.is_numeric and right.is_numeric:
         return _common_numeric(left, right)
-    return higher
+    return with_micros(higher) if left.has_micros or right.has_micros else higher
 
 
 def stored_common_type(left: DataType, right: DataType) -> DataType:
@@ -133,7 +144,8 @@ def _common_key_type(left: DataType, right: DataType) -> DataType:
     """
     if left.element is not None and right.element is not None:
         return array_of(_common_key_type(left.element, right.element))
-    if left.kind == right.kind == TypeKind.OBJECT or (left.is_numeric and right.is_numeric):
+    is_finer = right.has_micros and left.kind == right.kind
+    if left.kind == right.kind == TypeKind.OBJECT or (left.is_numeric and right.is_numeric) or is_finer:
         return common_type(left, right)
     # A string mixed with a number or a boolean: each object keeps its own JSON value.
     are_scalars = all(one.is_numeric or one.kind in (TypeKind.TEXT, TypeKind.BOOLEAN) for one in (left, right))

@@ -36,21 +36,25 @@ from cratepy.types.data_types import (
     TEXT,
     DataType,
     TypeKind,
+    innermost,
 )
 from cratepy.types.float_format import float_text
 from cratepy.types.memory_checks import check_result, nested_too_deeply
 from cratepy.types.parsing import Unparsable
 from cratepy.types.pg_names import format_type, type_oid_of_name
 from cratepy.types.pg_types import is_procedure, procedure_oid
-from cratepy.types.registry import DEFINITIONS
+from cratepy.types.registry import DEFINITIONS, definition_of
 from cratepy.types.scalar_casts import to_integer, to_numeric
 from cratepy.types.system_relations import system_relation_name, system_relation_oid
-from cratepy.types.time_formatting import interval_text
+from cratepy.types.temporal import FLOAT_SECONDS_MAX, MICROS
+from cratepy.types.time_formatting import epoch_millis_text, interval_text, iso_timestamp_text
 from cratepy.types.value_sizes import cast_bytes
 
 _OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
 #: A cast to one of these kinds can make a large value of a small one.
 _MAY_PAD: Final = frozenset({TypeKind.CHARACTER, TypeKind.BIT, TypeKind.ARRAY})
+#: Below this many milliseconds, which is in the year 2248, a double holds three more digits.
+_FRACTIONAL_MILLIS_END: Final = 2**43
 
 
 def convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool = False) -> Any:
@@ -106,7 +110,9 @@ def try_convert(value: Any, source: DataType, target: DataType) -> Any:
 
 def conversion_error(value: Any, source: DataType, target: DataType) -> ValueConversionError:
     """Build the "Cannot cast value" error for a value."""
-    shown = str(value) if source.kind in DATETIME_KINDS else cast_to_text(value, source)
+    shown = (
+        epoch_millis_text(value * source.unit.micros) if source.kind in DATETIME_KINDS else cast_to_text(value, source)
+    )
     return ValueConversionError(f"Cannot cast value `{shown}` to type `{target.name}`")
 
 
@@ -161,7 +167,7 @@ def cast_to_text(value: Any, source: DataType) -> str:
         return "t" if value else "f"
     if isinstance(value, float):
         return float_text(value, is_single=kind == TypeKind.REAL)
-    if (to_text := DEFINITIONS[kind].to_text) is not None:
+    if (to_text := definition_of(source).to_text) is not None:
         return to_text(value)
     if kind == TypeKind.REGTYPE:
         return str(format_type(value, None))
@@ -301,6 +307,8 @@ def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit:
 
 def _cast_object_field(part: Any, source: DataType | None, target: DataType, *, is_implicit: bool) -> Any:
     """Cast the value of one object key to its target type, in the form in which an object holds it."""
+    if source is not None and (innermost(source).has_micros or innermost(source).kind == TypeKind.INTERVAL):
+        part = cast_json_value(part, source)
     if (
         source is not None
         and source.kind != TypeKind.UNDEFINED
@@ -331,26 +339,41 @@ def _is_conflict(part: Any, declared: DataType) -> bool:
 def to_json_value(value: Any, data_type: DataType) -> Any:
     """Convert a SQL value to the form it has inside an object: an interval becomes text, and JSON text is decoded.
 
-    A numeric stays a decimal string.
+    A numeric stays a decimal string, and a timestamp is epoch milliseconds in either unit.
     """
-    if value is None or not _has_other_form(data_type):
+    if value is None or not has_other_form(data_type):
         return value
     if data_type.element is not None:
         return [to_json_value(item, data_type.element) for item in value]
     if data_type.kind == TypeKind.INTERVAL:
         return interval_text(value)
+    if data_type.has_micros:
+        return _micros_in_object(value)
     try:
         return _decode_json(value)
     except Unparsable as error:
         raise conversion_error(value, TEXT, data_type) from error
 
 
+def _micros_in_object(micros: int) -> int | float | str:
+    """Return a timestamp as epoch milliseconds with a fraction if there is one, or else as ISO 8601 text.
+
+    The text is for the years from 1962 to 1977, in which a float would be read back as seconds, and for those in which
+    a float has too few digits.
+    """
+    millis, fraction = divmod(micros, MICROS.per_millisecond)
+    if not fraction:
+        return millis
+    if FLOAT_SECONDS_MAX < abs(millis) < _FRACTIONAL_MILLIS_END:
+        return micros / MICROS.per_millisecond
+    return iso_timestamp_text(micros, MICROS).replace(" ", "T") + "Z"
+
+
 @functools.cache
-def _has_other_form(data_type: DataType) -> bool:
+def has_other_form(data_type: DataType) -> bool:
     """Return True if values of this type are represented differently inside an object."""
-    return data_type.kind in (TypeKind.INTERVAL, TypeKind.JSON, TypeKind.JSONB) or (
-        data_type.element is not None and _has_other_form(data_type.element)
-    )
+    leaf = innermost(data_type)
+    return leaf.kind in (TypeKind.INTERVAL, TypeKind.JSON, TypeKind.JSONB) or leaf.has_micros
 
 
 def cast_json_value(value: Any, target: DataType, *, is_implicit: bool = False) -> Any:

@@ -14,8 +14,8 @@ object:
   string types          ``str`` (text, varchar, char, ip, uuid, bit, json)
   bytea, time, jsonb    ``str``, as PostgreSQL prints it (:mod:`cratepy.types.canonical_strings`)
   enum, row, range      ``str``, as PostgreSQL prints it (:mod:`cratepy.types.user_type_values`)
-  timestamp(tz), date   ``int``: ticks since 1970 (:mod:`cratepy.types.temporal`); a date is a midnight
-  interval              ``list`` ``[months, days, ticks]``
+  timestamp(tz), date   ``int``: ticks of ``DataType.unit`` since 1970; a date is a midnight
+  interval              ``list``, which :mod:`cratepy.types.intervals` packs and unpacks
   object                ``dict``
   array                 ``list``
   NULL                  ``None``
@@ -28,6 +28,8 @@ from collections.abc import Iterable
 from typing import Final
 
 import msgspec
+
+from cratepy.types.temporal import MICROS, MILLIS, TimeUnit
 
 
 class TypeKind(enum.StrEnum):
@@ -100,7 +102,7 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     kind: TypeKind
     #: varchar(n), char(n), bit(n): characters or bits; None is unbounded.
     length: int | None = None
-    #: numeric(p, s); None is unconstrained.
+    #: numeric(p, s), where None is unconstrained; and timestamp(4) to timestamp(6), where None is milliseconds.
     precision: int | None = None
     scale: int | None = None
     #: numeric without precision: digits and scale of a decimal that holds every value, if known. Users never see this.
@@ -138,6 +140,8 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
             return "undefined"
         if self.kind == TypeKind.NUMERIC and self.precision is not None:
             return f"numeric({self.precision},{self.scale})" if self.scale is not None else f"numeric({self.precision})"
+        if self.has_micros:
+            return self.kind.replace("timestamp", f"timestamp({self.precision})")
         return str(self.kind)
 
     def field(self, name: str) -> DataType | None:
@@ -169,6 +173,16 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     @property
     def is_timestamp(self) -> bool:
         return self.kind in TIMESTAMP_KINDS
+
+    @property
+    def has_micros(self) -> bool:
+        """True for ``timestamp(4)`` to ``timestamp(6)``, with or without a zone, whose values count microseconds."""
+        return self.precision is not None and self.kind in TIMESTAMP_KINDS
+
+    @property
+    def unit(self) -> TimeUnit:
+        """The unit in which a timestamp or date counts. It is MILLIS for any other type, such as a number."""
+        return MICROS if self.precision is not None and self.kind in TIMESTAMP_KINDS else MILLIS
 
 
 INTEGER_KINDS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT})
@@ -213,6 +227,8 @@ CATALOG_NAME_TYPE: Final = DataType(TypeKind.TEXT, policy=_CATALOG_VARIANT)
 INT2VECTOR: Final = DataType(TypeKind.ARRAY, element=SMALLINT, policy=_CATALOG_VARIANT)
 TIMESTAMP: Final = DataType(TypeKind.TIMESTAMP)
 TIMESTAMPTZ: Final = DataType(TypeKind.TIMESTAMPTZ)
+TIMESTAMP_MICROS: Final = DataType(TypeKind.TIMESTAMP, precision=MICROS.digits)
+TIMESTAMPTZ_MICROS: Final = DataType(TypeKind.TIMESTAMPTZ, precision=MICROS.digits)
 DATE: Final = DataType(TypeKind.DATE)
 INTERVAL: Final = DataType(TypeKind.INTERVAL)
 TIMETZ: Final = DataType(TypeKind.TIMETZ)
@@ -267,6 +283,15 @@ def innermost(data_type: DataType) -> DataType:
     """Return the element type of an array of any depth, or the type itself if it is not an array."""
     while data_type.element is not None:
         data_type = data_type.element
+    return data_type
+
+
+def with_micros(data_type: DataType) -> DataType:
+    """Return a timestamp type, or an array of one, with all six digits. Other types are returned unchanged."""
+    if data_type.is_timestamp:
+        return TIMESTAMP_MICROS if data_type.kind == TypeKind.TIMESTAMP else TIMESTAMPTZ_MICROS
+    if data_type.element is not None and innermost(data_type).is_timestamp:
+        return array_of(with_micros(data_type.element))
     return data_type
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.float_format import float_text
-from cratepy.types.time_formatting import interval_text
+from cratepy.types.time_formatting import epoch_millis_text, interval_text
 
 
 def type_text(data_type: DataType) -> str:
@@ -34,6 +34,8 @@ def literal_text(value: Any, data_type: DataType) -> str:
         return f"{value}::bigint"
     if kind == TypeKind.INTERVAL:
         return f"cast('{interval_text(value)}' AS interval)"
+    if data_type.has_micros:
+        return epoch_millis_text(value)
     if kind == TypeKind.NUMERIC or isinstance(value, int):
         return str(value)
     if isinstance(value, float):

@@ -11,7 +11,6 @@ import datetime
 import decimal
 import math
 import re
-from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -21,13 +20,10 @@ from cratepy.types import intervals
 from cratepy.types.ip_addresses import normalize_address
 from cratepy.types.temporal import (
     DAYS_PER_MONTH,
+    MICROS,
     MICROS_PER_DAY,
-    MICROS_PER_TICK,
-    TICKS_PER_DAY,
-    TICKS_PER_HOUR,
-    TICKS_PER_MILLISECOND,
-    TICKS_PER_MINUTE,
-    TICKS_PER_SECOND,
+    MILLIS,
+    TimeUnit,
     days_from_civil,
     days_of_month,
 )
@@ -116,18 +112,22 @@ _PLAIN_TIMESTAMP: Final = re.compile(
 )
 
 
-def parse_timestamp(text: str, *, keeps_zone: bool, is_lenient: bool = False) -> int:
-    """Parse a timestamp into milliseconds since 1970. A bare integer is taken as milliseconds.
+def parse_timestamp(text: str, *, keeps_zone: bool, is_lenient: bool = False, unit: TimeUnit = MILLIS) -> int:
+    """Parse a timestamp into ticks of ``unit`` since 1970. A bare integer is taken as milliseconds.
+
+    Digits beyond milliseconds are cut off, as in CrateDB, but those beyond microseconds are rounded, as in PostgreSQL.
 
     A UTC offset in the text is ignored unless ``keeps_zone`` is true. ``is_lenient`` also accepts what is probably a
     mistake: a year of fewer than four digits (``01-02-24`` is in the year 1), a time after 24:00 and an impossible
     offset. Parameters have always accepted these, but a cast or an import must not turn them into wrong values.
     """
-    plain = parse_iso_timestamp(text, keeps_zone=keeps_zone)
-    return parse_general_timestamp(text, keeps_zone=keeps_zone, is_lenient=is_lenient) if plain is None else plain
+    plain = parse_iso_timestamp(text, keeps_zone=keeps_zone, unit=unit)
+    if plain is not None:
+        return plain
+    return parse_general_timestamp(text, keeps_zone=keeps_zone, is_lenient=is_lenient, unit=unit)
 
 
-def parse_iso_timestamp(text: str, *, keeps_zone: bool) -> int | None:
+def parse_iso_timestamp(text: str, *, keeps_zone: bool, unit: TimeUnit = MILLIS) -> int | None:
     """Parse a timestamp in the common ISO 8601 formats, or return None for any other text.
 
     This is the fast path of :func:`parse_timestamp`. It uses ``fromisoformat``, which takes 1 µs instead of 8.
@@ -145,13 +145,13 @@ def parse_iso_timestamp(text: str, *, keeps_zone: bool) -> int | None:
             return None
         if keeps_zone:
             since -= offset
-    return since.days * TICKS_PER_DAY + since.seconds * TICKS_PER_SECOND + since.microseconds // MICROS_PER_TICK
+    return since.days * unit.per_day + since.seconds * unit.per_second + since.microseconds // unit.micros
 
 
-def parse_general_timestamp(text: str, *, keeps_zone: bool, is_lenient: bool = False) -> int:
+def parse_general_timestamp(text: str, *, keeps_zone: bool, is_lenient: bool = False, unit: TimeUnit = MILLIS) -> int:
     """Parse a timestamp in any supported format. This is the general path of :func:`parse_timestamp`."""
     if _INTEGER.fullmatch(text):
-        return check_int64(int(text))
+        return check_int64(int(text) * unit.per_millisecond)
     match = _TIMESTAMP.fullmatch(text)
     if match is None:
         raise Unparsable(text)
@@ -163,8 +163,10 @@ def parse_general_timestamp(text: str, *, keeps_zone: bool, is_lenient: bool = F
         year = 1 - year
     if not 1 <= month <= 12 or not 1 <= day <= days_of_month(year, month):
         raise Unparsable(text)
-    ticks = days_from_civil(year, month, day) * TICKS_PER_DAY + _time_micros(match, is_lenient) // MICROS_PER_TICK
-    return check_int64(ticks - _zone_seconds(match, is_lenient) * TICKS_PER_SECOND if keeps_zone else ticks)
+    ticks = days_from_civil(year, month, day) * unit.per_day + _time_micros(match, is_lenient) // unit.micros
+    if unit is MICROS and (rest := (match["fraction"] or "")[MICROS.digits :].rstrip("0")):
+        ticks += rest > "5" or (rest == "5" and ticks % 2 == 1)
+    return check_int64(ticks - _zone_seconds(match, is_lenient) * unit.per_second if keeps_zone else ticks)
 
 
 def check_int64(value: int) -> int:
@@ -218,9 +220,9 @@ def parse_time(text: str, *, is_lenient: bool = False) -> list[int]:
 # --- intervals -------------------------------------------------------------------------------------------------------
 
 _Amount = int | decimal.Decimal
-_MONTHS, _DAYS, _TICKS = range(3)
+_MONTHS, _DAYS, _MICROS = range(3)
 #: For each unit, the field of an interval that it counts in, and its size there. Any unit may also end in an ``s``.
-_UNITS: Final[dict[str, tuple[int, _Amount]]] = {
+_UNITS: Final[dict[str, tuple[int, int]]] = {
     **dict.fromkeys(("millennium", "millennia", "mil"), (_MONTHS, 12_000)),
     **dict.fromkeys(("century", "centuries", "cent", "c"), (_MONTHS, 1_200)),
     **dict.fromkeys(("decade", "dec"), (_MONTHS, 120)),
@@ -228,11 +230,11 @@ _UNITS: Final[dict[str, tuple[int, _Amount]]] = {
     **dict.fromkeys(("month", "mon"), (_MONTHS, 1)),
     **dict.fromkeys(("week", "w"), (_DAYS, 7)),
     **dict.fromkeys(("day", "d"), (_DAYS, 1)),
-    **dict.fromkeys(("hour", "hr", "h"), (_TICKS, TICKS_PER_HOUR)),
-    **dict.fromkeys(("minute", "min", "m"), (_TICKS, TICKS_PER_MINUTE)),
-    **dict.fromkeys(("second", "sec", "s"), (_TICKS, TICKS_PER_SECOND)),
-    **dict.fromkeys(("millisecond", "msec", "ms"), (_TICKS, TICKS_PER_MILLISECOND)),
-    **dict.fromkeys(("microsecond", "usec", "us"), (_TICKS, decimal.Decimal(1) / MICROS_PER_TICK)),
+    **dict.fromkeys(("hour", "hr", "h"), (_MICROS, MICROS.per_hour)),
+    **dict.fromkeys(("minute", "min", "m"), (_MICROS, MICROS.per_minute)),
+    **dict.fromkeys(("second", "sec", "s"), (_MICROS, MICROS.per_second)),
+    **dict.fromkeys(("millisecond", "msec", "ms"), (_MICROS, MICROS.per_millisecond)),
+    **dict.fromkeys(("microsecond", "usec", "us"), (_MICROS, 1)),
 }
 _PERIOD: Final = re.compile(
     r"(-?)P(?:(-?\d+)Y)?(?:(-?\d+)M)?(?:(-?\d+)W)?(?:(-?\d+)D)?(?:T(?:(-?\d+)H)?(?:(-?\d+)M)?(?:(-?\d+(?:\.\d+)?)S)?)?"
@@ -249,19 +251,15 @@ _COMPONENT: Final = re.compile(
 
 
 def parse_interval(text: str) -> list[int]:
-    """Parse an interval for a cast into ``[months, days, milliseconds]``.
-
-    Whole days are carried out of the time, and a fraction of a millisecond is dropped.
-    """
-    return intervals.make_interval(*parse_interval_fields(text, int))
+    """Parse an interval for a cast, in which whole days are carried out of the time."""
+    return intervals.make_interval(*intervals.unpack(parse_interval_fields(text)))
 
 
-def parse_interval_fields(text: str, to_ticks: Callable[[_Amount], int] = round) -> list[int]:
-    """Parse an interval into ``[months, days, milliseconds]``, in which ``36 hours`` stays a time.
+def parse_interval_fields(text: str) -> list[int]:
+    """Parse an interval in which ``36 hours`` stays a time.
 
     It may be in the format of standard SQL (``1-2 3 4:05:06``), PostgreSQL (``1 year 2 mons``) or ISO 8601
-    (``P1Y2M3DT4H``). A fraction of a month or a day is carried down, and ``to_ticks`` rounds the time to whole
-    milliseconds.
+    (``P1Y2M3DT4H``). A fraction of a month or a day is carried down, and the time is rounded to microseconds.
     """
     period = _PERIOD.fullmatch(text.strip())
     if period is not None:
@@ -279,10 +277,10 @@ def parse_interval_fields(text: str, to_ticks: Callable[[_Amount], int] = round)
         if known is None:
             raise Unparsable(text)
         totals[known[0]] += _parse_amount(count) * known[1]
-    months, days, ticks = totals
+    months, days, micros = totals
     days += (months - int(months)) * DAYS_PER_MONTH
-    ticks += (days - int(days)) * TICKS_PER_DAY
-    fields = [int(months), int(days), to_ticks(ticks)]
+    micros += (days - int(days)) * MICROS_PER_DAY
+    fields = intervals.pack(int(months), int(days), round(micros))
     return intervals.negate(fields) if is_negated else fields
 
 

@@ -70,6 +70,8 @@ def format_type(oid: int | None, typmod: int | None) -> str | None:
     name = _POSTGRES_NAMES.get(oid) or _catalog_names().get(oid)
     if name is None:
         return "-" if oid == 0 else "???"
+    if oid in (1114, 1184) and typmod is not None and typmod >= 0:
+        return name.replace("timestamp", f"timestamp({typmod})")
     return name + _typmod_text(oid, typmod)
 
 
@@ -119,8 +121,5 @@ def type_oid_of_name(name: str) -> int | None:
 
 def type_name(data_type: DataType) -> str:
     """Return the name that ``pg_typeof`` prints for a type."""
-    return (
-        data_type.name
-        if data_type.kind not in (TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.NUMERIC, TypeKind.BIT)
-        else str(data_type.kind)
-    )
+    has_parameters = data_type.kind in (TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.NUMERIC, TypeKind.BIT)
+    return str(data_type.kind) if has_parameters or data_type.has_micros else data_type.name

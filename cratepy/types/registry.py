@@ -19,7 +19,7 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from cratepy.types import canonical_strings as strings
-from cratepy.types import parsing, scalar_casts, time_formatting
+from cratepy.types import intervals, parsing, scalar_casts, time_formatting
 from cratepy.types import wire_formats as wire
 from cratepy.types.data_types import (
     ANY_JSON,
@@ -67,12 +67,18 @@ from cratepy.types.data_types import (
     array_of,
     is_anonymous,
     row_of,
+    with_micros,
 )
 from cratepy.types.definition import JSON_STRING, STRING, ArrowForm, CastRule, Codec, PostgresType, TypeDefinition
 from cratepy.types.float_format import double_text, real_text
 from cratepy.types.ip_addresses import address_sort_key, normalize_address
 from cratepy.types.pg_types import procedure_text
-from cratepy.types.temporal import ARROW_TIMESTAMP, NANOS_PER_TICK, TICKS_PER_DAY, interval_length
+from cratepy.types.temporal import (
+    MICROS,
+    MILLIS,
+    TICKS_PER_DAY,
+    TimeUnit,
+)
 from cratepy.types.values import float_sort_key, json_sort_key
 
 _NEVER, _EXPLICIT, _IMPLICIT = CastRule.NEVER, CastRule.EXPLICIT, CastRule.IMPLICIT
@@ -106,14 +112,25 @@ def _integer_codec(kind: TypeKind, code: str, to_bytes: Callable[[Any], bytes] =
     return _number_codec(code, lambda text: wire.check_range(int(text), kind), to_bytes)
 
 
-def _timestamp_codec(to_text: Callable[[int], str], *, keeps_zone: bool) -> Codec:
-    """Return the wire codec of a timestamp type that is formatted with ``to_text``."""
+def _timestamp_codec(data_type: DataType) -> Codec:
+    """Return the wire codec of a timestamp type."""
+    unit, keeps_zone = data_type.unit, data_type.kind == TypeKind.TIMESTAMPTZ
+    to_text = time_formatting.timestamptz_text if keeps_zone else time_formatting.timestamp_text
     return Codec(
-        lambda text: parsing.parse_timestamp(text.strip(), keeps_zone=keeps_zone, is_lenient=True),
-        _as_bytes(to_text),
-        wire.decode_timestamp,
-        wire.encode_timestamp,
+        lambda text: parsing.parse_timestamp(text.strip(), keeps_zone=keeps_zone, is_lenient=True, unit=unit),
+        lambda value: to_text(value, unit).encode(),
+        partial(wire.decode_timestamp, unit=unit),
+        partial(wire.encode_timestamp, unit=unit),
     )
+
+
+def _timestamp_form(unit: TimeUnit) -> ArrowForm:
+    return ArrowForm(unit.arrow, to_values=lambda array: array.cast(pa.int64()).to_pylist())
+
+
+def _interval_to_arrow(interval: list[int]) -> Any:
+    months, days, micros = intervals.unpack(interval)
+    return pa.MonthDayNano([months, days, micros * 1000])
 
 
 def _json_codec(parse: Callable[[str], str], encode: Callable[[str], bytes]) -> Codec:
@@ -327,8 +344,8 @@ _TIMESTAMP: Final = TypeDefinition(
     precedence=15,
     http_id=15,
     postgres=PostgresType("timestamp", 1114, 1115, 8),
-    arrow=ArrowForm(ARROW_TIMESTAMP, to_values=lambda array: array.cast(pa.int64()).to_pylist()),
-    codec=_timestamp_codec(time_formatting.timestamp_text, keeps_zone=False),
+    arrow=_timestamp_form(MILLIS),
+    codec=_timestamp_codec(TIMESTAMP),
     binary_dtype=">i8",
     cast=scalar_casts.to_timestamp,
     to_text=time_formatting.iso_timestamp_text,
@@ -344,7 +361,7 @@ _TIMESTAMPTZ: Final = replace(
     precedence=14,
     http_id=11,
     postgres=PostgresType("timestamptz", 1184, 1185, 8),
-    codec=_timestamp_codec(time_formatting.timestamptz_text, keeps_zone=True),
+    codec=_timestamp_codec(TIMESTAMPTZ),
 )
 _DATE: Final = TypeDefinition(
     type=DATE,
@@ -413,8 +430,8 @@ _INTERVAL: Final = TypeDefinition(
     is_storable=False,
     arrow=ArrowForm(
         pa.month_day_nano_interval(),
-        lambda values: [None if v is None else pa.MonthDayNano([v[0], v[1], v[2] * NANOS_PER_TICK]) for v in values],
-        lambda array: [None if v is None else [v[0], v[1], v[2] // NANOS_PER_TICK] for v in array.to_pylist()],
+        lambda values: [None if v is None else _interval_to_arrow(v) for v in values],
+        lambda array: [None if v is None else intervals.pack(v[0], v[1], v[2] // 1000) for v in array.to_pylist()],
     ),
     codec=Codec(
         parse=parsing.parse_interval_fields,
@@ -423,7 +440,7 @@ _INTERVAL: Final = TypeDefinition(
         encode=wire.encode_interval,
     ),
     to_json=time_formatting.interval_text,
-    sort_key=interval_length,
+    sort_key=intervals.length_micros,
     cast=scalar_casts.cast_from_parser(parsing.parse_interval),
     to_text=time_formatting.interval_text,
     cast_from_text=_EXPLICIT,
@@ -679,6 +696,19 @@ VARIANTS: Final[dict[tuple[TypeKind, str], TypeDefinition]] = {
         replace(_OBJECT, type=ANY_JSON, names=(), http_id=_UNDEFINED.http_id, postgres=_UNDEFINED.postgres),
     )
 }
+#: The definitions of ``timestamp(4)`` to ``timestamp(6)``, by kind.
+MICROSECOND_DEFINITIONS: Final[dict[TypeKind, TypeDefinition]] = {
+    one.type.kind: replace(
+        one,
+        type=with_micros(one.type),
+        names=(),
+        arrow=_timestamp_form(MICROS),
+        codec=_timestamp_codec(with_micros(one.type)),
+        to_json=wire.micros_to_json,
+        to_text=partial(time_formatting.iso_timestamp_text, unit=MICROS),
+    )
+    for one in (_TIMESTAMP, _TIMESTAMPTZ)
+}
 
 #: The type for each name accepted in SQL. The analyzer adds parameters (``varchar(3)``, ``numeric(5,2)``).
 TYPE_NAMES: Final[dict[str, DataType]] = {
@@ -701,11 +731,11 @@ NAMES_ORDERED_AS_TEXT: Final = tuple(one.names[0] for one in DEFINITIONS.values(
 def definition_of(data_type: DataType) -> TypeDefinition:
     """Return the registry's record for a type: its ids, Arrow type, parser, formatter and codecs.
 
-    Types such as ``inet`` and ``oid`` share a kind with another type, but have a record of their own.
+    Types such as ``inet`` and ``timestamp(6)`` share a kind with another type, but have a record of their own.
     """
     if data_type.policy and (variant := VARIANTS.get((data_type.kind, data_type.policy))) is not None:
         return variant
-    return DEFINITIONS[data_type.kind]
+    return (MICROSECOND_DEFINITIONS if data_type.has_micros else DEFINITIONS)[data_type.kind]
 
 
 def codec_of(data_type: DataType) -> Codec:

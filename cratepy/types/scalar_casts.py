@@ -28,10 +28,10 @@ from cratepy.types.float_format import float_text
 from cratepy.types.parsing import Unparsable
 from cratepy.types.temporal import (
     FLOAT_SECONDS_MAX,
-    MICROS_PER_TICK,
+    MICROS,
+    MILLIS,
     TICKS_PER_DAY,
-    TICKS_PER_MILLISECOND,
-    TICKS_PER_SECOND,
+    TimeUnit,
 )
 from cratepy.types.values import DATE_DAYS_MAX, DECIMAL_CONTEXT, INTEGER_RANGES, decimal_of, float32, numeric_text
 
@@ -49,14 +49,14 @@ def to_boolean(value: Any, source: DataType, _target: DataType) -> bool:
 
 
 def _truncate_to_integer(value: Any, source: DataType) -> int:
-    """Truncate a number to an integer. Raise Unparsable for NaN and infinity."""
+    """Truncate a number to an integer, or a time to epoch milliseconds. Raise Unparsable for NaN and infinity."""
     if source.kind in FLOAT_KINDS:
         if math.isnan(value) or math.isinf(value):
             raise Unparsable(str(value))
         return math.trunc(value)
     if source.kind == TypeKind.NUMERIC:
         return int(decimal_of(value).to_integral_value(decimal.ROUND_DOWN))
-    return int(value)
+    return int(value) // source.unit.per_millisecond
 
 
 def to_integer(value: Any, source: DataType, target: DataType) -> int:
@@ -82,7 +82,7 @@ def to_float(value: Any, source: DataType, target: DataType) -> float:
     if source.kind in CHARACTER_KINDS:
         number = parsing.parse_float(value)
     elif source.kind in NUMERIC_KINDS or source.kind in DATETIME_KINDS:
-        number = float(value)
+        number = value / MICROS.per_millisecond if source.has_micros else float(value)
     else:
         raise Unparsable(str(value))
     if target.kind != TypeKind.REAL:
@@ -123,31 +123,45 @@ def fit_numeric(number: decimal.Decimal, target: DataType) -> str:
     return numeric_text(number, target if target.scale is not None else None)
 
 
-def ticks_of_float(number: float) -> int:
-    """Convert a finite float to a timestamp in milliseconds since 1970, rounding down.
+def ticks_of_float(number: float, unit: TimeUnit = MILLIS) -> int:
+    """Convert a finite float to a timestamp: down to a millisecond, or to the nearest microsecond.
 
     The float counts seconds if its magnitude is below ``FLOAT_SECONDS_MAX``, and milliseconds otherwise.
     """
-    if abs(number) < FLOAT_SECONDS_MAX:
-        return math.floor(decimal.Decimal(repr(number)) * TICKS_PER_SECOND)
-    return math.floor(number) * TICKS_PER_MILLISECOND
+    factor = unit.per_second if abs(number) < FLOAT_SECONDS_MAX else unit.per_millisecond
+    if factor == 1:
+        return math.floor(number)
+    ticks = decimal.Decimal(repr(number)) * factor
+    return math.floor(ticks) if unit is MILLIS else round(ticks)
 
 
 def to_timestamp(value: Any, source: DataType, target: DataType) -> int:
-    """Cast a value to a timestamp in milliseconds since 1970.
+    """Cast a value to a timestamp in the target's unit and precision.
 
     A float counts seconds, unless it is too large for that (see :func:`ticks_of_float`). Any other number counts
     milliseconds. A UTC offset in a string is applied only if the target has a time zone.
     """
+    unit = target.unit
     if source.kind in CHARACTER_KINDS:
-        return parsing.parse_timestamp(value, keeps_zone=target.kind == TypeKind.TIMESTAMPTZ)
-    if source.kind in FLOAT_KINDS:
-        if math.isnan(value) or math.isinf(value):
-            raise Unparsable(str(value))
-        return parsing.check_int64(ticks_of_float(value))
-    if source.kind in NUMERIC_KINDS or source.kind in DATETIME_KINDS:
-        return parsing.check_int64(_truncate_to_integer(value, source))
-    raise Unparsable(str(value))
+        ticks = parsing.parse_timestamp(value, keeps_zone=target.kind == TypeKind.TIMESTAMPTZ, unit=unit)
+    elif source.kind in FLOAT_KINDS and math.isfinite(value):
+        ticks = ticks_of_float(value, unit)
+    elif source.kind == TypeKind.NUMERIC:
+        ticks = int(DECIMAL_CONTEXT.multiply(decimal_of(value), unit.per_millisecond))
+    elif source.is_integer or source.kind in DATETIME_KINDS:
+        ticks = unit.convert(value, source.unit)
+    else:
+        raise Unparsable(str(value))
+    return parsing.check_int64(ticks if target.precision is None else round_to_precision(ticks, target.precision))
+
+
+def round_to_precision(micros: Any, digits: int) -> Any:
+    """Round a timestamp in microseconds, or a NumPy array of them, to ``digits`` digits of a second.
+
+    As in PostgreSQL, a tie is rounded away from the year 2000.
+    """
+    step = 10 ** (MICROS.digits - digits)
+    return micros if step == 1 else (micros + step // 2 - (micros < MICROS.postgres_epoch)) // step * step
 
 
 def to_date(value: Any, source: DataType, target: DataType) -> int:
@@ -164,7 +178,7 @@ def to_time(value: Any, source: DataType, _target: DataType) -> str:
     if source.kind in CHARACTER_KINDS:
         return parse_time_of_day(value)
     if source.is_timestamp:
-        return time_text(value % TICKS_PER_DAY * MICROS_PER_TICK)
+        return time_text(value * source.unit.micros % MICROS.per_day)
     if source.kind == TypeKind.TIMETZ:
         return time_text(value[0])
     raise Unparsable(str(value))

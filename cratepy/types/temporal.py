@@ -1,8 +1,9 @@
-"""Defines the unit of time, and converts between it, other units and the calendar.
+"""Defines the two units of time, and converts between them and the calendar.
 
-A timestamp or a date is a number of *ticks* since 1970-01-01T00:00:00Z, and the time of an interval is a number of
-ticks too. A tick is a millisecond, as in CrateDB. Code that computes with such values takes its factors from here.
-Stored values and the numbers that clients exchange for timestamps are ticks, so another unit needs a new format.
+A timestamp is a number of *ticks* since 1970-01-01T00:00:00Z. A tick is a millisecond, as in CrateDB, except in
+``timestamp(4)`` to ``timestamp(6)``, where it is a microsecond. ``DataType.unit`` is the :class:`TimeUnit` of a type.
+A date is always the milliseconds of its midnight, and the ``TICKS_PER_`` constants are for milliseconds too. The
+numbers that users exchange for timestamps are milliseconds in both units.
 
 A time of day (``time``, ``timetz``) is always in microseconds. Timeouts and settings are not SQL values, and have
 their own units.
@@ -15,30 +16,12 @@ from typing import Final
 
 import pyarrow as pa
 
-#: The digits of a second that a tick resolves. Every constant below follows from it.
-FRACTION_DIGITS: Final = 3
-TICKS_PER_SECOND: Final[int] = 10**FRACTION_DIGITS
-TICKS_PER_MILLISECOND: Final = TICKS_PER_SECOND // 1000
-TICKS_PER_MINUTE: Final = 60 * TICKS_PER_SECOND
-TICKS_PER_HOUR: Final = 60 * TICKS_PER_MINUTE
-TICKS_PER_DAY: Final = 24 * TICKS_PER_HOUR
 #: The start of the year 10000 in seconds. As a time, a float this large counts milliseconds instead of seconds.
 FLOAT_SECONDS_MAX: Final = 253_402_300_800
 #: Intervals are compared and divided as if every month had this many days.
 DAYS_PER_MONTH: Final = 30
-MICROS_PER_TICK: Final = 1_000_000 // TICKS_PER_SECOND
-NANOS_PER_TICK: Final = 1000 * MICROS_PER_TICK
-MICROS_PER_DAY: Final = TICKS_PER_DAY * MICROS_PER_TICK
-
-#: The name of a tick in Arrow and NumPy, and the name of the timestamp type in the engine.
-ARROW_UNIT, ENGINE_TIMESTAMP = {
-    3: ("ms", "Timestamp(Millisecond, None)"),
-    6: ("us", "Timestamp(Microsecond, None)"),
-}[FRACTION_DIGITS]
-ARROW_TIMESTAMP: Final = pa.timestamp(ARROW_UNIT)
-ARROW_TIMESTAMP_UTC: Final = pa.timestamp(ARROW_UNIT, "UTC")
 #: A regular expression that finds seconds whose fraction has digits that a tick cannot hold.
-FINER_THAN_TICK: Final = rf":\d\d[.,]\d{{{FRACTION_DIGITS}}}0*[1-9]"
+FINER_THAN_TICK: Final = r":\d\d[.,]\d{3}0*[1-9]"
 
 _DAYS_BEFORE_EPOCH: Final = 719_468
 
@@ -72,20 +55,67 @@ def days_of_month(year: int, month: int) -> int:
     return 29 if month == 2 and calendar.isleap(year) else (31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31)[month - 1]
 
 
-#: The timestamps of 0001-01-01 and 10000-01-01. Python's and Arrow's calendars cover the range between them.
-YEAR_1: Final = days_from_civil(1, 1, 1) * TICKS_PER_DAY
-YEAR_10000: Final = days_from_civil(10_000, 1, 1) * TICKS_PER_DAY
 #: PostgreSQL's binary format counts from 2000-01-01.
 POSTGRES_EPOCH_DAYS: Final = days_from_civil(2000, 1, 1)
-POSTGRES_EPOCH: Final = POSTGRES_EPOCH_DAYS * TICKS_PER_DAY
 
 
-def split_clock(ticks: int) -> tuple[int, int, int, int]:
-    """Split a non-negative number of milliseconds into hours, minutes, seconds and milliseconds."""
-    seconds, fraction = divmod(ticks, TICKS_PER_SECOND)
+class TimeUnit:
+    """The length of a tick and everything that follows from it. The only two are ``MILLIS`` and ``MICROS``."""
+
+    def __init__(self, digits: int, arrow_unit: str, engine_unit: str) -> None:
+        #: The digits of a second that a tick resolves.
+        self.digits: Final = digits
+        self.per_second: Final[int] = 10**digits
+        self.per_millisecond: Final = self.per_second // 1000
+        self.per_minute: Final = 60 * self.per_second
+        self.per_hour: Final = 60 * self.per_minute
+        self.per_day: Final = 24 * self.per_hour
+        #: The microseconds in a tick.
+        self.micros: Final = 1_000_000 // self.per_second
+        #: The timestamps of 0001-01-01 and 10000-01-01. Python's and Arrow's calendars cover the range between them.
+        self.year_1: Final = days_from_civil(1, 1, 1) * self.per_day
+        self.year_10000: Final = days_from_civil(10_000, 1, 1) * self.per_day
+        self.postgres_epoch: Final = POSTGRES_EPOCH_DAYS * self.per_day
+        self.arrow: Final = pa.timestamp(arrow_unit)
+        self.arrow_utc: Final = pa.timestamp(arrow_unit, "UTC")
+        #: The name of the timestamp type in the engine's ``arrow_cast``.
+        self.engine_name: Final = f"Timestamp({engine_unit}, None)"
+        #: A regular expression that finds seconds whose fraction has digits that a tick cannot hold.
+        self.finer_pattern: Final = rf":\d\d[.,]\d{{{digits}}}0*[1-9]"
+
+    def __repr__(self) -> str:
+        return f"TimeUnit({self.arrow.unit})"
+
+    def convert(self, ticks: int, source: TimeUnit) -> int:
+        """Convert ticks of the unit ``source`` to this unit, rounding down."""
+        return ticks * source.micros // self.micros
+
+
+MILLIS: Final = TimeUnit(3, "ms", "Millisecond")
+MICROS: Final = TimeUnit(6, "us", "Microsecond")
+
+FRACTION_DIGITS: Final = MILLIS.digits
+TICKS_PER_MILLISECOND: Final = MILLIS.per_millisecond
+TICKS_PER_SECOND: Final = MILLIS.per_second
+TICKS_PER_MINUTE: Final = MILLIS.per_minute
+TICKS_PER_HOUR: Final = MILLIS.per_hour
+TICKS_PER_DAY: Final = MILLIS.per_day
+MICROS_PER_TICK: Final = MILLIS.micros
+MICROS_PER_DAY: Final = MICROS.per_day
+YEAR_1: Final = MILLIS.year_1
+YEAR_10000: Final = MILLIS.year_10000
+POSTGRES_EPOCH: Final = MILLIS.postgres_epoch
+ARROW_UNIT: Final = MILLIS.arrow.unit
+ARROW_TIMESTAMP: Final = MILLIS.arrow
+ARROW_TIMESTAMP_UTC: Final = MILLIS.arrow_utc
+
+
+def unit_of_arrow(arrow_type: pa.DataType) -> TimeUnit:
+    """Return the unit that holds an Arrow type's times best: MICROS for finer than milliseconds, else MILLIS."""
+    return MICROS if pa.types.is_timestamp(arrow_type) and arrow_type.unit in ("us", "ns") else MILLIS
+
+
+def split_clock(ticks: int, unit: TimeUnit = MILLIS) -> tuple[int, int, int, int]:
+    """Split a non-negative number of ticks into hours, minutes, seconds and the remaining ticks."""
+    seconds, fraction = divmod(ticks, unit.per_second)
     return seconds // 3600, seconds // 60 % 60, seconds % 60, fraction
-
-
-def interval_length(interval: list[int]) -> int:
-    """Return an interval's length in ticks (milliseconds), counting a month as 30 days. Intervals compare by it."""
-    return (interval[0] * DAYS_PER_MONTH + interval[1]) * TICKS_PER_DAY + interval[2]

@@ -2,6 +2,7 @@
 
 Timestamps and dates have two formats. Clients get CrateDB's, with every digit of the fraction and `` BC`` for early
 years. A cast to text gives the ``iso_`` format, without trailing zeros and with a sign for years outside 1 to 9999.
+A fraction that counts microseconds never has trailing zeros, as in PostgreSQL.
 
 Intervals are in PostgreSQL's format, except that the time is always printed, as in CrateDB. Where CrateDB prints
 intervals that PostgreSQL clients cannot parse (``-1 days 00:00:-01``), PostgreSQL's signs are used.
@@ -14,32 +15,44 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from cratepy.types import intervals
 from cratepy.types import lazy_compute as pc
 from cratepy.types.temporal import (
-    ARROW_TIMESTAMP,
-    FRACTION_DIGITS,
+    MICROS,
+    MILLIS,
     TICKS_PER_DAY,
     YEAR_1,
     YEAR_10000,
+    TimeUnit,
     civil_from_days,
     split_clock,
+    unit_of_arrow,
 )
 
 _EPOCH_ORDINAL: Final = date(1970, 1, 1).toordinal()
-_CLIENT_TIMESTAMP: Final = f"%s %02d:%02d:%02d.%0{FRACTION_DIGITS}d%s"
+_CLIENT_TIMESTAMP: Final = "%s %02d:%02d:%02d.%03d%s"
 #: Trailing zeros of a fraction, together with the point if nothing else follows it.
 _ZEROS: Final = r"\.0+$|(\.\d*[1-9])0+$"
 
 
-def timestamp_text(timestamp: int) -> str:
+def timestamp_text(timestamp: int, unit: TimeUnit = MILLIS) -> str:
     """Format a timestamp for clients, as ``2026-11-20 13:00:00.000``."""
-    day, era = _date_and_era(timestamp)
-    return _CLIENT_TIMESTAMP % (day, *split_clock(timestamp % TICKS_PER_DAY), era)
+    day, era = _date_and_era(timestamp // unit.per_millisecond)
+    if unit is MILLIS:
+        return _CLIENT_TIMESTAMP % (day, *split_clock(timestamp % TICKS_PER_DAY), era)
+    return f"{day} {_clock_text(timestamp % unit.per_day, unit)}{era}"
 
 
-def timestamptz_text(timestamp: int) -> str:
+def _clock_text(ticks: int, unit: TimeUnit) -> str:
+    """Format a non-negative number of ticks as ``13:00:00.25``, without trailing zeros in the fraction."""
+    hours, minutes, seconds, fraction = split_clock(ticks, unit)
+    part = f".{fraction:0{unit.digits}d}".rstrip("0") if fraction else ""
+    return f"{hours:02d}:{minutes:02d}:{seconds:02d}{part}"
+
+
+def timestamptz_text(timestamp: int, unit: TimeUnit = MILLIS) -> str:
     """Format a timestamp like :func:`timestamp_text`, with the offset, which is always ``+00``."""
-    text = timestamp_text(timestamp)
+    text = timestamp_text(timestamp, unit)
     return f"{text[:-3]}+00 BC" if text.endswith(" BC") else f"{text}+00"
 
 
@@ -63,17 +76,16 @@ def iso_date_text(midnight: int) -> str:
     return f"{shown}-{month:02d}-{day:02d}"
 
 
-def iso_timestamp_text(timestamp: int) -> str:
+def iso_timestamp_text(timestamp: int, unit: TimeUnit = MILLIS) -> str:
     """Format a timestamp for a cast to text, as ``2026-11-20 13:00:00`` or ``2026-11-20 13:00:00.25``."""
-    hours, minutes, seconds, fraction = split_clock(timestamp % TICKS_PER_DAY)
-    part = f".{fraction:0{FRACTION_DIGITS}d}".rstrip("0") if fraction else ""
-    return f"{iso_date_text(timestamp)} {hours:02d}:{minutes:02d}:{seconds:02d}{part}"
+    return f"{iso_date_text(timestamp // unit.per_millisecond)} {_clock_text(timestamp % unit.per_day, unit)}"
 
 
 def iso_timestamp_texts(array: Any) -> Any:
     """Cast an Arrow array of timestamps or dates to text. Return None if a year would need a sign."""
-    ends = pc.min_max(array.cast(ARROW_TIMESTAMP).cast(pa.int64())).as_py()
-    if ends["min"] is not None and not YEAR_1 <= ends["min"] <= ends["max"] < YEAR_10000:
+    unit = unit_of_arrow(array.type)
+    ends = pc.min_max(array.cast(unit.arrow).cast(pa.int64())).as_py()
+    if ends["min"] is not None and not unit.year_1 <= ends["min"] <= ends["max"] < unit.year_10000:
         return None
     texts = array.cast(pa.string())
     return texts if pa.types.is_date(array.type) else pc.replace_substring_regex(texts, _ZEROS, r"\1")
@@ -84,7 +96,7 @@ def interval_text(value: list[int]) -> str:
 
     The time is always included. As in PostgreSQL, a positive field that follows a negative one gets a ``+``.
     """
-    months, days, ticks = value
+    months, days, micros = intervals.unpack(value)
     years = int(months / 12)
     parts: list[str] = []
     is_before_negative = False
@@ -93,25 +105,24 @@ def interval_text(value: list[int]) -> str:
             plus = "+" if is_before_negative and amount > 0 else ""
             parts.append(f"{plus}{amount} {unit}{'' if amount == 1 else 's'}")
             is_before_negative = amount < 0
-    sign = "-" if ticks < 0 else "+" if is_before_negative and ticks > 0 else ""
-    hours, minutes, seconds, fraction = split_clock(abs(ticks))
-    parts.append(
-        f"{sign}{hours:02d}:{minutes:02d}:{seconds:02d}{f'.{fraction:0{FRACTION_DIGITS}d}' if fraction else ''}"
-    )
+    sign = "-" if micros < 0 else "+" if is_before_negative and micros > 0 else ""
+    clock, point, fraction = _clock_text(abs(micros), MICROS).partition(".")
+    parts.append(f"{sign}{clock}{point}{fraction and fraction.ljust(MILLIS.digits, '0')}")
     return " ".join(parts)
 
 
 def timetz_text(value: list[int]) -> str:
     """Format [microseconds of the day, seconds east of UTC] such as ``10:11:12.5+02:00``. UTC is printed as ``+00``."""
     micros, offset = value
-    seconds, fraction = divmod(micros, 1_000_000)
-    minutes, seconds = divmod(seconds, 60)
-    hours, minutes = divmod(minutes, 60)
-    text = f"{hours:02d}:{minutes:02d}:{seconds:02d}"
-    if fraction:
-        text += f".{fraction:06d}".rstrip("0")
+    text = _clock_text(micros, MICROS)
     if offset == 0:
         return text + "+00"
     east = abs(offset)
     text += f"{'-' if offset < 0 else '+'}{east // 3600:02d}:{east // 60 % 60:02d}"
     return f"{text}:{east % 60:02d}" if east % 60 else text
+
+
+def epoch_millis_text(micros: int) -> str:
+    """Format microseconds since 1970 as a decimal number of milliseconds, with a fraction only if there is one."""
+    whole, fraction = divmod(abs(micros), 1000)
+    return f"{'-' if micros < 0 else ''}{whole}.{fraction:03d}".rstrip("0").removesuffix(".")

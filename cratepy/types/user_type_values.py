@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from cratepy.errors import BadRequest
 from cratepy.types.casts import cast_json_value, cast_to_text, convert
-from cratepy.types.data_types import BIGINT, TEXT, TIMESTAMPTZ, DataType, TypeKind
+from cratepy.types.data_types import BIGINT, TEXT, DataType, TypeKind
 from cratepy.types.ordering import order_key
 from cratepy.types.temporal import TICKS_PER_DAY
 
@@ -172,7 +172,7 @@ def _format_field(value: Any, data_type: DataType) -> str:
     """Format one attribute value as PostgreSQL does, before quoting."""
     element = data_type.element
     if element is None or element.element is not None:
-        return cast_to_text(value, data_type) + ("+00" if data_type == TIMESTAMPTZ else "")
+        return cast_to_text(value, data_type) + ("+00" if data_type.kind == TypeKind.TIMESTAMPTZ else "")
     items = (
         "NULL" if item is None else _quote_if_needed(_format_field(item, element), _BARE_ITEM, '\\"') for item in value
     )

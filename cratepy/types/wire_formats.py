@@ -18,6 +18,7 @@ import msgspec
 import orjson
 
 from cratepy.errors import ConversionError
+from cratepy.types import intervals
 from cratepy.types.canonical_strings import json_text
 from cratepy.types.data_types import (
     CATALOG_ID_KINDS,
@@ -25,12 +26,16 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.float_format import double_text, real_text
 from cratepy.types.ip_addresses import normalize_address
-from cratepy.types.parsing import parse_timestamp
+from cratepy.types.parsing import check_int64, parse_timestamp
 from cratepy.types.temporal import (
+    MICROS,
     MICROS_PER_TICK,
+    MILLIS,
     POSTGRES_EPOCH,
     TICKS_PER_DAY,
+    TimeUnit,
 )
+from cratepy.types.time_formatting import epoch_millis_text
 
 pack_int4: Final = struct.Struct(">i").pack
 pack_int8: Final = struct.Struct(">q").pack
@@ -166,21 +171,21 @@ def decode_numeric(data: bytes) -> str:
     return f"{'-' if sign else ''}{whole}{f'.{fraction}' if fraction else ''}"
 
 
-def decode_timestamp(data: bytes) -> int:
-    """Decode a timestamp from PostgreSQL's binary format to milliseconds since 1970, rounding down.
+def decode_timestamp(data: bytes, unit: TimeUnit = MILLIS) -> int:
+    """Decode a timestamp from PostgreSQL's binary format to ticks since 1970, rounding down.
 
     Raises ValueError for infinity.
     """
     micros = unpack_one(">q", data)
     if micros in (2**63 - 1, -(2**63)):
         raise ValueError("infinity")
-    return int(micros // MICROS_PER_TICK) + POSTGRES_EPOCH
+    return check_int64(micros // unit.micros + unit.postgres_epoch)
 
 
 def decode_interval(data: bytes) -> list[int]:
-    """Decode an interval from PostgreSQL's binary format to ``[months, days, milliseconds]``."""
+    """Decode an interval from PostgreSQL's binary format."""
     micros, days, months = struct.unpack(">qii", data)
-    return [months, days, micros // MICROS_PER_TICK]
+    return intervals.pack(months, days, micros)
 
 
 def decode_address(data: bytes) -> str:
@@ -220,8 +225,9 @@ def encode_date(value: int) -> bytes:
 
 
 def encode_interval(value: list[int]) -> bytes:
-    """Encode ``[months, days, milliseconds]`` in PostgreSQL's binary format for intervals."""
-    return _INTERVAL(value[2] * MICROS_PER_TICK, value[1], value[0])
+    """Encode an interval in PostgreSQL's binary format."""
+    months, days, micros = intervals.unpack(value)
+    return _INTERVAL(micros, days, months)
 
 
 def out_of_range(value: int) -> ConversionError:
@@ -229,14 +235,15 @@ def out_of_range(value: int) -> ConversionError:
     return ConversionError(f"Cannot send timestamp `{value}` in binary format, it is out of range")
 
 
-def encode_timestamp(value: int) -> bytes:
-    """Encode milliseconds since 1970 in PostgreSQL's binary timestamp format.
+def encode_timestamp(value: int, unit: TimeUnit = MILLIS) -> bytes:
+    """Encode ticks since 1970 in PostgreSQL's binary timestamp format.
 
     Raises ConversionError if the value is outside that format's range.
     """
-    if not TIMESTAMP_MIN <= value <= TIMESTAMP_MAX:
-        raise out_of_range(value)
-    return pack_int8((value - POSTGRES_EPOCH) * MICROS_PER_TICK)
+    micros = value * unit.micros - MICROS.postgres_epoch
+    if not -(2**63) < micros < 2**63:
+        raise out_of_range(value // unit.per_millisecond)
+    return pack_int8(micros)
 
 
 def encode_timetz(value: list[int]) -> bytes:
@@ -324,6 +331,11 @@ def real_to_json(value: float) -> Any:
     """Prepare a real for orjson so that it is written in Java's style, with NaN and infinities as strings."""
     text = real_text(value)
     return text if text[-1] in "Ny" else orjson.Fragment(text)
+
+
+def micros_to_json(value: int) -> Any:
+    """Prepare a timestamp in microseconds for orjson, as epoch milliseconds with a fraction if there is one."""
+    return orjson.Fragment(epoch_millis_text(value)) if value % 1000 else value // 1000
 
 
 def document_to_json(value: Any) -> Any:

@@ -7,6 +7,7 @@ Numerics are exact, except that a quotient or a root has 38 digits. Intervals ar
 from __future__ import annotations
 
 import decimal
+import functools
 import math
 import operator
 from collections.abc import Callable
@@ -28,7 +29,7 @@ from cratepy.types.data_types import (
     decimal_digits,
 )
 from cratepy.types.sortable_numbers import WHOLE_DIGITS_MAX, out_of_range
-from cratepy.types.temporal import TICKS_PER_DAY
+from cratepy.types.temporal import MICROS, TICKS_PER_DAY, TimeUnit
 from cratepy.types.values import EXACT_CONTEXT, checked_date, checked_integer, decimal_of, float32, numeric_text
 
 _SAME_TYPE_SIGNATURES: Final = (
@@ -164,12 +165,22 @@ _DECIMAL: Final[dict[str, Callable[[Any, Any], decimal.Decimal]]] = {
 _INTERVAL: Final[dict[tuple[str, bool, bool], Callable[[Any, Any], Any]]] = {
     ("+", True, True): intervals.add,
     ("-", True, True): intervals.subtract,
-    ("+", False, True): intervals.add_to_timestamp,
-    ("+", True, False): lambda left, right: intervals.add_to_timestamp(right, left),
-    ("-", False, True): lambda left, right: intervals.add_to_timestamp(left, intervals.negate(right)),
     ("*", True, False): intervals.multiply,
     ("*", False, True): lambda left, right: intervals.multiply(right, left),
-    ("-", False, False): intervals.between,
+}
+#: The operators on a timestamp and an interval or two timestamps, by which of the operands are intervals.
+_TIMESTAMP: Final[dict[tuple[str, bool, bool], Callable[[TimeUnit, Any, Any], Any]]] = {
+    ("+", False, True): lambda unit, left, right: intervals.add_to_timestamp(left, right, unit),
+    ("+", True, False): lambda unit, left, right: intervals.add_to_timestamp(right, left, unit),
+    ("-", False, True): lambda unit, left, right: intervals.add_to_timestamp(left, intervals.negate(right), unit),
+    ("-", False, False): lambda unit, left, right: intervals.between(left, right, unit),
+}
+#: Timestamps are multiplied and divided as numbers of milliseconds, so that ``ts / 1000 * 1000`` means the same in
+#: both units.
+_MICROSECONDS: Final[dict[str, Callable[[int, int], int]]] = {
+    **_INTEGER,
+    "*": lambda left, right: left * right // MICROS.per_millisecond,
+    "/": lambda left, right: truncated_division(left, right) * MICROS.per_millisecond,
 }
 
 
@@ -179,7 +190,8 @@ def _arithmetic_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], C
     def make(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
         left, right = (argument.kind == TypeKind.INTERVAL for argument in arguments)
         if left or right or result.kind == TypeKind.INTERVAL:
-            return _INTERVAL[symbol, left, right]
+            key = symbol, left, right
+            return _INTERVAL.get(key) or functools.partial(_TIMESTAMP[key], arguments[left].unit)
         if result.kind == TypeKind.DATE:
             return _date_and_days_row(symbol, arguments)
         if result.kind == TypeKind.NUMERIC:
@@ -187,7 +199,7 @@ def _arithmetic_row(symbol: str) -> Callable[[tuple[DataType, ...], DataType], C
         if result.kind in FLOAT_KINDS:
             floating = _FLOAT[symbol]
             return floating if result.kind != TypeKind.REAL else lambda a, b: float32(floating(a, b))
-        exact, kind = _INTEGER[symbol], result.kind
+        exact, kind = (_MICROSECONDS if result.has_micros else _INTEGER)[symbol], result.kind
         return lambda a, b: checked_integer(exact(a, b), kind)
 
     return make

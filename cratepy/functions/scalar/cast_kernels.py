@@ -23,11 +23,13 @@ from cratepy.functions.kernel_utils import (
 )
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import DATE, DOUBLE, REAL, TEXT, DataType, TypeKind
+from cratepy.types.data_types import BIGINT, DATE, DOUBLE, REAL, TEXT, DataType, TypeKind
+from cratepy.types.scalar_casts import round_to_precision
 from cratepy.types.temporal import (
-    ARROW_TIMESTAMP,
-    MICROS_PER_TICK,
-    TICKS_PER_DAY,
+    MICROS,
+    MILLIS,
+    TimeUnit,
+    unit_of_arrow,
 )
 from cratepy.types.time_formatting import iso_timestamp_texts
 from cratepy.types.values import DATE_DAYS_MAX, INTEGER_RANGES
@@ -38,6 +40,8 @@ _LOCAL_TIME: Final = r"[0-9]{4}-[0-9]{2}-[0-9]{2}(?:[T ][0-9]{2}:[0-9]{2}:[0-9]{
 _ZONE: Final = r"(?:Z|[+-](?:0[0-9]|1[0-7])(?::[0-5][0-9])?)"
 #: Below this, doubles represent every integer, and the error of a product is far less than a thousandth.
 _SCALED_MAX: Final = 1e12
+#: Timestamps within this many microseconds of 1970 can be rounded without an overflow.
+_MICROS_MAX: Final = 2**62
 
 
 def find_cast_kernel(source: DataType, target: DataType, *, is_implicit: bool = False) -> Callable[[Any], Any] | None:
@@ -50,6 +54,10 @@ def find_cast_kernel(source: DataType, target: DataType, *, is_implicit: bool = 
         return partial(_check_string_lengths if is_implicit else _truncate_strings, length=target.length)
     if source.kind == TypeKind.TEXT:
         return _find_parsing_kernel(target)
+    if target.is_timestamp and (source.is_timestamp or source.is_integer or source == DATE):
+        return partial(_to_timestamps, target=target)
+    if source.has_micros and target in (BIGINT, DOUBLE):
+        return partial(_to_epoch_millis, target=target)
     if source.is_timestamp or source == DATE:
         return iso_timestamp_texts if target == TEXT else _to_dates if target == DATE else None
     if target.is_integer and (source.is_integer or source in (REAL, DOUBLE)):
@@ -82,7 +90,9 @@ def _find_parsing_kernel(target: DataType) -> Callable[[Any], Any] | None:
             else _compose(_make_parsing_kernel(_FLOAT, pa.float64()), _to_reals)
         )
     if target.is_timestamp or target == DATE:
-        times = partial(_parse_timestamps, keeps_zone=target.kind == TypeKind.TIMESTAMPTZ)
+        times = partial(_parse_timestamps, keeps_zone=target.kind == TypeKind.TIMESTAMPTZ, unit=target.unit)
+        if target.precision not in (None, MICROS.digits):
+            return _compose(times, partial(_to_timestamps, target=target))
         return _compose(times, _to_dates) if target == DATE else times
     return None
 
@@ -141,13 +151,31 @@ def _to_reals(doubles: pa.Array) -> PartialResult:
     return PartialResult(found, to_mask(pc.is_inf(found)))
 
 
+def _to_timestamps(array: pa.Array, target: DataType) -> PartialResult:
+    """Cast timestamps, dates or epoch milliseconds to a timestamp type, marking extreme values for fallback."""
+    unit = unit_of_arrow(array.type)
+    values = to_numbers(array.cast(MILLIS.arrow if pa.types.is_date(array.type) else pa.int64()))
+    limit = _MICROS_MAX // unit.micros
+    micros = round_to_precision(values * unit.micros, target.precision or MICROS.digits)
+    found = pa.array(micros // target.unit.micros, target.unit.arrow, mask=null_mask(array))
+    return PartialResult(found, (values < -limit) | (values > limit))
+
+
+def _to_epoch_millis(timestamps: pa.Array, target: DataType) -> PartialResult:
+    """Cast timestamps in microseconds to epoch milliseconds, which keep their fraction as doubles."""
+    values = to_numbers(timestamps)
+    millis = values // MICROS.per_millisecond if target == BIGINT else values / MICROS.per_millisecond
+    # NumPy rounds a large integer to a double before it divides, and Python only afterwards.
+    return PartialResult(pa.array(millis, mask=null_mask(timestamps)), (np.abs(values) > 2**53) & (target != BIGINT))
+
+
 def _to_dates(timestamps: pa.Array) -> PartialResult:
     """Cast timestamps to days, marking those out of range for fallback."""
-    days: np.ndarray = to_numbers(timestamps) // TICKS_PER_DAY
+    days: np.ndarray = to_numbers(timestamps) // unit_of_arrow(timestamps.type).per_day
     return PartialResult(pa.array(days.astype(np.int32), mask=null_mask(timestamps)), np.abs(days) > DATE_DAYS_MAX)
 
 
-def _parse_timestamps(texts: pa.Array, *, keeps_zone: bool) -> PartialResult | None:
+def _parse_timestamps(texts: pa.Array, *, keeps_zone: bool, unit: TimeUnit) -> PartialResult | None:
     """Parse ISO 8601 strings into timestamps, marking other formats for fallback. Return None if a date is invalid.
 
     Arrow cannot parse strings with and without a zone in one call, so they are handled separately.
@@ -166,9 +194,7 @@ def _parse_timestamps(texts: pa.Array, *, keeps_zone: bool) -> PartialResult | N
             found = pc.coalesce(zoned, pc.if_else(has_zone, None, usual).cast(pa.timestamp("us")))
     except pa.ArrowInvalid:
         return None  # A day or an hour that does not exist.
-    return PartialResult(
-        pa.array(to_numbers(found) // MICROS_PER_TICK, ARROW_TIMESTAMP, mask=null_mask(found)), is_left
-    )
+    return PartialResult(pa.array(to_numbers(found) // unit.micros, unit.arrow, mask=null_mask(found)), is_left)
 
 
 def _format_doubles(doubles: pa.Array) -> PartialResult:

@@ -21,23 +21,28 @@ from cratepy.functions.kernel_utils import (
     to_numbers,
     value_codes,
 )
-from cratepy.functions.signatures import ArrowMaker
+from cratepy.functions.signatures import ArrowMaker, RowMaker
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind
 from cratepy.types.temporal import (
-    ARROW_TIMESTAMP,
-    NANOS_PER_TICK,
+    DAYS_PER_MONTH,
+    MICROS,
     TICKS_PER_DAY,
     TICKS_PER_HOUR,
     TICKS_PER_MINUTE,
     TICKS_PER_SECOND,
+    TimeUnit,
+    unit_of_arrow,
 )
+from cratepy.types.values import checked_integer
 
-#: Above this, sums of milliseconds could overflow.
-_MS_MAX: Final = 2**60
+#: Above this, sums of ticks could overflow.
+_TICKS_MAX: Final = 2**60
 #: The difference of two timestamps within this range fits in the days of an interval.
-_DIFFERENCE_MS_MAX: Final = 2**56
+_DIFFERENCE_TICKS_MAX: Final = 2**56
+#: An interval of up to this many days has a length that fits in 64 bits of microseconds.
+_LENGTH_DAYS_MAX: Final = 10**8
 #: Arrow's MONTH_DAY_NANO.
 _INTERVAL: Final = np.dtype([("months", "<i4"), ("days", "<i4"), ("nanoseconds", "<i8")])
 #: Values within this span are indexed directly instead of hashed. Timestamps usually arrive nearly sorted.
@@ -56,14 +61,41 @@ SECOND_OF_DAY: Final[TimeField] = (TICKS_PER_SECOND, TICKS_PER_DAY)
 FRACTION: Final[TimeField] = (1, TICKS_PER_SECOND)
 
 
+def in_microseconds(compute: Callable[..., Any], *, takes_context: bool = False) -> RowMaker:
+    """Return a factory of row functions for ``compute``, whose timestamps and dates all count microseconds.
+
+    The row function converts the arguments from their own units, and the result to its unit, rounding down.
+    """
+
+    def make(types: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+        scaled = [
+            (index, one.unit.micros) for index, one in enumerate(types, takes_context) if one.kind in DATETIME_KINDS
+        ]
+        divisor = result.unit.micros if result.kind in DATETIME_KINDS else None
+
+        def row(*arguments: Any) -> Any:
+            values = list(arguments)
+            for index, factor in scaled:
+                if values[index] is not None:
+                    values[index] *= factor
+            found = compute(*values)
+            return found if divisor is None or found is None else checked_integer(found // divisor, result.kind)
+
+        return row
+
+    return make
+
+
 def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
     """Return a kernel factory for a function of one timestamp column, at argument index ``place``, and constants.
 
-    ``compute`` gets that column as a NumPy array of milliseconds, followed by the constants. It may return None to
-    leave the batch to the row function.
+    ``compute`` gets that column as a NumPy array of ticks, then their unit, and then the constants. It may return
+    None to leave the batch to the row function.
     """
 
     def make(types: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+        unit = types[place].unit
+
         def kernel(*arrays: Any) -> Any:
             times = arrays[place]
             others = [
@@ -71,8 +103,8 @@ def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
             ]
             if None in others or times.null_count == len(times):
                 return None
-            values = to_numbers(times.cast(ARROW_TIMESTAMP))
-            found = compute(values, *others) if values.min() > -_MS_MAX and values.max() < _MS_MAX else None
+            values = to_numbers(times.cast(unit.arrow))
+            found = compute(values, unit, *others) if values.min() > -_TICKS_MAX and values.max() < _TICKS_MAX else None
             if found is None:
                 return None
             found = pa.array(found) if isinstance(found, np.ndarray) else found
@@ -102,23 +134,23 @@ def _dictionary_encode(values: np.ndarray) -> tuple[list[int], np.ndarray]:
     return encoded.dictionary.to_pylist(), encoded.indices.to_numpy()
 
 
-def map_by_day(compute: Callable[[int], int], values: np.ndarray) -> np.ndarray:
+def map_by_day(compute: Callable[[int], int], values: np.ndarray, unit: TimeUnit) -> np.ndarray:
     """Return, for each timestamp, the result of ``compute`` for the midnight that starts its day.
 
     ``compute`` is called once per day, possibly also for days in between that do not occur in ``values``.
     """
-    days, places = _dictionary_encode(values // TICKS_PER_DAY)
-    return np.array([compute(day * TICKS_PER_DAY) for day in days])[places]
+    days, places = _dictionary_encode(values // unit.per_day)
+    return np.array([compute(day * unit.per_day) for day in days])[places]
 
 
-def shift_timestamps(values: np.ndarray, shift: Callable[[int], int]) -> np.ndarray:
+def shift_timestamps(values: np.ndarray, shift: Callable[[int], int], unit: TimeUnit) -> np.ndarray:
     """Apply the time zone conversion ``shift`` to an array of timestamps.
 
     The offset is computed once per day, and once per row only on days when the clocks change.
     """
-    offsets = map_by_day(lambda start: shift(start) - start, values)
+    offsets = map_by_day(lambda start: shift(start) - start, values, unit)
     changing = np.flatnonzero(
-        offsets != map_by_day(lambda start: shift(start + TICKS_PER_DAY) - start - TICKS_PER_DAY, values)
+        offsets != map_by_day(lambda start: shift(start + unit.per_day) - start - unit.per_day, values, unit)
     )
     found = values + offsets
     found[changing] = list(map(shift, values[changing].tolist()))
@@ -134,6 +166,7 @@ def _take_as_views(texts: Any, places: np.ndarray) -> Any:
 
 def format_timestamps(
     values: np.ndarray,
+    unit: TimeUnit,
     pattern: str,
     part: re.Pattern[str],
     digits: Callable[[re.Match[str]], TimeField],
@@ -142,42 +175,57 @@ def format_timestamps(
     """Format an array of timestamps by a pattern. Return None if the pattern is too long or has no elements.
 
     ``part`` finds the pattern's elements. ``digits`` gives the time unit that an element shows and the period after
-    which it repeats, if any. ``write`` formats one element for one timestamp.
+    which it repeats, if any. ``write`` formats one element for one timestamp in microseconds.
     """
     if len(pattern) > _PATTERN_CHARS_MAX or not 0 < len(parts := list(part.finditer(pattern))) <= _PATTERN_PARTS_MAX:
         return None
-    finest = min(digits(found)[0] for found in parts)
+    finest = min(_field_ticks(digits(found), unit)[0] for found in parts)
     moments, of_rows = _dictionary_encode(values // finest) if finest > 1 else (None, None)
     values = values if moments is None else np.array(moments) * finest
     texts, end = [], 0
     for found in parts:
-        unit, above = digits(found)
-        shown, places = _dictionary_encode((values % above if above else values) // unit)
-        texts.append(
-            pa.array([pattern[end : found.start()] + write(found[0], one * unit) for one in shown]).take(places)
-        )
+        step, above = _field_ticks(digits(found), unit)
+        shown, places = _dictionary_encode((values % above if above else values) // step)
+        before = pattern[end : found.start()]
+        texts.append(pa.array([before + write(found[0], one * step * unit.micros) for one in shown]).take(places))
         end = found.end()
     joined = pc.binary_join_element_wise(*texts, pattern[end:], "")
     return joined if of_rows is None else _take_as_views(joined, of_rows)
 
 
+def _field_ticks(field: TimeField, unit: TimeUnit) -> TimeField:
+    """Convert a field from milliseconds to ticks of ``unit``. The fraction of a second shows single ticks."""
+    return 1 if field == FRACTION else field[0] * unit.per_millisecond, field[1] * unit.per_millisecond
+
+
 def subtract_timestamps(left: Any, right: Any) -> PartialResult:
     """Subtract two arrays of timestamps into intervals of days and time. Extreme timestamps are marked for fallback."""
-    first, second = to_numbers(left), to_numbers(right)
-    is_far = (np.minimum(first, second) < -_DIFFERENCE_MS_MAX) | (np.maximum(first, second) > _DIFFERENCE_MS_MAX)
-    rest = np.fmod(between := np.where(is_far, 0, first - second), TICKS_PER_DAY)
+    first, second, unit = to_numbers(left), to_numbers(right), unit_of_arrow(left.type)
+    is_far = (np.minimum(first, second) < -_DIFFERENCE_TICKS_MAX) | (np.maximum(first, second) > _DIFFERENCE_TICKS_MAX)
+    rest = np.fmod(between := np.where(is_far, 0, first - second), unit.per_day)
     parts: np.ndarray = np.zeros(len(left), _INTERVAL)
-    parts["days"], parts["nanoseconds"] = (between - rest) // TICKS_PER_DAY, rest * NANOS_PER_TICK
+    parts["days"], parts["nanoseconds"] = (between - rest) // unit.per_day, rest * (1000 * unit.micros)
     nulls = null_mask(left, right)
     validity = None if nulls is None else pa.array(~nulls).buffers()[1]
     buffers = [validity, pa.py_buffer(parts.view(np.uint8))]
     return PartialResult(pa.Array.from_buffers(pa.month_day_nano_interval(), len(left), buffers), is_far)
 
 
+def _interval_fields(intervals: Any) -> np.ndarray:
+    """Return an Arrow array of intervals as a NumPy array with the fields months, days and nanoseconds."""
+    return np.frombuffer(intervals.buffers()[1], _INTERVAL, len(intervals), intervals.offset * _INTERVAL.itemsize)
+
+
 def interval_seconds(intervals: Any) -> PartialResult:
     """Return the length of each interval in seconds. Intervals with months are marked for fallback."""
-    parts = np.frombuffer(intervals.buffers()[1], _INTERVAL, len(intervals), intervals.offset * _INTERVAL.itemsize)
-    lengths = (
-        parts["days"] * (TICKS_PER_DAY / TICKS_PER_SECOND) + parts["nanoseconds"] // NANOS_PER_TICK / TICKS_PER_SECOND
-    )
+    parts = _interval_fields(intervals)
+    lengths = parts["days"] * 86_400.0 + parts["nanoseconds"] // 1000 / MICROS.per_second
     return PartialResult(pa.array(lengths, mask=null_mask(intervals)), parts["months"] != 0)
+
+
+def interval_lengths(intervals: Any) -> PartialResult:
+    """Return the length of each interval in microseconds. Extremely long intervals are marked for fallback."""
+    parts = _interval_fields(intervals)
+    days = parts["months"].astype(np.int64) * DAYS_PER_MONTH + parts["days"]
+    lengths = days * MICROS.per_day + parts["nanoseconds"] // 1000
+    return PartialResult(pa.array(lengths, mask=null_mask(intervals)), np.abs(days) > _LENGTH_DAYS_MAX)

@@ -1,8 +1,9 @@
 """Implements the date and time functions: extract, date_trunc, date_bin, time zones, age and the current time.
 
-``extract(field from x)`` is a call of ``extract_<field>``. Timestamps are milliseconds since 1970 in UTC. All functions
-that mean "now" read the statement's start time from the context. They follow CrateDB's scalar.timestamp and
-scalar.DateTruncFunction: weeks are ISO weeks that start on Monday, and the days of the week are 1 to 7.
+``extract(field from x)`` is a call of ``extract_<field>``. The row functions compute in microseconds, and the kernels in
+the unit of their argument. All functions that mean "now" read the statement's start time from the context. They
+follow CrateDB's scalar.timestamp and scalar.DateTruncFunction: weeks are ISO weeks that start on Monday, and the days
+of the week are 1 to 7.
 """
 
 from __future__ import annotations
@@ -17,27 +18,32 @@ from typing import Any, Final
 import numpy as np
 
 from cratepy.errors import SQLParseError
-from cratepy.functions.scalar.datetime_kernels import interval_seconds, map_by_day, shift_timestamps, time_kernel
+from cratepy.functions.scalar.datetime_kernels import (
+    in_microseconds,
+    interval_lengths,
+    interval_seconds,
+    map_by_day,
+    shift_timestamps,
+    time_kernel,
+)
 from cratepy.functions.scalar.numeric_kernels import truncate_timestamps
-from cratepy.functions.signatures import Declaration, Volatility, signatures
+from cratepy.functions.signatures import Declaration, Signature, Volatility, signatures
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types import intervals
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import INTERVAL, LONG_INTEGER, TIMESTAMPTZ, DataType, TypeKind, innermost
 from cratepy.types.scalar_casts import ticks_of_float
 from cratepy.types.temporal import (
+    MICROS,
     MICROS_PER_TICK,
+    MILLIS,
     TICKS_PER_DAY,
-    TICKS_PER_HOUR,
     TICKS_PER_MILLISECOND,
-    TICKS_PER_MINUTE,
-    TICKS_PER_SECOND,
     YEAR_1,
     YEAR_10000,
+    TimeUnit,
     civil_from_days,
     days_from_civil,
-    interval_length,
 )
-from cratepy.types.values import checked_integer
 
 _EPOCH_WEEKDAY: Final = 3  # 1970-01-01 was a Thursday; Monday is 0.
 _YEAR_S: Final = 31_557_600  # PostgreSQL's 365.25 days.
@@ -56,18 +62,18 @@ def _date_field(compute: Callable[[int, int, int, int], int]) -> Callable[[int],
     """Return a function that extracts a field from a timestamp by calling ``compute(year, month, day, epoch_day)``."""
 
     def extract(timestamp: int) -> int:
-        days = timestamp // TICKS_PER_DAY
+        days = timestamp // MICROS.per_day
         return compute(*civil_from_days(days), days)
 
     return extract
 
 
-def _time_field(unit_ticks: int, modulus: int) -> Callable[[int], int]:
+def _time_field(unit_micros: int, modulus: int) -> Callable[[int], int]:
     """Return a function that extracts a time-of-day field from a timestamp.
 
-    The field counts units of ``unit_ticks`` milliseconds and wraps around at ``modulus``.
+    The field counts units of ``unit_micros`` microseconds and wraps around at ``modulus``.
     """
-    return lambda timestamp: timestamp % TICKS_PER_DAY // unit_ticks % modulus
+    return lambda timestamp: timestamp % MICROS.per_day // unit_micros % modulus
 
 
 _FROM_TIMESTAMP: Final[dict[str, Callable[[int], int]]] = {
@@ -79,9 +85,9 @@ _FROM_TIMESTAMP: Final[dict[str, Callable[[int], int]]] = {
     "day": _date_field(lambda _y, _m, day, _n: day),
     "day_of_week": _date_field(lambda _y, _m, _d, number: (number + _EPOCH_WEEKDAY) % 7 + 1),
     "day_of_year": _date_field(lambda year, _m, _d, number: number - days_from_civil(year, 1, 1) + 1),
-    "hour": _time_field(TICKS_PER_HOUR, 24),
-    "minute": _time_field(TICKS_PER_MINUTE, 60),
-    "second": _time_field(TICKS_PER_SECOND, 60),
+    "hour": _time_field(MICROS.per_hour, 24),
+    "minute": _time_field(MICROS.per_minute, 60),
+    "second": _time_field(MICROS.per_second, 60),
 }
 
 
@@ -96,14 +102,14 @@ def _signed_component(value: int, by: int, modulus: int) -> int:
     return -magnitude if value < 0 else magnitude
 
 
-_FROM_INTERVAL: Final[dict[str, Callable[[list[int]], int]]] = {
+_FROM_INTERVAL: Final[dict[str, Callable[[tuple[int, int, int]], int]]] = {
     "year": lambda value: _divide_truncating(value[0], 12),
     "quarter": lambda value: _signed_component(value[0], 1, 12) // 3,
     "month": lambda value: _signed_component(value[0], 1, 12),
     "day": lambda value: value[1],
-    "hour": lambda value: _divide_truncating(value[2], TICKS_PER_HOUR),
-    "minute": lambda value: _signed_component(value[2], TICKS_PER_MINUTE, 60),
-    "second": lambda value: _signed_component(value[2], TICKS_PER_SECOND, 60),
+    "hour": lambda value: _divide_truncating(value[2], MICROS.per_hour),
+    "minute": lambda value: _signed_component(value[2], MICROS.per_minute, 60),
+    "second": lambda value: _signed_component(value[2], MICROS.per_second, 60),
 }
 #: The fields for which the engine's date_part gives the same result, with their names there.
 _NATIVE_PARTS: Final = {
@@ -126,9 +132,16 @@ _ALIASES: Final = {
 
 def _extract_row(field: str) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
     """Return a factory of the row function that extracts ``field`` from a timestamp or an interval."""
-    return lambda arguments, _result: (
-        _FROM_INTERVAL[field] if arguments[0].kind == TypeKind.INTERVAL else _FROM_TIMESTAMP[field]
+    return lambda arguments, result: (
+        (lambda value: _FROM_INTERVAL[field](intervals.unpack(value)))
+        if arguments[0].kind == TypeKind.INTERVAL
+        else in_microseconds(_FROM_TIMESTAMP[field])(arguments, result)
     )
+
+
+def _extract_by_day(field: str, values: Any, unit: TimeUnit) -> Any:
+    """Extract a field that depends only on the day from a NumPy array of timestamps."""
+    return map_by_day(lambda day: _FROM_TIMESTAMP[field](day * unit.micros), values, unit)
 
 
 def _extract_sql(field: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
@@ -153,16 +166,17 @@ def _epoch_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[.
             _divide_truncating(value[0], 12) * _YEAR_S
             + _signed_component(value[0], 1, 12) * _MONTH_S
             + value[1] * 86_400
-            + value[2] / TICKS_PER_SECOND
+            + intervals.unpack(value)[2] / MICROS.per_second
         )
-    return lambda timestamp: timestamp / TICKS_PER_SECOND
+    per_second = arguments[0].unit.per_second
+    return lambda timestamp: timestamp / per_second
 
 
 def _epoch_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
     """Return the Arrow kernel that gives a timestamp's seconds since 1970, or an interval's seconds."""
     if arguments[0].kind == TypeKind.INTERVAL:
         return interval_seconds
-    return time_kernel(lambda values: values / TICKS_PER_SECOND, 0)(arguments, result)
+    return time_kernel(lambda values, unit: values / unit.per_second, 0)(arguments, result)
 
 
 # --- truncating ------------------------------------------------------------------------------------------------------
@@ -171,22 +185,27 @@ def _epoch_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[
 def _start_of_month(days: int, months: int) -> int:
     """Return the timestamp at which the period of ``months`` months that contains this epoch day starts."""
     year, month, _ = civil_from_days(days)
-    return days_from_civil(year, (month - 1) // months * months + 1, 1) * TICKS_PER_DAY
+    return days_from_civil(year, (month - 1) // months * months + 1, 1) * MICROS.per_day
 
 
 _TRUNCATE: Final[dict[str, Callable[[int], int]]] = {
-    "second": lambda value: value - value % TICKS_PER_SECOND,
-    "minute": lambda value: value - value % TICKS_PER_MINUTE,
-    "hour": lambda value: value - value % TICKS_PER_HOUR,
-    "day": lambda value: value - value % TICKS_PER_DAY,
-    "week": lambda value: (value // TICKS_PER_DAY - (value // TICKS_PER_DAY + _EPOCH_WEEKDAY) % 7) * TICKS_PER_DAY,
-    "month": lambda value: _start_of_month(value // TICKS_PER_DAY, 1),
-    "quarter": lambda value: _start_of_month(value // TICKS_PER_DAY, 3),
-    "year": lambda value: _start_of_month(value // TICKS_PER_DAY, 12),
+    "second": lambda value: value - value % MICROS.per_second,
+    "minute": lambda value: value - value % MICROS.per_minute,
+    "hour": lambda value: value - value % MICROS.per_hour,
+    "day": lambda value: value - value % MICROS.per_day,
+    "week": lambda value: (value // MICROS.per_day - (value // MICROS.per_day + _EPOCH_WEEKDAY) % 7) * MICROS.per_day,
+    "month": lambda value: _start_of_month(value // MICROS.per_day, 1),
+    "quarter": lambda value: _start_of_month(value // MICROS.per_day, 3),
+    "year": lambda value: _start_of_month(value // MICROS.per_day, 12),
 }
 
 
-_SUB_DAY_UNITS: Final = frozenset({"second", "minute", "hour"})
+#: The length in microseconds of the units that are shorter than a day.
+_SUB_DAY_UNITS: Final = {
+    "second": MICROS.per_second,
+    "minute": MICROS.per_minute,
+    "hour": MICROS.per_hour,
+}
 
 
 def _date_trunc(unit: str, *arguments: Any) -> int:
@@ -198,13 +217,23 @@ def _date_trunc(unit: str, *arguments: Any) -> int:
     if len(arguments) == 1:
         return truncate(timestamp)
     zone = time_zone(arguments[0], "invalid time zone value '{}'")
-    start = truncate(to_local(timestamp, zone))
-    first = from_local(start, zone)
+    start = truncate(to_local(timestamp, zone, MICROS))
+    first = from_local(start, zone, MICROS)
     if unit.lower() not in _SUB_DAY_UNITS:
         return first
     # When clocks go back an hour occurs twice. Use the occurrence that contains the timestamp.
-    second = from_local(start, zone, is_second=True)
+    second = from_local(start, zone, MICROS, is_second=True)
     return second if first < second <= timestamp else first
+
+
+def _date_trunc_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+    """Return the row function of ``date_trunc``, for which a bigint is a timestamp in milliseconds."""
+    return in_microseconds(_date_trunc)(as_time_arguments(arguments), result)
+
+
+def as_time_arguments(arguments: tuple[DataType, ...]) -> tuple[DataType, ...]:
+    """Return the argument types of a function that takes a bigint for a time, with a timestamp in its place."""
+    return tuple(TIMESTAMPTZ if one.kind == TypeKind.BIGINT else one for one in arguments)
 
 
 def _date_trunc_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
@@ -212,43 +241,39 @@ def _date_trunc_arrow(arguments: tuple[DataType, ...], result: DataType) -> Call
     return truncate_timestamps if len(arguments) == 2 else time_kernel(_truncate_in_zone, -1)(arguments, result)
 
 
-def _truncate_in_zone(values: Any, unit: str, name: str) -> Any:
+def _truncate_in_zone(values: Any, tick: TimeUnit, unit: str, name: str) -> Any:
     """Apply date_trunc in the time zone ``name`` to a NumPy array of timestamps. Return None for an unknown unit."""
-    truncate: Any = _TRUNCATE.get(unit.lower())
+    truncate = _TRUNCATE.get(unit.lower())
     if truncate is None:
         return None
     zone = time_zone(name, "invalid time zone value '{}'")
-    local, back = (
-        shift_timestamps(values, functools.partial(to_local, zone=zone)),
-        functools.partial(from_local, zone=zone),
-    )
+    local = shift_timestamps(values, functools.partial(to_local, zone=zone, unit=tick), tick)
+    back = functools.partial(from_local, zone=zone, unit=tick)
     if unit.lower() not in _SUB_DAY_UNITS:
-        return map_by_day(lambda day: back(truncate(day)), local)
-    first, second = (
-        shift_timestamps(truncate(local), back),
-        shift_timestamps(truncate(local), functools.partial(back, is_second=True)),
-    )
+        return map_by_day(lambda day: back(truncate(day * tick.micros) // tick.micros), local, tick)
+    starts = local - local % (_SUB_DAY_UNITS[unit.lower()] // tick.micros)
+    first = shift_timestamps(starts, back, tick)
+    second = shift_timestamps(starts, functools.partial(back, is_second=True), tick)
     return np.where((first < second) & (second <= values), second, first)
 
 
-def _date_bins(values: Any, step: list[int], origin: int) -> Any:
+def _date_bins(values: Any, unit: TimeUnit, step: list[int], origin: int) -> Any:
     """Apply date_bin to a NumPy array of timestamps, or return None to leave them to the row function.
 
-    That happens if the interval ``step`` has months, is zero or is extremely long.
+    That happens if the interval ``step`` has months, is zero, is extremely long or is not a whole number of ticks.
     """
-    width = abs(step[1] * TICKS_PER_DAY + step[2])
-    return None if step[0] or not 0 < width < 2**60 else values - (values - origin % width) % width
+    width, rest = divmod(abs(intervals.length_micros(step)), unit.micros)
+    return None if step[0] or rest or not 0 < width < 2**60 else values - (values - origin % width) % width
 
 
 def _date_bin(step: list[int], timestamp: int, origin: int) -> int:
     """Return the start of the bin that contains the timestamp, for bins of ``step`` aligned to ``origin``."""
-    months, days, ticks = step
-    if months:
+    if step[0]:
         raise SQLParseError("Cannot use intervals containing months or years")
-    width = abs(days * TICKS_PER_DAY + ticks)
+    width = abs(intervals.length_micros(step))
     if width == 0:
         raise SQLParseError("Interval cannot be zero")
-    return checked_integer(origin + (timestamp - origin) // width * width, TypeKind.BIGINT)
+    return origin + (timestamp - origin) // width * width
 
 
 # --- time zones ------------------------------------------------------------------------------------------------------
@@ -286,26 +311,26 @@ _FIRST_ZONED: Final = YEAR_1 + TICKS_PER_DAY
 _LAST_ZONED: Final = YEAR_10000 - 1 - TICKS_PER_DAY
 
 
-def to_local(timestamp: int, zone: datetime.tzinfo) -> int:
-    """Convert a UTC timestamp to the zone's wall-clock time, also in epoch milliseconds."""
-    near = min(max(timestamp, _FIRST_ZONED), _LAST_ZONED)
+def to_local(timestamp: int, zone: datetime.tzinfo, unit: TimeUnit = MILLIS) -> int:
+    """Convert a UTC timestamp to the zone's wall-clock time, also in ticks since 1970."""
+    near = min(max(timestamp // unit.per_millisecond, _FIRST_ZONED), _LAST_ZONED)
     moment = (_EPOCH + datetime.timedelta(milliseconds=near)).replace(tzinfo=datetime.UTC)
     offset = moment.astimezone(zone).utcoffset()
     assert offset is not None
-    return timestamp + offset // datetime.timedelta(milliseconds=1)
+    return timestamp + offset // datetime.timedelta(microseconds=unit.micros)
 
 
-def from_local(local: int, zone: datetime.tzinfo, *, is_second: bool = False) -> int:
+def from_local(local: int, zone: datetime.tzinfo, unit: TimeUnit = MILLIS, *, is_second: bool = False) -> int:
     """Convert a wall-clock time in the zone to a UTC timestamp.
 
     A time in a daylight-saving gap uses the offset before the gap. For a time that occurs twice, ``is_second`` selects
     the later occurrence.
     """
-    near = min(max(local, _FIRST_ZONED), _LAST_ZONED)
+    near = min(max(local // unit.per_millisecond, _FIRST_ZONED), _LAST_ZONED)
     moment = (_EPOCH + datetime.timedelta(milliseconds=near)).replace(tzinfo=zone, fold=int(is_second))
     offset = moment.utcoffset()
     assert offset is not None
-    return local - offset // datetime.timedelta(milliseconds=1)
+    return local - offset // datetime.timedelta(microseconds=unit.micros)
 
 
 def offset_change_ms(name: str, timestamp: int) -> int:
@@ -319,29 +344,30 @@ def offset_change_ms(name: str, timestamp: int) -> int:
     return max(offsets) - min(offsets)
 
 
-def _time_of_float(number: Any) -> Any:
+def _time_of_float(unit: TimeUnit, number: Any) -> Any:
     """Convert a float, or each float of an array, to the timestamp that it means in a comparison with a time.
 
     Values beyond the bigint range are clamped, and NaN becomes the greatest timestamp.
     """
     if isinstance(number, list):
-        return [None if item is None else _time_of_float(item) for item in number]
+        return [None if item is None else _time_of_float(unit, item) for item in number]
     # NaN is greater than every number.
-    return ticks_of_float(max(-(2.0**63), number)) if number < 2**63 else 2**63 - 1
+    ticks = ticks_of_float(max(-(2.0**63), number), unit) if number < 2**63 else 2**63
+    return min(max(ticks, -(2**63)), 2**63 - 1)
 
 
 def _timezone_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[str, int], int]:
     """Return the row function of ``timezone``: to local time for a timestamptz, otherwise from local time."""
-    message = 'time zone "{}" not recognized'
+    message, unit = 'time zone "{}" not recognized', arguments[1].unit
     if arguments[1].kind == TypeKind.TIMESTAMPTZ:
-        return lambda zone, timestamp: to_local(timestamp, time_zone(zone, message))
-    return lambda zone, timestamp: from_local(timestamp, time_zone(zone, message))
+        return lambda zone, timestamp: to_local(timestamp, time_zone(zone, message), unit)
+    return lambda zone, timestamp: from_local(timestamp, time_zone(zone, message), unit)
 
 
 def _timezone_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
     """Return the Arrow kernel of ``timezone``, which shifts timestamps to or from local time."""
     row = _timezone_row(arguments, result)
-    return time_kernel(lambda values, zone: shift_timestamps(values, functools.partial(row, zone)), 1)(
+    return time_kernel(lambda values, unit, zone: shift_timestamps(values, functools.partial(row, zone), unit), 1)(
         arguments, result
     )
 
@@ -372,9 +398,8 @@ def _current_time(context: Any, precision: int | None = None) -> list[int]:
 def _age(context: Any, left: int, right: int | None = None) -> list[int]:
     """Return the interval ``left - right``, or from ``left`` to today's midnight in UTC if ``right`` is None."""
     if right is None:
-        today = context.now_ms * TICKS_PER_MILLISECOND // TICKS_PER_DAY * TICKS_PER_DAY
-        return intervals.age(today, left)
-    return intervals.age(left, right)
+        left, right = context.now_ms // TICKS_PER_DAY * MICROS.per_day, left
+    return intervals.age(left, right, MICROS)
 
 
 _COMMON_UNITS: Final = frozenset({"second", "minute", "hour", "day", "week", "month", "quarter", "year"})
@@ -396,7 +421,7 @@ def _declare_extract(field: str) -> Declaration:
         signatures=signatures(*_TIMESTAMP_FIELDS, *interval),
         row_of=_extract_row(field),
         sql=_extract_sql(field),
-        arrow=None if field in _NATIVE_PARTS else time_kernel(functools.partial(map_by_day, _FROM_TIMESTAMP[field]), 0),
+        arrow=None if field in _NATIVE_PARTS else time_kernel(functools.partial(_extract_by_day, field), 0),
         can_raise=field not in _FIELDS_THAT_NEVER_RAISE,
         monotonic_argument=0 if field == "year" else None,
     )
@@ -420,12 +445,12 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_time_of_float",
         signatures=signatures("double -> timestamptz", "double[] -> timestamptz[]"),
-        row=_time_of_float,
+        row_of=lambda _arguments, result: functools.partial(_time_of_float, innermost(result).unit),
     ),
     Declaration(
         name="date_trunc",
         signatures=signatures(*_DATE_TRUNC_SIGNATURES),
-        row=_date_trunc,
+        row_of=_date_trunc_row,
         arrow=_date_trunc_arrow,
         can_raise=_date_trunc_can_raise,
         monotonic_argument=-1,
@@ -435,7 +460,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures(
             "interval,timestamptz,timestamptz -> timestamptz", "interval,timestamp,timestamp -> timestamp"
         ),
-        row=_date_bin,
+        row_of=in_microseconds(_date_bin),
         arrow=time_kernel(_date_bins, 1),
         monotonic_argument=1,
     ),
@@ -478,14 +503,22 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         volatility=Volatility.STABLE,
     ),
     Declaration(
+        name="_interval_order",
+        signatures=(Signature((INTERVAL,), LONG_INTEGER),),
+        row=lambda interval: str(intervals.length_micros(interval)),
+        arrow=lambda _arguments, _result: interval_lengths,
+        can_raise=False,
+    ),
+    # Only the plans of earlier versions call this.
+    Declaration(
         name="_interval_length",
         signatures=signatures("interval -> bigint"),
-        row=interval_length,
+        row=lambda interval: intervals.length_micros(interval) // MILLIS.micros,
     ),
     Declaration(
         name="age",
         signatures=signatures("timestamp,timestamp -> interval", "timestamp -> interval"),
-        row=_age,
+        row_of=in_microseconds(_age, takes_context=True),
         takes_context=True,
         volatility=Volatility.STABLE,
     ),

@@ -11,11 +11,11 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.types.arrow import TEXT_KINDS, arrow_type, decimal_name
-from cratepy.types.cast_rules import common_type
+from cratepy.types.cast_rules import common_type, keeps_ticks
 from cratepy.types.data_types import DataType, TypeKind, decimal_digits
 from cratepy.types.temporal import (
-    ARROW_TIMESTAMP,
-    ENGINE_TIMESTAMP,
+    MICROS,
+    MILLIS,
 )
 
 _INTEGER_RANK: Final = {TypeKind.BYTE: 0, TypeKind.SMALLINT: 1, TypeKind.INTEGER: 2, TypeKind.BIGINT: 3}
@@ -30,7 +30,7 @@ _NAMES: Final[dict[Any, str]] = {
     pa.float64(): "Float64",
     pa.string_view(): "Utf8View",
     pa.date32(): "Date32",
-    ARROW_TIMESTAMP: ENGINE_TIMESTAMP,
+    **{unit.arrow: unit.engine_name for unit in (MILLIS, MICROS)},
     pa.month_day_nano_interval(): "Interval(MonthDayNano)",
 }
 _INTEGER_DIGITS: Final = 20
@@ -101,18 +101,20 @@ def _from_integer(sql: str, source: DataType, target: DataType) -> str | None:
         return arrow_cast(sql, target)
     if kind == TypeKind.BOOLEAN:
         return f"({sql} > 0)"
-    if target.is_timestamp:
-        return f"arrow_cast(CAST({sql} AS BIGINT), '{ENGINE_TIMESTAMP}')"
+    if target.is_timestamp and not target.has_micros:
+        return arrow_cast(f"CAST({sql} AS BIGINT)", target)
     return None
 
 
 def _from_time(sql: str, source: DataType, target: DataType) -> str | None:
     """Return engine SQL that casts a timestamp or date expression, or None if the cast needs a kernel."""
-    if source.is_timestamp and target.is_timestamp:
+    if keeps_ticks(source, target):
         return sql
+    if source.has_micros or target.has_micros:
+        return None  # The engine's casts round toward 1970, and do not report an overflow as ours do.
     if source.kind == TypeKind.DATE and target.is_timestamp:
-        return f"arrow_cast({sql}, '{ENGINE_TIMESTAMP}')"
-    milliseconds = f"arrow_cast(arrow_cast({sql}, '{ENGINE_TIMESTAMP}'), 'Int64')"
+        return arrow_cast(sql, target)
+    milliseconds = f"arrow_cast(arrow_cast({sql}, '{MILLIS.engine_name}'), 'Int64')"
     if target.kind in (TypeKind.BIGINT, TypeKind.DOUBLE):
         return arrow_cast(milliseconds, target)
     return None

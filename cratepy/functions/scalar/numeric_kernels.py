@@ -19,12 +19,12 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import DOUBLE, DataType, TypeKind
 from cratepy.types.temporal import (
-    ARROW_TIMESTAMP,
-    ARROW_UNIT,
     TICKS_PER_DAY,
     TICKS_PER_HOUR,
     TICKS_PER_MINUTE,
     TICKS_PER_SECOND,
+    TimeUnit,
+    unit_of_arrow,
 )
 from cratepy.types.values import INTEGER_RANGES, overflow_message
 
@@ -52,7 +52,7 @@ def checked_arithmetic(symbol: str) -> Callable[[tuple[DataType, ...], DataType]
         kernel = getattr(pc, name)
         if result.is_integer:
             return lambda *arrays: _call_checked(kernel, arrays, result.kind)
-        if result.is_timestamp:
+        if result.is_timestamp and not (result.has_micros and symbol == "*"):
             return lambda *arrays: _call_checked(kernel, [_as_integer(a) for a in arrays], result.kind).cast(
                 arrow_type(result)
             )
@@ -123,34 +123,34 @@ def truncate_timestamps(units: Any, timestamps: Any) -> Any | None:
     if unit is None or (unit.lower() not in _FIXED_UNITS and unit.lower() not in _MONTHS):
         return None
     unit = unit.lower()
-    values = to_numbers(timestamps.cast(ARROW_TIMESTAMP))
+    tick = unit_of_arrow(timestamps.type)
+    values = to_numbers(timestamps.cast(tick.arrow))
     if len(values) and not (values.min() > -_TRUNCATED_MAX and values.max() < _TRUNCATED_MAX):
         return None
     if unit in _FIXED_UNITS:
-        width, origin = _FIXED_UNITS[unit]
+        width, origin = (millis * tick.per_millisecond for millis in _FIXED_UNITS[unit])
         found = values - (values - origin) % width
     else:
-        found = _month_starts(values, _MONTHS[unit])
-    return pa.array(found, mask=null_mask(timestamps)).cast(ARROW_TIMESTAMP)
+        found = _month_starts(values // tick.per_day, _MONTHS[unit], tick)
+    return pa.array(found, mask=null_mask(timestamps)).cast(tick.arrow)
 
 
-def _month_starts(values: Any, step: int) -> Any:
-    """Truncate epoch milliseconds to the start of their period of ``step`` months.
+def _month_starts(days: Any, step: int, unit: TimeUnit) -> Any:
+    """Return, for each epoch day, the timestamp at which its period of ``step`` months starts.
 
     If there are fewer days in the range than rows, the calendar is consulted once per day: 12 ns per row instead of
     150.
     """
-    days = values // TICKS_PER_DAY
     first, last = int(days.min()), int(days.max())
-    if last - first < len(values):
-        return _month_starts_of_days(np.arange(first, last + 1), step)[days - first]
-    return _month_starts_of_days(days, step)
+    if last - first < len(days):
+        return _month_starts_of_days(np.arange(first, last + 1), step, unit)[days - first]
+    return _month_starts_of_days(days, step, unit)
 
 
-def _month_starts_of_days(days: Any, step: int) -> Any:
-    """Return, for each epoch day, the start of its period of ``step`` months in epoch milliseconds."""
+def _month_starts_of_days(days: Any, step: int, unit: TimeUnit) -> Any:
+    """Look up in the calendar, for each epoch day, the timestamp at which its period of ``step`` months starts."""
     months = days.astype("datetime64[D]").astype("datetime64[M]").astype(np.int64)
-    return (months - months % step).astype("datetime64[M]").astype(f"datetime64[{ARROW_UNIT}]").astype(np.int64)
+    return (months - months % step).astype("datetime64[M]").astype(f"datetime64[{unit.arrow.unit}]").astype(np.int64)
 
 
 def double_kernel(compute: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
