@@ -26,6 +26,7 @@ from cratepy.model.plan.expressions import (
     Window,
 )
 from cratepy.model.plan.walk import child_expressions
+from cratepy.types.cast_rules import keeps_ticks
 from cratepy.types.data_types import (
     CONSTRUCTED_KINDS,
     FLOAT_KINDS,
@@ -107,5 +108,5 @@ def _is_total_cast(source: DataType, target: DataType) -> bool:
     if source.kind == TypeKind.NUMERIC:
         return target.kind == TypeKind.NUMERIC and target.precision is None
     if source.kind in (TypeKind.DATE, TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP):
-        return target.is_timestamp
+        return target.is_timestamp and (not target.has_micros or keeps_ticks(source, target))
     return source.kind == TypeKind.REAL and target.kind == TypeKind.DOUBLE

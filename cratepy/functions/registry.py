@@ -40,7 +40,7 @@ from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Sign
 from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.types.cast_rules import can_cast
-from cratepy.types.data_types import DataType, TypeKind, array_of
+from cratepy.types.data_types import DOUBLE, DataType, TypeKind, array_of
 from cratepy.types.numeric_bounds import bounded_result
 
 __all__ = [
@@ -105,6 +105,8 @@ def _index_by_name(declarations: Iterable[Declaration]) -> dict[str, Declaration
 
 _SCALARS: Final = _index_by_name(SCALARS)
 _AGGREGATES: Final = _index_by_name(aggregates.DECLARATIONS)
+#: The aggregates that take a timestamp as a number of milliseconds. One with microseconds is cast to that number.
+_MEASURE_MILLISECONDS: Final = frozenset({"avg", "stddev_samp", "stddev_pop", "variance", "var_samp", "geometric_mean"})
 _WINDOWS: Final = _index_by_name(windows.DECLARATIONS)
 _TABLES: Final = {
     name: t
@@ -236,6 +238,8 @@ def resolve_aggregate(
     if declaration is None:
         raise _unknown_function_error(name, argument_types, shown)
     binding = _bind_or_raise(declaration.name, declaration.signatures, tuple(argument_types), shown)
+    if declaration.name in _MEASURE_MILLISECONDS and binding.parameters[0].has_micros:
+        return Resolution(declaration.name, (DOUBLE,), binding.result)
     result = bounded_result(declaration.name, binding.parameters, binding.result)
     return Resolution(declaration.name, binding.parameters, result)
 

@@ -21,7 +21,8 @@ from cratepy.model.plan.expressions import Call, Cast, Literal
 from cratepy.types import intervals
 from cratepy.types.data_types import BIGINT, INT2VECTOR, INTEGER, TEXT, DataType, TypeKind, innermost
 from cratepy.types.temporal import (
-    TICKS_PER_DAY,
+    MICROS_PER_DAY,
+    TimeUnit,
 )
 from cratepy.types.values import INTEGER_RANGES
 
@@ -69,7 +70,7 @@ def _generate_series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iter
                 "but requires long/int values for start and stop, or if used with timestamps, "
                 "it requires a third argument for the step (interval)"
             )
-        yield from _timestamp_series(start, stop, values[2])
+        yield from _timestamp_series(start, stop, values[2], types[0].unit)
         return
     step = values[2] if len(values) > 2 else 1
     if step == 0:
@@ -80,20 +81,21 @@ def _generate_series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iter
         yield (value,)
 
 
-def _timestamp_series(start: int, stop: int, step: list[int]) -> Iterator[Row]:
+def _timestamp_series(start: int, stop: int, step: list[int], unit: TimeUnit) -> Iterator[Row]:
     """Yield the timestamps from ``start`` to ``stop`` inclusive.
 
-    ``step`` is an interval as months, days and milliseconds. Raise SQLParseError if it is zero.
+    Raise SQLParseError if the interval ``step`` is zero or less than a tick.
     """
-    direction = step[0] * TICKS_PER_DAY * 28 + step[1] * TICKS_PER_DAY + step[2]
-    if direction == 0:
+    months, days, micros = intervals.unpack(step)
+    direction = (months * 28 + days) * MICROS_PER_DAY + micros
+    if abs(direction) < unit.micros:
         raise SQLParseError("step argument of generate_series must not be zero")
     value = start
     while value <= stop if direction > 0 else value >= stop:
         yield (value,)
         try:
             # Add each step to the previous value, as PostgreSQL does: 31 January, 29 February, 29 March.
-            value = intervals.add_to_timestamp(value, step)
+            value = intervals.add_to_timestamp(value, step, unit)
         except RowOverflow:
             return  # The next value is beyond every timestamp, and so beyond ``stop``.
 

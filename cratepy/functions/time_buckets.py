@@ -2,6 +2,7 @@
 
 A comparison of the bucket with a constant implies bounds for the column, by which partitions and blocks are skipped.
 The column as a number of seconds or milliseconds, and the column plus an interval, count as very short buckets.
+So does the column cast to the other unit. All lengths here are in microseconds.
 """
 
 from __future__ import annotations
@@ -13,41 +14,38 @@ from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.records import dataclass
-from cratepy.types.data_types import TypeKind
+from cratepy.types import intervals
+from cratepy.types.data_types import DATETIME_KINDS, TypeKind
 from cratepy.types.temporal import (
-    TICKS_PER_DAY,
-    TICKS_PER_HOUR,
-    TICKS_PER_MILLISECOND,
-    TICKS_PER_MINUTE,
-    TICKS_PER_SECOND,
+    MICROS,
 )
 
 #: The length of the longest bucket of each unit.
-_UNIT_TICKS: Final = {
-    "second": TICKS_PER_SECOND,
-    "minute": TICKS_PER_MINUTE,
-    "hour": TICKS_PER_HOUR,
+_UNIT_MICROS: Final = {
+    "second": MICROS.per_second,
+    "minute": MICROS.per_minute,
+    "hour": MICROS.per_hour,
     **{
-        unit: days * TICKS_PER_DAY
+        unit: days * MICROS.per_day
         for unit, days in (("day", 1), ("week", 7), ("month", 31), ("quarter", 92), ("year", 366))
     },
 }
 #: No time zone has changed its offset by more than this at once.
-_ZONE_CHANGE_TICKS_MAX: Final = TICKS_PER_DAY
+_ZONE_CHANGE_MICROS_MAX: Final = MICROS.per_day
 #: Larger values, and NaN, give no bounds: a float no longer counts every unit.
 _COMPARED_VALUE_MAX: Final = 2**53
 
 
 @dataclass(frozen=True, slots=True)
 class TimeBucket:
-    """An expression that rounds a timestamp column down by less than ``width`` ticks."""
+    """An expression that rounds a timestamp column down by less than ``width`` microseconds."""
 
     expression: Expression
     column: Column
     width: int
     #: If True, the bucket may decrease as the column grows, and may be longer or start later, when clocks change.
     has_zone: bool = False
-    #: Set if the expression only rescales and shifts the column: the ticks in one of its units, and those that it adds.
+    #: Set if the expression only rescales and shifts the column: the length of its unit, and what it adds.
     linear: tuple[int, int] | None = None
 
     def column_bounds(self, operator: str, value: Any) -> tuple[int | None, int | None]:
@@ -57,19 +55,22 @@ class TimeBucket:
         """
         if not isinstance(value, int | float) or not abs(value) < _COMPARED_VALUE_MAX:
             return None, None
-        slack = _ZONE_CHANGE_TICKS_MAX if self.has_zone else 0
-        if self.linear is not None:
-            value, slack = round(value * self.linear[0]) - self.linear[1], self.width
-        low = value - slack if operator in ("op_=", "op_>", "op_>=") else None
+        slack = _ZONE_CHANGE_MICROS_MAX if self.has_zone else 0
+        step, tick = self.expression.type.unit.micros, self.column.type.unit.micros
+        if self.linear is None:
+            micros = value * step
+        else:
+            micros, slack = round(value * self.linear[0]) - self.linear[1], self.width
+        low = (micros - slack) // tick if operator in ("op_=", "op_>", "op_>=") else None
         if operator not in ("op_=", "op_<", "op_<="):
             return low, None
-        last = value - 1 if operator == "op_<" else value
+        last = micros - step if operator == "op_<" else micros
         if not slack:
             try:
-                last = evaluate_expression(self.expression, {self.column.id: last}, NO_STATEMENT)
+                last = evaluate_expression(self.expression, {self.column.id: -(-last // tick)}, NO_STATEMENT) * step
             except CrateError:
                 return low, None
-        return low, last + self.width - 1 + slack
+        return low, (last + self.width - 1 + slack) // tick
 
 
 def as_time_bucket(expression: Expression) -> TimeBucket | None:
@@ -78,20 +79,25 @@ def as_time_bucket(expression: Expression) -> TimeBucket | None:
     A bucket is ``date_trunc`` or ``date_bin`` with constant arguments, a cast to date or bigint, the epoch, or a shift
     by a constant interval without months.
     """
-    has_zone, linear = False, None
+    has_zone, linear, unit_micros = False, None, expression.type.unit.micros
     match inner := _without_widening(expression):
         case Call("date_trunc", (Literal(str(unit)), *zone, argument)) if all(isinstance(z, Literal) for z in zone):
-            width, has_zone = _UNIT_TICKS.get(unit.lower(), 0), bool(zone)
-        case Call("date_bin", (Literal([0, days, ticks]), argument, Literal(int()))):
-            width = abs(days * TICKS_PER_DAY + ticks)
+            width, has_zone = _UNIT_MICROS.get(unit.lower(), 0), bool(zone)
+        case Call("date_bin", (Literal([0, *_] as step), argument, Literal(int()))):
+            width = abs(intervals.length_micros(step))
         case Cast(argument, is_try=False) if inner.type.kind == TypeKind.DATE:
-            width = TICKS_PER_DAY
+            width = MICROS.per_day
         case Cast(argument, is_try=False) if inner.type.kind == TypeKind.BIGINT and argument.type.is_timestamp:
-            width, linear = TICKS_PER_MILLISECOND, (TICKS_PER_MILLISECOND, 0)
+            width, linear = MICROS.per_millisecond, (MICROS.per_millisecond, 0)
         case Call("extract_epoch", (argument,)):
-            width, linear = TICKS_PER_SECOND, (TICKS_PER_SECOND, 0)
-        case Call("op_+" | "op_-" as sign, (argument, Literal([0, days, ticks]))) if inner.type.is_timestamp:
-            width, linear = 1, (1, (days * TICKS_PER_DAY + ticks) * (1 if sign == "op_+" else -1))
+            width, linear = MICROS.per_second, (MICROS.per_second, 0)
+        case Call("op_+" | "op_-" as sign, (argument, Literal([0, *_] as shift))) if inner.type.is_timestamp:
+            width = inner.type.unit.micros
+            linear = (unit_micros, intervals.length_micros(shift) * (1 if sign == "op_+" else -1))
+        case Cast(argument, is_try=False) if inner.type.is_timestamp and argument.type.has_micros:
+            width, linear = MICROS.per_millisecond, (unit_micros, 0)
+        case Column() if inner.type.unit is not expression.type.unit:
+            argument, width, linear = inner, 1, (1, 0)
         case _:
             return None
     column = _without_widening(argument)
@@ -101,9 +107,10 @@ def as_time_bucket(expression: Expression) -> TimeBucket | None:
 
 
 def _without_widening(expression: Expression) -> Expression:
-    """Remove the casts from a timestamp or a date to a timestamp, which keep the value."""
-    while isinstance(expression, Cast) and expression.type.is_timestamp and expression.type.precision is None:
-        if not (expression.argument.type.is_timestamp or expression.argument.type.kind == TypeKind.DATE):
+    """Remove the casts from a timestamp or a date to a timestamp, which keep the time."""
+    while isinstance(expression, Cast) and expression.type.is_timestamp:
+        source = expression.argument.type
+        if source.kind not in DATETIME_KINDS or (source.precision or 0) > (expression.type.precision or 0):
             break
         expression = expression.argument
     return expression

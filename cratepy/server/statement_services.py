@@ -25,6 +25,7 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.service import ExecutionService
 from cratepy.execution.system.tables import SystemTables
+from cratepy.execution.writes.schema_evolution import lowest_protocol_level
 from cratepy.model.catalog.guessed_types import is_widening
 from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
 from cratepy.model.catalog.schema import ViewDefinition
@@ -115,6 +116,7 @@ class StatementServices:
             clock=clock,
             check_syntax=parse,
             row_counts=self.row_counts,
+            protocol_level=partial(lowest_protocol_level, cluster),
             chars_max=statement_chars_max,
         )
         self.for_sessions = SessionServices(
@@ -194,7 +196,9 @@ class StatementServices:
         return compile_text(
             text,
             parameter_types=types,
-            session=msgspec.structs.replace(view, files=self.execution.external.described),
+            session=msgspec.structs.replace(
+                view, files=self.execution.external.described, protocol_level=lowest_protocol_level(self._cluster)
+            ),
             state=state,
             handler_id=self._cluster.node_id,
             fold=fold,

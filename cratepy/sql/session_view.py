@@ -13,6 +13,7 @@ import msgspec
 from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.plan.external import FileCall, FileTable
+from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 
 
 class SessionView(msgspec.Struct, frozen=True, kw_only=True):
@@ -25,6 +26,9 @@ class SessionView(msgspec.Struct, frozen=True, kw_only=True):
     sees_blob_parts: bool = False
     #: The files that have been inspected for this statement.
     files: Mapping[FileCall, FileTable] = {}
+    #: The lowest protocol level of the cluster's nodes. It is not part of the cache's key, as a node that joins or
+    #: leaves changes the cluster state.
+    protocol_level: int = PROTOCOL_LEVEL
 
     @property
     def fails_on_unknown_object_key(self) -> bool:

@@ -85,7 +85,7 @@ def between(left: int, right: int, unit: TimeUnit = MILLIS) -> Interval:
 def add_to_timestamp(timestamp: int, interval: Interval, unit: TimeUnit = MILLIS) -> int:
     """Add an interval to a timestamp: months first, clamping the day to the month, then days and time.
 
-    A part of the time that is less than a tick is ignored. Raises RowOverflow if the result exceeds 64 bits.
+    The result is rounded down to a tick. Raises RowOverflow if it exceeds 64 bits.
     """
     months, days, micros = unpack(interval)
     per_day = unit.per_day
@@ -94,7 +94,7 @@ def add_to_timestamp(timestamp: int, interval: Interval, unit: TimeUnit = MILLIS
         year, month, day = civil_from_days(day_number)
         year, month = year + (month - 1 + months) // 12, (month - 1 + months) % 12 + 1
         timestamp = days_from_civil(year, month, min(day, days_of_month(year, month))) * per_day + time
-    result = timestamp + days * per_day + (interval[2] if unit is MILLIS else micros)
+    result = timestamp + days * per_day + micros // unit.micros
     if not -(2**63) <= result < 2**63:
         raise RowOverflow("long overflow")
     return result

@@ -19,6 +19,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.types.arrow import arrow_type, to_arrow
+from cratepy.types.cast_rules import keeps_ticks
 
 #: Fewer rows are evaluated faster one by one.
 _ROWS_MIN: Final = 12
@@ -45,7 +46,7 @@ def _evaluate(expression: Expression, batch: pa.RecordBatch) -> pa.Array | None:
     match expression:
         case Column():
             return batch.column(f"c{expression.id}")
-        case Cast(argument) if argument.type.is_timestamp and expression.type.is_timestamp:
+        case Cast(argument) if keeps_ticks(argument.type, expression.type):
             return _evaluate(argument, batch)
         case Call():
             return _call_kernel(expression, batch)

@@ -28,7 +28,7 @@ from cratepy.model.catalog.guessed_types import find_widened
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.cluster.commands import AddColumns, CreatePartitions, NewPartition
 from cratepy.model.cluster.partitions import PartitionValues, tables_with_shards
-from cratepy.protocols.node.capabilities import Capability
+from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
 from cratepy.shards.primary.write_requests import LARGE_INTEGERS, LargeIntegers
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -43,13 +43,16 @@ def definition_of(cluster: ClusterService, table_uuid: str, name: object) -> Tab
     return table.definition
 
 
+def lowest_protocol_level(cluster: ClusterService) -> int:
+    """Return the lowest protocol level of this node and the members of the cluster that it is connected to."""
+    transport = cluster.transport
+    levels = (transport.message_version(node) for node in cluster.state.nodes if transport.is_connected(node))
+    return min(levels, default=PROTOCOL_LEVEL)
+
+
 def has_older_nodes(cluster: ClusterService) -> bool:
     """Return True if a connected node is too old to widen inferred types."""
-    transport = cluster.transport
-    return any(
-        transport.message_version(node) < Capability.TYPE_WIDENING and transport.is_connected(node)
-        for node in cluster.state.nodes
-    )
+    return lowest_protocol_level(cluster) < Capability.TYPE_WIDENING
 
 
 async def create_partitions(

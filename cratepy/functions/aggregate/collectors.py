@@ -14,14 +14,11 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy.errors import CardinalityViolation, SQLParseError
-from cratepy.functions.scalar.arithmetic import decimal_quotient
+from cratepy.functions.scalar.arithmetic import decimal_quotient, truncated_division
 from cratepy.types import intervals
-from cratepy.types.casts import cast_to_text
+from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.ordering import order_key
-from cratepy.types.temporal import (
-    interval_length,
-)
 from cratepy.types.values import DECIMAL_CONTEXT, decimal_of, exact_sum, numeric_text
 
 Collector = Callable[..., Any]
@@ -141,7 +138,7 @@ def _sum(_types: Types, result: DataType) -> Collector:
         present = _drop_nulls(values)
         if not present:
             return None
-        return intervals.make_interval(*(sum(parts) for parts in zip(*present, strict=True)))
+        return intervals.make_interval(*(sum(parts) for parts in zip(*map(intervals.unpack, present), strict=True)))
 
     def sum_numerics(values: list[Any]) -> Any:
         present = _drop_nulls(values)
@@ -163,7 +160,9 @@ def _average(types: Types, result: DataType) -> Collector:
         if result.kind == TypeKind.NUMERIC:
             return numeric_text(decimal_quotient(exact_sum(present), decimal_of(len(present))))
         assert result.kind == TypeKind.INTERVAL
-        return intervals.make_interval(0, 0, int(sum(map(interval_length, present)) / len(present)))
+        return intervals.make_interval(
+            0, 0, truncated_division(sum(map(intervals.length_micros, present)), len(present))
+        )
 
     return average
 
@@ -273,7 +272,7 @@ def _nan_last(number: float) -> tuple[bool, float]:
 
 def _percentile(types: Types, _result: DataType) -> Collector:
     """Return a collector that computes one percentile, or a list of them, by sorting the group."""
-    order = interval_length if types[0].kind == TypeKind.INTERVAL else _nan_last
+    order = intervals.length_micros if types[0].kind == TypeKind.INTERVAL else _nan_last
     present: Callable[[list[Any]], list[Any]] = _as_floats if types[0].kind == TypeKind.NUMERIC else _drop_nulls
 
     def percentile(values: list[Any], fractions: list[Any], _compression: list[Any] | None = None) -> Any:
@@ -346,13 +345,13 @@ def _topk(types: Types, _result: DataType) -> Collector:
 
 
 def format_topk_item(value: Any, data_type: DataType) -> Any:
-    """Convert a value to its form in the result of ``topk``: a numeric becomes a float, an interval text."""
+    """Convert a value to its form in the result of ``topk``: a numeric becomes a float, the rest is as in objects."""
     if data_type.kind == TypeKind.NUMERIC:
         return float(value)
-    return cast_to_text(value, data_type) if data_type.kind == TypeKind.INTERVAL else value
+    return to_json_value(value, data_type) if data_type.kind == TypeKind.INTERVAL or data_type.has_micros else value
 
 
-def _lttb(_types: Types, _result: DataType) -> Collector:
+def _lttb(types: Types, _result: DataType) -> Collector:
     """Return the collector that downsamples a time series with Largest-Triangle-Three-Buckets (Steinarsson 2013)."""
 
     def lttb(times: list[Any], heights: list[Any], limits: list[Any]) -> Any:
@@ -364,7 +363,7 @@ def _lttb(_types: Types, _result: DataType) -> Collector:
         if limit is None or limit < 1:
             raise SQLParseError("lttb needs a positive number of points")
         chosen = points if limit >= len(points) else _largest_triangles(points, limit)
-        return {"x": [x for x, _ in chosen], "y": [y for _, y in chosen]}
+        return {"x": [to_json_value(x, types[0]) for x, _ in chosen], "y": [y for _, y in chosen]}
 
     return lttb
 

@@ -10,8 +10,7 @@ import msgspec
 
 from cratepy.functions.aggregate.aggregates import NATIVE_EQUALITY
 from cratepy.functions.aggregate.collectors import PRECISIONS
-from cratepy.model.plan.expressions import Aggregate, Call, Expression, Literal
-from cratepy.types.data_types import BIGINT, TypeKind
+from cratepy.model.plan.expressions import Aggregate, Literal
 
 
 def rewrite_as_count_distinct(aggregate: Aggregate) -> Aggregate:
@@ -25,14 +24,9 @@ def rewrite_as_count_distinct(aggregate: Aggregate) -> Aggregate:
     value, *precision = aggregate.arguments
     if not all(isinstance(one, Literal) and _is_valid_precision(one.value) for one in precision):
         return aggregate
-    distinct: Expression | None = None
-    if value.type.kind in NATIVE_EQUALITY:
-        distinct = value
-    elif value.type.kind == TypeKind.INTERVAL:
-        distinct = Call("_interval_length", (value,), BIGINT)
-    if distinct is None:
+    if value.type.kind not in NATIVE_EQUALITY:
         return aggregate
-    return msgspec.structs.replace(aggregate, function="count", arguments=(distinct,), is_distinct=True, order_by=())
+    return msgspec.structs.replace(aggregate, function="count", arguments=(value,), is_distinct=True, order_by=())
 
 
 def _is_valid_precision(precision: object) -> bool:

@@ -30,8 +30,8 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import (
-    BIGINT,
     CONSTRUCTED_KINDS,
+    LONG_INTEGER,
     TEXT,
     DataType,
     TypeKind,
@@ -182,7 +182,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
 
 #: For each kind that the engine cannot order: the function that computes a sort key, and that key's type.
 SORTED_BY: Final = {
-    TypeKind.INTERVAL: ("_interval_length", BIGINT),
+    TypeKind.INTERVAL: ("_interval_order", LONG_INTEGER),
     TypeKind.IP: ("_address_order", TEXT),
     **dict.fromkeys(CONSTRUCTED_KINDS, ("_sort_text", TEXT)),
 }

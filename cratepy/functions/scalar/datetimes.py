@@ -1,7 +1,7 @@
 """Implements the date and time functions: extract, date_trunc, date_bin, time zones, age and the current time.
 
-``extract(field from x)`` is a call of ``extract_<field>``. The row functions compute in microseconds, and the kernels in
-the unit of their argument. All functions that mean "now" read the statement's start time from the context. They
+``extract(field from x)`` is a call of ``extract_<field>``. The row functions compute in microseconds, and the kernels
+in the unit of their argument. All functions that mean "now" read the statement's start time from the context. They
 follow CrateDB's scalar.timestamp and scalar.DateTruncFunction: weeks are ISO weeks that start on Monday, and the days
 of the week are 1 to 7.
 """
@@ -179,6 +179,27 @@ def _epoch_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[
     return time_kernel(lambda values, unit: values / unit.per_second, 0)(arguments, result)
 
 
+def _declare_seconds(field: str, micros: int, result: str) -> Declaration:
+    """Declare the field that is the seconds of a minute with their fraction, in units of ``micros`` microseconds."""
+
+    def scale(seconds: Any) -> Any:
+        return seconds if micros == 1 else seconds / micros
+
+    def row_of(arguments: tuple[DataType, ...], returned: DataType) -> Callable[..., Any]:
+        if arguments[0].kind == TypeKind.INTERVAL:
+            return lambda value: scale(_signed_component(intervals.unpack(value)[2], 1, MICROS.per_minute))
+        return in_microseconds(lambda timestamp: scale(timestamp % MICROS.per_minute))(arguments, returned)
+
+    return Declaration(
+        name=f"extract_{field}",
+        aliases=(f"extract_{field}s",),
+        signatures=signatures(*(f"{kind} -> {result}" for kind in ("timestamp", "timestamptz", "date", "interval"))),
+        row_of=row_of,
+        arrow=time_kernel(lambda values, unit: scale(values % unit.per_minute * unit.micros), 0),
+        can_raise=False,
+    )
+
+
 # --- truncating ------------------------------------------------------------------------------------------------------
 
 
@@ -188,23 +209,27 @@ def _start_of_month(days: int, months: int) -> int:
     return days_from_civil(year, (month - 1) // months * months + 1, 1) * MICROS.per_day
 
 
+#: The length in microseconds of the units that are shorter than a day.
+_SUB_DAY_UNITS: Final = {
+    **dict.fromkeys(("microsecond", "microseconds"), 1),
+    **dict.fromkeys(("millisecond", "milliseconds"), MICROS.per_millisecond),
+    "second": MICROS.per_second,
+    "minute": MICROS.per_minute,
+    "hour": MICROS.per_hour,
+}
+
+
+def _floor(width: int, value: int) -> int:
+    return value - value % width
+
+
 _TRUNCATE: Final[dict[str, Callable[[int], int]]] = {
-    "second": lambda value: value - value % MICROS.per_second,
-    "minute": lambda value: value - value % MICROS.per_minute,
-    "hour": lambda value: value - value % MICROS.per_hour,
+    **{unit: functools.partial(_floor, width) for unit, width in _SUB_DAY_UNITS.items()},
     "day": lambda value: value - value % MICROS.per_day,
     "week": lambda value: (value // MICROS.per_day - (value // MICROS.per_day + _EPOCH_WEEKDAY) % 7) * MICROS.per_day,
     "month": lambda value: _start_of_month(value // MICROS.per_day, 1),
     "quarter": lambda value: _start_of_month(value // MICROS.per_day, 3),
     "year": lambda value: _start_of_month(value // MICROS.per_day, 12),
-}
-
-
-#: The length in microseconds of the units that are shorter than a day.
-_SUB_DAY_UNITS: Final = {
-    "second": MICROS.per_second,
-    "minute": MICROS.per_minute,
-    "hour": MICROS.per_hour,
 }
 
 
@@ -251,7 +276,7 @@ def _truncate_in_zone(values: Any, tick: TimeUnit, unit: str, name: str) -> Any:
     back = functools.partial(from_local, zone=zone, unit=tick)
     if unit.lower() not in _SUB_DAY_UNITS:
         return map_by_day(lambda day: back(truncate(day * tick.micros) // tick.micros), local, tick)
-    starts = local - local % (_SUB_DAY_UNITS[unit.lower()] // tick.micros)
+    starts = local - local % max(_SUB_DAY_UNITS[unit.lower()] // tick.micros, 1)
     first = shift_timestamps(starts, back, tick)
     second = shift_timestamps(starts, functools.partial(back, is_second=True), tick)
     return np.where((first < second) & (second <= values), second, first)
@@ -435,6 +460,8 @@ _DATE_TRUNC_SIGNATURES: Final = tuple(
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     *(_declare_extract(field) for field in _FROM_TIMESTAMP),
+    _declare_seconds("millisecond", MICROS.per_millisecond, "double"),
+    _declare_seconds("microsecond", 1, "integer"),
     Declaration(
         name="extract_epoch",
         can_raise=False,

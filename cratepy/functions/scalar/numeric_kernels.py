@@ -101,6 +101,7 @@ _ROUND: Final[dict[str, Callable[[Any], Any]]] = {
 
 #: Units of a fixed length, in milliseconds, and where the first one starts (weeks start on Mondays).
 _FIXED_UNITS: Final = {
+    **dict.fromkeys(("millisecond", "milliseconds"), (1, 0)),
     "second": (TICKS_PER_SECOND, 0),
     "minute": (TICKS_PER_MINUTE, 0),
     "hour": (TICKS_PER_HOUR, 0),

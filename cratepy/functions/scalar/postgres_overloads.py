@@ -15,6 +15,7 @@ from cratepy.functions.scalar.arrays import flatten_array
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.scalar.text.strings import ENCODERS
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.types import intervals
 from cratepy.types.canonical_strings import bytea_bytes, bytea_text, time_micros, time_text
 from cratepy.types.data_types import BYTEA, TIME, DataType, TypeKind, innermost
 from cratepy.types.ordering import order_key
@@ -80,7 +81,7 @@ def _time_plus(micros: int, other: list[int] | int) -> int:
 
     The months and days of an interval are ignored, and the result is not wrapped around midnight here.
     """
-    return micros + other[2] * MICROS_PER_TICK if isinstance(other, list) else other + micros // MICROS_PER_TICK
+    return micros + intervals.unpack(other)[2] if isinstance(other, list) else other + micros // MICROS_PER_TICK
 
 
 def _time_minus(micros: int, other: list[int] | int) -> int | list[int]:
@@ -89,11 +90,7 @@ def _time_minus(micros: int, other: list[int] | int) -> int | list[int]:
     Times are in microseconds. The months and days of an interval are ignored, and the result is not wrapped around
     midnight here.
     """
-    return (
-        micros - other[2] * MICROS_PER_TICK
-        if isinstance(other, list)
-        else [0, 0, round((micros - other) / MICROS_PER_TICK)]
-    )
+    return micros - intervals.unpack(other)[2] if isinstance(other, list) else intervals.pack(0, 0, micros - other)
 
 
 def _contains_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, Any], bool]:

@@ -6,10 +6,13 @@ They run row by row.
 from __future__ import annotations
 
 from collections.abc import Callable
+from fractions import Fraction
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from cratepy.errors import BadRequest
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.types.casts import convert
 from cratepy.types.data_types import RANGES, DataType, TypeKind
 from cratepy.types.user_type_values import Boundary, Bounds, format_range, parse_range, range_boundaries
 
@@ -32,6 +35,8 @@ def _declare(name: str, types: str, compute: Callable[..., Any]) -> Declaration:
         of = next(kind for kind in arguments if kind.kind == TypeKind.RANGE)
 
         def span(value: Any, kind: DataType) -> _Span | None:
+            if kind.has_micros:  # The bounds of a range are milliseconds.
+                value = Fraction(value, kind.unit.per_millisecond)
             bounds = parse_range(value, of) if kind == of else Bounds(value, value, True, True)
             return bounds and _Span(bounds, *range_boundaries(bounds, of))
 
@@ -57,13 +62,21 @@ def _element_kind(of: DataType) -> str:
 def _declare_constructor(of: DataType) -> Declaration:
     """Declare the constructor function of a range type, such as ``int4range(lower, upper[, bounds])``."""
 
-    def row(lower: Any, upper: Any, ends: str | None = "[)") -> str:
+    def row(given: DataType, lower: Any, upper: Any, ends: str | None = "[)") -> str:
         if ends not in ("[)", "[]", "(]", "()"):
             raise BadRequest(f"The bounds of a range are '[)', '[]', '(]' or '()', not {ends!r}")
+        lower, upper = (
+            convert(bound, given, of.attributes[0].type) if given.has_micros else bound for bound in (lower, upper)
+        )
         return format_range(Bounds(lower, upper, ends[0] == "[", ends[1] == "]"), of)
 
     texts = (f"{_element_kind(of)},{_element_kind(of)}{rest} -> {of.name}" for rest in ("", ",text"))
-    return Declaration(name=of.name, signatures=signatures(*texts), row=row, takes_null=True)
+    return Declaration(
+        name=of.name,
+        signatures=signatures(*texts),
+        row_of=lambda types, _result: partial(row, types[0]),
+        takes_null=True,
+    )
 
 
 def _declare_predicate(operator: str, holds: Callable[[_Span, _Span], bool]) -> Declaration:

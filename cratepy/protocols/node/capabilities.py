@@ -20,6 +20,7 @@ class Capability(IntEnum):
     BOUND_OPERANDS = 4  # Runs plans with bound operands.
     TYPE_WIDENING = 4  # Widens inferred types, preserves their flags and answers ``shard/large_integers``.
     TRANSLOG_FORMAT_2 = 5  # Reads compressed translog records, and tuple rows that hold objects.
+    MICROSECONDS = 6  # Has timestamps and intervals with microseconds, and columns of intervals.
 
 
 #: The protocol level of this node.

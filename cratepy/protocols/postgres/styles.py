@@ -8,12 +8,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from cratepy.types.data_types import TIMESTAMPTZ, DataType, TypeKind
+from cratepy.types import intervals
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.temporal import (
-    FRACTION_DIGITS,
-    TICKS_PER_DAY,
-    TICKS_PER_MINUTE,
-    TICKS_PER_SECOND,
+    MICROS,
 )
 from cratepy.types.time_formatting import timestamp_text
 
@@ -45,24 +43,24 @@ class Styles(NamedTuple):
 
 def _format_datetime(styles: Styles, data_type: DataType, value: int) -> str:
     """Format a date or timestamp in the SQL, Postgres or German DateStyle."""
-    date, time, *era = timestamp_text(value).split()
+    date, time, *era = timestamp_text(value, data_type.unit).split()
     year, month, day = date.split("-")
-    time = time.rstrip("0").rstrip(".")
+    time = time.rstrip("0").rstrip(".") if "." in time else time
     is_spelled = styles.date == "Postgres" and data_type.is_timestamp
     month = _MONTHS[int(month) - 1] if is_spelled else month
     pair = (day, month) if styles.order == "DMY" or styles.date == "German" else (month, day)
     if is_spelled:
-        words = [_WEEKDAYS[value // TICKS_PER_DAY % 7], *pair, time, year]
+        words = [_WEEKDAYS[value // data_type.unit.per_day % 7], *pair, time, year]
     else:
         words = [{"SQL": "/", "Postgres": "-", "German": "."}[styles.date].join((*pair, year))]
         words += [time] if data_type.is_timestamp else []
-    return " ".join((*words, *(["UTC"] if data_type == TIMESTAMPTZ else []), *era))
+    return " ".join((*words, *(["UTC"] if data_type.kind == TypeKind.TIMESTAMPTZ else []), *era))
 
 
 def _split_interval(interval: list[int]) -> tuple[float, ...]:
     """Split an interval into signed years, months, days, hours, minutes and seconds."""
-    months, days, ticks = interval
-    years, minutes = int(months / 12), int(ticks / TICKS_PER_MINUTE)
+    months, days, micros = intervals.unpack(interval)
+    years, minutes = int(months / 12), int(micros / MICROS.per_minute)
     hours = int(minutes / 60)
     return (
         years,
@@ -70,13 +68,18 @@ def _split_interval(interval: list[int]) -> tuple[float, ...]:
         days,
         hours,
         minutes - 60 * hours,
-        (ticks - TICKS_PER_MINUTE * minutes) / TICKS_PER_SECOND,
+        (micros - MICROS.per_minute * minutes) / MICROS.per_second,
     )
+
+
+def _format_amount(amount: float) -> str:
+    """Format a field of an interval without an exponent or trailing zeros."""
+    return f"{amount:.6f}".rstrip("0").rstrip(".")
 
 
 def _format_iso_8601(interval: list[int]) -> str:
     parts = [
-        f"{amount:.15g}{unit}" if amount else ""
+        f"{_format_amount(amount)}{unit}" if amount else ""
         for amount, unit in zip(_split_interval(interval), "YMDHMS", strict=True)
     ]
     return f"P{''.join(parts[:3])}T{''.join(parts[3:])}".rstrip("T") if any(interval) else "PT0S"
@@ -86,7 +89,9 @@ def _format_verbose(interval: list[int]) -> str:
     """Format an interval in the ``postgres_verbose`` style, such as ``@ 1 day 2 hours ago``."""
     sign = -1 if next(filter(None, interval), 0) < 0 else 1
     pairs = zip(_split_interval(interval), ("year", "mon", "day", "hour", "min", "sec"), strict=True)
-    parts = [f"{sign * amount:.15g} {unit}{'' if sign * amount == 1 else 's'}" for amount, unit in pairs if amount]
+    parts = [
+        f"{_format_amount(sign * amount)} {unit}{'' if sign * amount == 1 else 's'}" for amount, unit in pairs if amount
+    ]
     return f"@ {' '.join(parts) or 0}{' ago' if sign < 0 else ''}"
 
 
@@ -95,10 +100,12 @@ def _format_sql_standard(interval: list[int]) -> str:
     parts = (
         f"{years}-{months}",
         str(days),
-        f"{hours}:{minutes:02}:{seconds:0{3 + FRACTION_DIGITS}.{FRACTION_DIGITS}f}".rstrip("0").rstrip("."),
+        f"{hours}:{minutes:02}:{seconds:09.6f}".rstrip("0").rstrip("."),
     )
     if min(interval) < 0 < max(interval) or (interval[0] and any(interval[1:])):
-        return " ".join(("-" if amount < 0 else "+") + part for amount, part in zip(interval, parts, strict=True))
+        return " ".join(
+            ("-" if amount < 0 else "+") + part for amount, part in zip(intervals.unpack(interval), parts, strict=True)
+        )
     text = parts[0] if interval[0] else " ".join(parts[1 if days else 2 :])
     return ("-" if min(interval) < 0 else "") + text if any(interval) else "0"
 

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
+import msgspec
 import trio
 
 from cratepy import limits
@@ -24,6 +25,7 @@ from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import CompiledStatement, QueryPlan
 from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.server.session.plan_templates import PlanTemplates, make_template, split_text
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import DataType
@@ -107,6 +109,7 @@ class Compiler:
         clock: Clock,
         check_syntax: Callable[[str], Any] | None = None,
         row_counts: RowEstimates | None = None,
+        protocol_level: Callable[[], int] = lambda: PROTOCOL_LEVEL,
         entries_max: int = limits.PLAN_CACHE_ENTRIES_MAX,
         chars_max: int = limits.STATEMENT_CHARS_MAX,
     ) -> None:
@@ -117,6 +120,8 @@ class Compiler:
         self._clock = clock
         self._check_syntax = check_syntax
         self._row_counts = row_counts
+        #: Returns the lowest protocol level of the cluster's nodes.
+        self._protocol_level = protocol_level
         self._entries_max = entries_max
         self._cache: OrderedDict[tuple[Any, ...], CompiledStatement] = OrderedDict()
         self._threads = trio.CapacityLimiter(limits.COMPILE_THREADS_MAX)
@@ -163,6 +168,8 @@ class Compiler:
         split = None if parameter_types else split_text(text)
         if split is not None and (found := self._templates.find(split, view_key)) is not None:
             return found
+        if (level := self._protocol_level()) != view.protocol_level:
+            view = msgspec.structs.replace(view, protocol_level=level)
         compile_text = partial(self._compile_uncached, view=view, state=state)
         try:
             compiled = _only_statement(await self.run(text, partial(compile_text, text, parameter_types), off_loop))

@@ -12,6 +12,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.relations import Relation
 from cratepy.model.settings.session_settings import UNENFORCED
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import UNDEFINED, DataType
@@ -101,6 +102,15 @@ class Context:
         if not self.accepts_unenforced:
             raise UnsupportedFeature(f"{reason}. To go on without it: SET {UNENFORCED} = notice")
         self.notices.append(reason)
+
+    def all_nodes_have(self, capability: Capability) -> bool:
+        """Return True unless the cluster has a node of an earlier version, which lacks the capability."""
+        return self.session.protocol_level >= capability
+
+    def require(self, capability: Capability, what: str) -> None:
+        """Raise UnsupportedFeature unless all nodes have the capability. ``what`` is the subject of the message."""
+        if not self.all_nodes_have(capability):
+            raise UnsupportedFeature(f"{what} cannot be used until all nodes of the cluster are upgraded")
 
     def start_ids_above(self, highest: int) -> None:
         """Make all further column ids greater than ``highest``."""

@@ -62,6 +62,7 @@ from cratepy.functions.size_prediction import aggregate_growth_bytes
 from cratepy.functions.volatility import is_constant
 from cratepy.model.plan.expressions import Aggregate, Expression, FrameBound, Literal, SortKey, Window, WindowFrame
 from cratepy.model.plan.walk import has_columns
+from cratepy.types import intervals
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text
 from cratepy.types.data_types import INTERVAL, NUMERIC, DataType, TypeKind, array_of, decimal_digits
@@ -69,8 +70,7 @@ from cratepy.types.memory_checks import check_result
 from cratepy.types.numeric_bounds import bounded_result
 from cratepy.types.ordering import order_key
 from cratepy.types.temporal import (
-    FRACTION_DIGITS,
-    TICKS_PER_SECOND,
+    MICROS,
 )
 from cratepy.types.values import decimal_of, numeric_text
 
@@ -583,8 +583,8 @@ def _render_frame_bound(bound: FrameBound, ctx: RenderContext, *, has_fractions:
         return kind
     distance = _frame_distance(bound.offset, ctx)
     if isinstance(distance, list):
-        months, days, ticks = distance
-        return f"INTERVAL '{months} months {days} days {ticks / TICKS_PER_SECOND:.{FRACTION_DIGITS}f} seconds' {kind}"
+        months, days, micros = intervals.unpack(distance)
+        return f"INTERVAL '{months} months {days} days {micros / MICROS.per_second:.6f} seconds' {kind}"
     return f"{format(distance, 'f') if has_fractions else int(distance)} {kind}"
 
 

@@ -19,16 +19,17 @@ from cratepy.functions.scalar.datetime_kernels import (
     SECOND,
     SECOND_OF_DAY,
     format_timestamps,
+    in_microseconds,
     shift_timestamps,
     time_kernel,
 )
-from cratepy.functions.scalar.datetimes import iso_week, time_zone, to_local
+from cratepy.functions.scalar.datetimes import as_time_arguments, iso_week, time_zone, to_local
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import intervals
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.temporal import (
-    MICROS_PER_TICK,
-    TICKS_PER_DAY,
+    MICROS,
+    TimeUnit,
     civil_from_days,
     days_from_civil,
     split_clock,
@@ -45,15 +46,14 @@ _JULIAN_EPOCH: Final = 2_440_588
 
 
 class TimestampFields:
-    """The calendar and clock fields of a timestamp."""
+    """The calendar and clock fields of a timestamp in microseconds."""
 
     __slots__ = ("day", "day_of_year", "days", "hour", "micros", "minute", "month", "second", "weekday", "year")
 
     def __init__(self, timestamp: int) -> None:
-        self.days, time = divmod(timestamp, TICKS_PER_DAY)
+        self.days, time = divmod(timestamp, MICROS.per_day)
         self.year, self.month, self.day = civil_from_days(self.days)
-        self.hour, self.minute, self.second, fraction = split_clock(time)
-        self.micros = fraction * MICROS_PER_TICK
+        self.hour, self.minute, self.second, self.micros = split_clock(time, MICROS)
         self.weekday = (self.days + 3) % 7
         self.day_of_year = self.days - days_from_civil(self.year, 1, 1) + 1
 
@@ -84,7 +84,7 @@ def _sunday_week(m: TimestampFields) -> tuple[int, int]:
     week = _week_of_year(m, 6)
     if week:
         return m.year, week
-    last_day = TimestampFields((days_from_civil(m.year, 1, 1) - 1) * TICKS_PER_DAY)
+    last_day = TimestampFields((days_from_civil(m.year, 1, 1) - 1) * MICROS.per_day)
     return m.year - 1, _week_of_year(last_day, 6)
 
 
@@ -143,7 +143,7 @@ def _date_format_row(*arguments: Any) -> str:
     timestamp = arguments[-1]
     pattern = arguments[0] if len(arguments) > 1 else _DEFAULT_FORMAT
     if len(arguments) == 3:
-        timestamp = to_local(timestamp, time_zone(arguments[1], "invalid time zone value '{}'"))
+        timestamp = to_local(timestamp, time_zone(arguments[1], "invalid time zone value '{}'"), MICROS)
     return date_format(pattern, timestamp)
 
 
@@ -192,7 +192,7 @@ _POSTGRES: Final[dict[str, Callable[[TimestampFields], str]]] = {
     "D": lambda m: str((m.weekday + 1) % 7 + 1),
     "IW": lambda m: f"{iso_week(m.days)[1]:02d}",
     "WW": lambda m: (
-        f"{(m.day_of_year + TimestampFields(days_from_civil(m.year, 1, 1) * TICKS_PER_DAY).weekday - 1) // 7 + 1:02d}"
+        f"{(m.day_of_year + TimestampFields(days_from_civil(m.year, 1, 1) * MICROS.per_day).weekday - 1) // 7 + 1:02d}"
     ),
     "W": lambda m: str((m.day - 1) // 7 + 1),
     "CC": lambda m: f"{(m.year + 99) // 100:02d}",
@@ -246,12 +246,12 @@ def to_char(timestamp: int, pattern: str) -> str:
     return _TEMPLATE.sub(replaced, pattern)
 
 
-def _to_char_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any, str], str]:
+def _to_char_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any, str], str]:
     """Return the row function of ``to_char``. An interval is formatted as an offset from year 0."""
     if arguments[0].kind != TypeKind.INTERVAL:
-        return to_char
-    year_one = days_from_civil(0, 1, 1) * TICKS_PER_DAY
-    return lambda value, pattern: to_char(intervals.add_to_timestamp(year_one, value), pattern)
+        return in_microseconds(to_char)(arguments, result)
+    year_one = days_from_civil(0, 1, 1) * MICROS.per_day
+    return lambda value, pattern: to_char(intervals.add_to_timestamp(year_one, value, MICROS), pattern)
 
 
 #: The pattern elements that depend on the time of day, with the field that each shows.
@@ -268,23 +268,24 @@ _CLOCK: Final = {
 }
 
 
-def _date_format_kernel(values: Any, pattern: str = _DEFAULT_FORMAT, zone: str | None = None) -> Any:
+def _date_format_kernel(values: Any, unit: TimeUnit, pattern: str = _DEFAULT_FORMAT, zone: str | None = None) -> Any:
     """Apply date_format to a NumPy array of timestamps, in the time zone ``zone`` if one is given.
 
     Return None to leave them to the row function if the pattern is too long or has no specifiers.
     """
     if zone is not None:
-        values = shift_timestamps(values, partial(to_local, zone=time_zone(zone, "invalid time zone value '{}'")))
-    return format_timestamps(values, pattern, _SPECIFIER, lambda part: _CLOCK.get(part[0], DAY), date_format)
+        shift = partial(to_local, zone=time_zone(zone, "invalid time zone value '{}'"), unit=unit)
+        values = shift_timestamps(values, shift, unit)
+    return format_timestamps(values, unit, pattern, _SPECIFIER, lambda part: _CLOCK.get(part[0], DAY), date_format)
 
 
-def _to_char_kernel(values: Any, pattern: str) -> Any:
+def _to_char_kernel(values: Any, unit: TimeUnit, pattern: str) -> Any:
     """Apply to_char to a NumPy array of timestamps.
 
     Return None to leave them to the row function if the pattern is too long or has no template elements.
     """
     return format_timestamps(
-        values, pattern, _TEMPLATE, lambda part: _CLOCK.get(part[2], DAY), lambda part, at: to_char(at, part)
+        values, unit, pattern, _TEMPLATE, lambda part: _CLOCK.get(part[2], DAY), lambda part, at: to_char(at, part)
     )
 
 
@@ -298,7 +299,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
                 for prefix in ("", "text,", "text,text,")
             )
         ),
-        row=_date_format_row,
+        row_of=lambda arguments, result: in_microseconds(_date_format_row)(as_time_arguments(arguments), result),
         arrow=time_kernel(_date_format_kernel, -1),
     ),
     Declaration(

@@ -173,6 +173,6 @@ def _format_date_field(value: Any, data_type: DataType, letter: str) -> str:
     """Format a timestamp or date for the ``%t`` specifier with the given letter."""
     if (not data_type.is_timestamp and data_type.kind != TypeKind.DATE) or letter not in _DATES:
         return _raise_type_mismatch(f"t{letter}", data_type)
-    days, time = divmod(value, TICKS_PER_DAY)
+    days, time = divmod(value // data_type.unit.per_millisecond, TICKS_PER_DAY)
     seconds = time // TICKS_PER_SECOND
     return _DATES[letter].format(*civil_from_days(days), seconds // 3600, seconds // 60 % 60, seconds % 60)

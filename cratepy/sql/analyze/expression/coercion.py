@@ -15,9 +15,10 @@ from cratepy.errors import ConversionError, CrateError, SQLParseError, Unsupport
 from cratepy.functions import registry
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.timestamp_precision import keep_micros
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tree import TypeName
-from cratepy.types.cast_rules import common_type
+from cratepy.types.cast_rules import common_type, keeps_ticks
 from cratepy.types.casts import convert, format_for_message
 from cratepy.types.data_types import (
     ANY_JSON,
@@ -35,8 +36,10 @@ from cratepy.types.data_types import (
     Field,
     TypeKind,
     array_of,
+    innermost,
     numeric_of,
     object_of,
+    with_micros,
 )
 from cratepy.types.literal_format import literal_text
 from cratepy.types.registry import TYPE_NAMES
@@ -136,11 +139,15 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
         return Call("subscript", expression.arguments, target if target.kind != TypeKind.UNDEFINED else ANY_JSON)
     if source == target:
         return expression
+    if innermost(target).has_micros and (finer := keep_micros(context, expression)) is not expression:
+        return cast_to(context, finer, target)
     if target.kind == TypeKind.UNDEFINED:
         return expression
     if source == ANY_JSON:
         return _read_as(expression, target)
     if isinstance(expression, Parameter) and source.kind == TypeKind.UNDEFINED:
+        if (exact := with_micros(target)) != target and innermost(target).has_micros:
+            return cast_to(context, context.infer_parameter_type(expression, exact), target)  # The cast rounds.
         return context.infer_parameter_type(expression, target)
     if isinstance(expression, Parameter) and source == OBJECT and target.kind in JSON_TEXT_KINDS:
         # A parameter that the client declares as JSON need not be an object.
@@ -213,10 +220,10 @@ def to_exact_numeric(literal: Literal) -> Literal:
 def _is_wider(source: DataType, target: DataType) -> bool:
     """Return True if ``source`` needs no conversion to ``target``, as ``varchar(3)`` needs none to ``text``.
 
-    That holds only if both are of kind ``integer``, or if both are text and the target has no length limit. It does not
-    hold for ``integer`` and ``bigint``.
+    That holds only if both are of kind ``integer``, if both are text and the target has no length limit, or for
+    ``timestamp(4)`` to ``timestamp(6)``. It does not hold for ``integer`` and ``bigint``.
     """
-    if source.kind == target.kind == TypeKind.INTEGER:
+    if source.kind == target.kind and (source.kind == TypeKind.INTEGER or keeps_ticks(source, target)):
         return True
     return source.kind == target.kind == TypeKind.TEXT and target.length is None
 
@@ -419,7 +426,12 @@ def _narrow_literal(operand: Expression, literal: Expression) -> Literal | None:
     kind = operand.type.kind
     if not isinstance(literal, Literal) or isinstance(operand, Literal):
         return None
-    if operand.type.precision is not None and literal.type.is_numeric and literal.value is not None:
+    if (
+        kind == TypeKind.NUMERIC
+        and operand.type.precision is not None
+        and literal.type.is_numeric
+        and literal.value is not None
+    ):
         # A numeric(p, s) is compared with a number that it may be able to hold.
         exact = to_exact_numeric(literal)
         return (
@@ -484,7 +496,7 @@ def _prefer_column_type(expressions: Sequence[Expression], target: DataType) -> 
     if len(others) != 1:
         return target
     (single,) = others
-    if (single.kind not in INTEGER_KINDS and single.precision is None) or single == target:
+    if (single.kind not in INTEGER_KINDS and single.precision is None) or single.has_micros or single == target:
         return target
     probe = next(e for e in expressions if e.type == single)
     for expression in expressions:

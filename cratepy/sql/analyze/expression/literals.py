@@ -21,6 +21,7 @@ from cratepy.model.plan.expressions import (
     Literal,
 )
 from cratepy.sql.parse import tree
+from cratepy.types import intervals
 from cratepy.types.casts import convert
 from cratepy.types.data_types import (
     BIGINT,
@@ -35,8 +36,7 @@ from cratepy.types.data_types import (
     numeric_of,
 )
 from cratepy.types.temporal import (
-    TICKS_PER_HOUR,
-    TICKS_PER_MINUTE,
+    MICROS,
 )
 
 if TYPE_CHECKING:
@@ -113,10 +113,7 @@ def analyze_interval(_a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expr
 
 
 def _parse_interval(text: str) -> list[int]:
-    """Parse interval text into ``[months, days, ticks]``, where a tick is a millisecond.
-
-    Raises ConversionError if it is invalid.
-    """
+    """Parse the text of an interval. Raises ConversionError if it is invalid."""
     try:
         value: list[int] = convert(text, TEXT, INTERVAL)
     except CrateError as error:
@@ -127,10 +124,9 @@ def _parse_interval(text: str) -> list[int]:
 def _truncate_interval(value: list[int], last: str) -> list[int]:
     """Return the interval without the fields that are less significant than the unit ``last``.
 
-    Both the value and the result are ``[months, days, ticks]``, where a tick is a millisecond. Fractions of a second
-    are always kept for the unit ``second``.
+    Fractions of a second are always kept for the unit ``second``.
     """
-    months, days, ticks = value
+    months, days, micros = intervals.unpack(value)
     level = _INTERVAL_FIELD_ORDER[last]
     if level == 0:
         return [months - months % 12 if months >= 0 else -(-months - -months % 12), 0, 0]
@@ -138,10 +134,10 @@ def _truncate_interval(value: list[int], last: str) -> list[int]:
         return [months, 0, 0]
     if level == 2:
         return [months, days, 0]
-    unit = {3: TICKS_PER_HOUR, 4: TICKS_PER_MINUTE}.get(level)
+    unit = {3: MICROS.per_hour, 4: MICROS.per_minute}.get(level)
     if unit is None:
         return value
-    return [months, days, (abs(ticks) - abs(ticks) % unit) * (1 if ticks >= 0 else -1)]
+    return intervals.pack(months, days, (abs(micros) - abs(micros) % unit) * (1 if micros >= 0 else -1))
 
 
 def analyze_parameter(a: ExpressionAnalyzer, node: tree.ParameterNode) -> Expression:

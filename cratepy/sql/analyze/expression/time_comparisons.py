@@ -11,12 +11,14 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from cratepy.errors import ConversionError
 from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal, Window
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
-from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ, DataType, TypeKind, array_of, innermost
+from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ, DataType, TypeKind, array_of, innermost, with_micros
 from cratepy.types.temporal import FLOAT_SECONDS_MAX, TICKS_PER_DAY
 
 _FLOATS: Final = (TypeKind.REAL, TypeKind.DOUBLE)
@@ -51,8 +53,9 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
     if not _is_time(other):
         return number
     element = innermost(number.type)
+    instant = with_micros(TIMESTAMPTZ) if other.has_micros else TIMESTAMPTZ
     if element.is_integer:
-        if has_columns(number):
+        if has_columns(number) and not other.has_micros:
             return number  # The comparison has the same result either way, and the column needs no cast.
     elif element.kind not in _FLOATS or _is_computed_from_time(context, number):
         return number
@@ -60,10 +63,11 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
         if isinstance(number, Literal) and number.type.element is None:
             return number
         floats = cast_to(context, number, _with_element(number.type, DOUBLE))
-        number = Call("_time_of_float", (floats,), _with_element(number.type, TIMESTAMPTZ))
+        number = Call("_time_of_float", (floats,), _with_element(number.type, instant))
     try:
         # A date is compared with the instant, which a cast to date would move to midnight.
-        cast = cast_to(context, number, _with_element(number.type, other if other.is_timestamp else TIMESTAMPTZ))
+        target = replace(other, precision=instant.precision) if other.is_timestamp else instant
+        cast = cast_to(context, number, _with_element(number.type, target))
         if (
             other.kind == TypeKind.DATE
             and isinstance(cast, Literal)

@@ -1,0 +1,72 @@
+"""Decides when a value that is written as a plain timestamp keeps its microseconds.
+
+A plain ``TIMESTAMP`` has milliseconds. Drivers, however, send every time as ``'…'::timestamptz`` or as a parameter of
+that type, whatever the column. So the digits of a constant are cut off only if it does not meet microseconds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter
+from cratepy.model.plan.walk import subexpressions
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.analyze.context import Context
+from cratepy.types import intervals
+from cratepy.types.casts import try_convert
+from cratepy.types.data_types import (
+    INTERVAL,
+    TEXT,
+    TIMESTAMP,
+    TypeKind,
+    innermost,
+    with_micros,
+)
+
+
+def keep_micros(context: Context, expression: Expression) -> Expression:
+    """Rewrite a timestamp in milliseconds so that its string constants, parameters and intervals lose no digits.
+
+    The result has microseconds, or it is the expression itself if that has no such digits to lose.
+    """
+    finer = with_micros(expression.type)
+    if innermost(expression.type).has_micros or finer == expression.type:
+        return expression
+    match expression:
+        case Parameter():
+            return context.override_parameter_type(expression, finer)
+        case Cast(Literal() | Parameter() as constant) if innermost(constant.type).kind == TypeKind.TEXT:
+            return replace(expression, type=finer)
+        case Call("op_+" | "op_-" | "_array" | "coalesce", arguments):
+            return replace(expression, arguments=tuple(_as_micros(context, one) for one in arguments), type=finer)
+        case _:
+            return expression
+
+
+def widen_for_intervals(context: Context, arguments: Sequence[Expression]) -> list[Expression]:
+    """Give the times among the arguments of a call microseconds, if an interval among them is written with some."""
+    if any(one.type == INTERVAL and _is_written_with_micros(one) for one in arguments) and context.all_nodes_have(
+        Capability.MICROSECONDS
+    ):
+        return [_as_micros(context, one) for one in arguments]
+    return list(arguments)
+
+
+def _as_micros(context: Context, expression: Expression) -> Expression:
+    """Cast a timestamp, an array of them or a date to microseconds. Return other expressions unchanged."""
+    expression = keep_micros(context, expression)
+    finer = with_micros(TIMESTAMP if expression.type.kind == TypeKind.DATE else expression.type)
+    return expression if finer == expression.type else Cast(expression, finer, is_implicit=True)
+
+
+def _is_written_with_micros(interval: Expression) -> bool:
+    """Return True if the expression contains a constant interval that is not a whole number of milliseconds."""
+    for part in subexpressions(interval):
+        constant = part.argument if isinstance(part, Cast) else part
+        if part.type == INTERVAL and isinstance(constant, Literal) and constant.type in (TEXT, INTERVAL):
+            value = try_convert(constant.value, constant.type, INTERVAL)
+            if value is not None and intervals.has_micros(value):
+                return True
+    return False
