@@ -47,7 +47,7 @@ def test_common_iso_timestamps_take_the_fast_path(text: str, ms: int) -> None:
 @pytest.mark.parametrize(
     ("text", "value"),
     [
-        ("24 months 2 days 123456789 microseconds", [24, 2, 123_456]),
+        ("24 months 2 days 123456789 microseconds", [24, 2, 123_456, 789]),
         ("1 decade 2 centuries", [2_520, 0, 0]),
         ("@ 1 year 2 mons", [14, 0, 0]),
         ("@ 1 year -3 days 4 hours ago", [-12, 3, -4 * 3_600_000]),

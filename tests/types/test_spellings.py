@@ -67,7 +67,7 @@ VALID: dict[DataType, dict[str, Any]] = {
         " 2 centuries ": [2400, 0, 0],
         "1.5 days": [0, 1, 12 * HOUR],
         "-1.5 months": [-1, -15, 0],
-        "1400 us": [0, 0, 1],
+        "1400 us": [0, 0, 1, 400],
         "1e3": [0, 0, 1_000_000],
         "1 day 5": [0, 1, 5000],
         "-0:30": [0, 0, -HOUR // 2],
@@ -124,8 +124,7 @@ def test_a_probable_mistake_is_accepted_only_as_a_parameter(data_type: DataType,
         convert(text, TEXT, data_type)
 
 
-def test_a_cast_carries_hours_into_days_and_truncates_while_a_parameter_rounds() -> None:
-    assert convert("1700 us", TEXT, INTERVAL) == [0, 0, 1]
-    assert read_parameter("1700 us", INTERVAL) == [0, 0, 2]
+def test_a_cast_carries_hours_into_days_while_a_parameter_keeps_them() -> None:
+    assert convert("-1700.6 us", TEXT, INTERVAL) == read_parameter("-1700.6 us", INTERVAL) == [0, 0, -1, -701]
     assert convert("36 hours", TEXT, INTERVAL) == [0, 1, 12 * HOUR]
     assert read_parameter("36 hours", INTERVAL) == [0, 0, 36 * HOUR]

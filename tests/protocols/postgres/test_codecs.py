@@ -173,7 +173,7 @@ def test_real_text_is_the_shortest() -> None:
         (1186, b"P1Y2M3DT4H5M6.7S", [14, 3, 14706700]),
         (1186, b"@ 1 hour 30 mins ago", [0, 0, -5400000]),
         (1186, b"1.5 months", [1, 15, 0]),
-        (1186, b"0 days 30 seconds 1500 microseconds", [0, 0, 30002]),
+        (1186, b"0 days 30 seconds 1500 microseconds", [0, 0, 30001, 500]),
         (1266, b"10:00:00+02", [36000000000, 7200]),
         (16, b"yes", True),
         (17, b"A\\102", "\\x4142"),
