@@ -286,6 +286,14 @@ RESOLVER_LOOKUPS_MAX: Final = 8
 #: A table with up to this many rows is read on the handler node if it has shard copies there. A larger one is read on
 #: several nodes.
 NEAR_ROWS_MAX: Final = 100_000
+#: A filter with more values of the routing column reads all shards. The values are hashed on the event loop.
+ROUTING_VALUES_MAX: Final = 256
+#: Keys of a join's filtered side, from all nodes together, up to which they filter the other side before its exchange.
+EXCHANGE_FILTER_KEYS_MAX: Final = 1_000_000
+#: Sampled rows that a node keeps to find the frequent keys of a join. A fuller sample is thinned out.
+SKEW_SAMPLE_ROWS_MAX: Final = 8_192
+#: Frequent keys of a join that one node spreads over all nodes.
+SKEWED_KEYS_MAX: Final = 256
 #: Groups of an input with up to this many rows are merged on the handler node. A larger input may have many groups, so
 #: every node merges some of them.
 GATHERED_ROWS_MAX: Final = 2_000_000

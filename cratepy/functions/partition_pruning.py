@@ -24,7 +24,7 @@ from cratepy.functions.scalar.datetimes import offset_change_ms
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.functions.volatility import is_foldable, is_volatile
-from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import parse_key_string, partitions_of
 from cratepy.model.cluster.state import ClusterState
@@ -58,12 +58,10 @@ _MIRRORED: Final = {"op_=": "op_=", "op_<": "op_>", "op_<=": "op_>=", "op_>": "o
 _OPPOSITE: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
 
 
-def remaining_partitions(
-    state: ClusterState, table: TableDefinition, scan: Scan, context: StatementContext | None = None
-) -> list[str]:
+def remaining_partitions(state: ClusterState, scan: Scan, context: StatementContext | None = None) -> list[str]:
     """Return the uuids of the partitions, except closed ones, that may hold rows matching the scan's filter.
 
-    Without ``context``, only the parts of the filter that can be computed at compile time prune. ``table`` is unused.
+    Without ``context``, only the parts of the filter that can be computed at compile time prune.
     Raise OperationOnInaccessibleRelation if a table block forbids reading one of the partitions.
     """
     entries = _partition_entries(state, scan.table_uuid, scan.partition_columns)
@@ -180,10 +178,10 @@ class _PrunerBuilder:
                 return _combine_or(choices) or self._build_by_evaluation(expression)
             case InList(operand=operand, items=items):
                 return self._build_in_list(
-                    operand, [self._constant_value(item) for item in items]
+                    operand, [constant_value(item, self._context) for item in items]
                 ) or self._build_by_evaluation(expression)
             case Call(function="op_any_=", arguments=(operand, array)):
-                values = self._constant_value(array)
+                values = constant_value(array, self._context)
                 if values is None or not isinstance(values[0], list):
                     return self._build_by_evaluation(expression)
                 elements = flatten_array(values[0], array_depth(array.type))
@@ -216,7 +214,7 @@ class _PrunerBuilder:
         time bucket may stand for a column from which a partition column is generated.
         """
         if (bucket := as_time_bucket(one)) is not None and bucket.column.id not in self._places:
-            known = self._constant_value(other) if other.type.kind == one.type.kind else None
+            known = constant_value(other, self._context) if other.type.kind == one.type.kind else None
             if known is None or known[0] is None:
                 return None
             bounds = zip(("op_>=", "op_<="), bucket.column_bounds(function, known[0]), strict=True)
@@ -224,10 +222,9 @@ class _PrunerBuilder:
                 self._build_implied(f, bucket.column, bound) for f, bound in bounds if bound is not None
             )
         column = _unwrap_column(one)
-        known = (
-            None if column is None or not _is_directly_comparable(column, one, other) else self._constant_value(other)
-        )
-        if column is None or known is None:
+        if column is None or not _is_directly_comparable(column, one, other):
+            return None
+        if (known := constant_value(other, self._context)) is None:
             return None
         if known[0] is None:
             return _keep_none
@@ -277,7 +274,7 @@ class _PrunerBuilder:
         now.
         """
         named = column_ids(expression)
-        if not named or not named <= self._places.keys() or not self._is_computable(expression):
+        if not named or not named <= self._places.keys() or not _is_computable(expression, self._context):
             return None
         places = {column_id: self._places[column_id] for column_id in named}
         context = self._context or NO_STATEMENT
@@ -290,30 +287,30 @@ class _PrunerBuilder:
 
         return lambda entries: [entry for entry in entries if may_be_true(entry)]
 
-    def _constant_value(self, expression: Expression) -> tuple[Any] | None:
-        """Return the value of a constant expression in a 1-tuple, or None if it cannot be computed yet or raises."""
-        if isinstance(expression, Literal):
-            return (expression.value,)
-        if has_columns(expression) or not self._is_computable(expression):
-            return None
-        try:
-            return (evaluated(expression, NO_COLUMNS, self._context or NO_STATEMENT),)
-        except CrateError:
-            return None
-
-    def _is_computable(self, expression: Expression) -> bool:
-        """Return True if the expression may be evaluated now.
-
-        While a statement runs it must not be volatile. At compile time it must be foldable into a constant.
-        """
-        if self._context is None:
-            return is_foldable(expression)
-        return not is_volatile(expression)
-
     def _is_generated_from(self, generated: Expression, column: Column) -> bool:
         """Return True if the generated expression is a deterministic function of this column alone."""
         named = {f"c{part.id}" for part in subexpressions(generated) if isinstance(part, Column)}
         return named == {self._sources.get(column.id)} and is_foldable(generated)
+
+
+def constant_value(expression: Expression, context: StatementContext | None) -> tuple[Any] | None:
+    """Return the value of a constant expression in a 1-tuple, or None if it cannot be computed yet or raises."""
+    if isinstance(expression, Literal):
+        return (expression.value,)
+    if has_columns(expression) or not _is_computable(expression, context):
+        return None
+    try:
+        return (evaluated(expression, NO_COLUMNS, context or NO_STATEMENT),)
+    except CrateError:
+        return None
+
+
+def _is_computable(expression: Expression, context: StatementContext | None) -> bool:
+    """Return True if the expression may be evaluated now.
+
+    While a statement runs it must not be volatile. At compile time, without a context, it must be foldable.
+    """
+    return is_foldable(expression) if context is None else not is_volatile(expression)
 
 
 def _evaluate_generated(generated: Expression, value: Any) -> tuple[Any] | None:
@@ -426,10 +423,3 @@ def _is_monotone(generated: Expression) -> bool:
             return all(not has_columns(other) and is_foldable(other) for other in others) and _is_monotone(changing)
         case _:
             return False
-
-
-def depends_on_statement(scan: Scan) -> bool:
-    """Return True if pruning at run time may remove more partitions, because the filter has values unknown at compile
-    time.
-    """
-    return bool(scan.partition_columns) and scan.filter is not None and not is_foldable(scan.filter)

@@ -70,7 +70,7 @@ def _needed(scan: Scan) -> set[str]:
 
 
 def _left(scan: Scan, context: StatementContext | None = CONTEXT) -> set[str]:
-    return set(remaining_partitions(STATE, STATE.tables["table-0"].definition, scan, context))
+    return set(remaining_partitions(STATE, scan, context))
 
 
 TERMS = (

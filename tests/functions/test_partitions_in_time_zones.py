@@ -49,9 +49,9 @@ def test_pruning_and_retention_keep_every_row_near_a_clock_change(unit, zone, mo
         later = {uuid for time, uuid in uuids.items() if time >= bound}
         earlier = {uuid for time, uuid in uuids.items() if time <= bound}
         scan = partitioned_scan(state, f"ts >= ({bound})::timestamptz")
-        assert later <= set(remaining_partitions(state, table, scan, CONTEXT))
+        assert later <= set(remaining_partitions(state, scan, CONTEXT))
         assert earlier <= set(
-            remaining_partitions(state, table, partitioned_scan(state, f"ts <= ({bound})::timestamptz"), CONTEXT)
+            remaining_partitions(state, partitioned_scan(state, f"ts <= ({bound})::timestamptz"), CONTEXT)
         )
         assert later.isdisjoint(partitions_before(state, "table-0", scan.partition_columns, table.columns[0], bound))
 
@@ -61,5 +61,5 @@ def test_pruning_is_exact_away_from_clock_changes():
     days = [noon + number * 1440 * MINUTE for number in range(5)]
     state, uuids = _partitioned("day", "Europe/Vienna", days)
     scan = partitioned_scan(state, f"ts BETWEEN {days[2]}::timestamptz AND {days[3]}::timestamptz")
-    found = remaining_partitions(state, state.tables["table-0"].definition, scan, CONTEXT)
+    found = remaining_partitions(state, scan, CONTEXT)
     assert found == [uuids[days[2]], uuids[days[3]]]

@@ -43,9 +43,10 @@ from cratepy.execution.results import Result
 from cratepy.execution.rows.constant_rows import constant_row
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.materialized_rows import MaterializedRows
-from cratepy.execution.scan.sources import leaves, prune_partitions, read_leaf, resolve_shards
+from cratepy.execution.scan.sources import leaves, read_leaf, resolve_shards
 from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.execution.scan.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
+from cratepy.functions.shard_pruning import prune_phases
 from cratepy.model.plan.plans import MATERIALIZED_FOR_STEPS, QueryPlan, StatementContext, direct_leaf
 from cratepy.model.plan.relations import ExchangeInput, ExternalScan, KeyRead, RowCount
 from cratepy.protocols.node.capabilities import Capability
@@ -215,10 +216,10 @@ class QueryRunner:
     def _new_run(
         self, job: Job, plan: QueryPlan, context: StatementContext, materialized: dict[int, MaterializedRows]
     ) -> QueryContext:
-        """Create the state for one execution: prune partitions, look up local shards, and adapt the plan to the oldest
+        """Create the state for one execution: prune shards, look up the local ones, and adapt the plan to the oldest
         node.
         """
-        phases = prune_partitions(plan.phases, self._cluster.state, context)
+        phases = prune_phases(plan.phases, self._cluster.state, context)
         shards, missing = resolve_shards(self._copies, phases, self._services.node_id)
         if missing:
             raise missing_shards_error(self._services.name_of(self._services.node_id), missing, self._cluster.state)

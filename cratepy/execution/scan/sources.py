@@ -38,8 +38,6 @@ from cratepy.execution.scan.nearest import build_knn_reader
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.scan.row_selection import ALL_ROWS, plan_row_selection
 from cratepy.functions.evaluate import limit_end
-from cratepy.functions.partition_pruning import depends_on_statement, remaining_partitions
-from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.plan.relations import (
@@ -115,33 +113,6 @@ def resolve_shards(
                 else:
                     found[source.table_uuid, number] = shard
     return found, missing
-
-
-def prune_partitions(phases: Sequence[Phase], state: ClusterState, context: StatementContext) -> tuple[Phase, ...]:
-    """Return the phases without the partitions that the statement's runtime values, such as parameters, rule out."""
-    if not any(source.part_of for phase in phases for source in phase.shards):
-        return tuple(phases)
-    return tuple(
-        prune_phase(phase, state, context) if any(map(depends_on_statement, _partitioned_scans(phase))) else phase
-        for phase in phases
-    )
-
-
-def prune_phase(phase: Phase, state: ClusterState, context: StatementContext | None) -> Phase:
-    """Return the phase without the partitions that its filters rule out. Without a context, only literals count."""
-    left = {
-        uuid
-        for scan in _partitioned_scans(phase)
-        if scan.table_uuid in state.tables
-        for uuid in remaining_partitions(state, state.tables[scan.table_uuid].definition, scan, context)
-    }
-    shards = [source for source in phase.shards if not source.part_of or state.current_uuid(source.table_uuid) in left]
-    return msgspec.structs.replace(phase, shards=tuple(shards))
-
-
-def _partitioned_scans(phase: Phase) -> list[Scan]:
-    """Return the phase's scans of partitioned tables."""
-    return [leaf for leaf in leaves(phase.relation) if isinstance(leaf, Scan) and leaf.partition_columns]
 
 
 def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, sources: LocalSources) -> FragmentInput:

@@ -79,6 +79,12 @@ class AccessPath(StrEnum):
     TABLE_SIZES = "table_sizes"
     #: A query reads the nearest copy of each shard, or the one that spreads the load. If closed: the primary.
     REPLICA_READS = "replica_reads"
+    #: A filter on the routing column selects the shards, and so the nodes, that a scan reads.
+    SHARD_PRUNING = "shard_pruning"
+    #: Rows that are grouped or joined by their routing columns stay on their nodes. If closed: they are exchanged.
+    COLOCATION = "colocation"
+    #: The rows of a very frequent join key are spread over all nodes. If closed: one node joins them all.
+    SKEWED_KEYS = "skewed_keys"
     #: A single row is written as a tuple, without Arrow.
     SINGLE_WRITES = "single_writes"
     #: Objects that fit their column as it is are stored without a cast. If closed: every key is cast and fitted.

@@ -28,7 +28,7 @@ from msgspec.structs import astuple, replace
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.execution.scan.sources import prune_phase
+from cratepy.functions.shard_pruning import can_prune, prune_phases
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import Literal, Parameter
@@ -97,7 +97,7 @@ class PlanTemplate:
     #: The index and the text of each literal that is a constant of the plan.
     fixed: tuple[tuple[int, str], ...]
     build_plan: _Builder
-    reads_partitions: bool
+    can_prune: bool
 
     def fill_in(self, split: SplitText) -> CompiledStatement | None:
         """Return the template's compiled statement with the literals of a text that differs only in those.
@@ -115,8 +115,8 @@ class PlanTemplate:
                     return None
                 values.append(Literal(value, data_type))
             plan = self.build_plan(values)
-            if self.reads_partitions:
-                plan = _prune_partitions(plan, self.state)
+            if self.can_prune:
+                plan = _prune_shards(plan, self.state)
         except CrateError:
             return None  # The compiler words the error.
         return replace(self.compiled, text=split.text.strip(_STATEMENT_PADDING), plan=plan)
@@ -246,7 +246,7 @@ def make_template(
             tuple((index, _choose_converter(kind, data_type), data_type) for index, kind, data_type in slots),
             tuple((index, split.literals[index]) for index in _find_operands(split.pieces) if index not in varied),
             build_plan,
-            _reads_partitions(generic.plan),
+            _can_prune(generic.plan),
         )
         return template if _is_equivalent(template.fill_in(split), compiled) else None
     except (CrateError, RecursionError, _Unsuitable):
@@ -331,18 +331,17 @@ class _PlanCopier:
         return (lambda values: replace(node, **{name: build(values) for name, build in fields})) if fields else None
 
 
-def _reads_partitions(plan: QueryPlan) -> bool:
-    """Return True if the plan or any of its subplans reads shards of a partitioned table."""
-    is_direct = any(source.part_of for phase in plan.phases for source in phase.shards)
-    return is_direct or any(_reads_partitions(subplan.plan) for subplan in plan.subplans)
+def _can_prune(plan: QueryPlan) -> bool:
+    """Return True if the shards that the plan or any of its subplans reads depend on the values in its filters."""
+    return any(map(can_prune, plan.phases)) or any(_can_prune(subplan.plan) for subplan in plan.subplans)
 
 
-def _prune_partitions(plan: QueryPlan, state: ClusterState) -> QueryPlan:
-    """Return the plan without the partitions that its literals rule out."""
+def _prune_shards(plan: QueryPlan, state: ClusterState) -> QueryPlan:
+    """Return the plan without the partitions, shards and nodes that its literals rule out."""
     return replace(
         plan,
-        phases=tuple([prune_phase(phase, state, None) for phase in plan.phases]),
-        subplans=tuple([replace(one, plan=_prune_partitions(one.plan, state)) for one in plan.subplans]),
+        phases=prune_phases(plan.phases, state),
+        subplans=tuple([replace(one, plan=_prune_shards(one.plan, state)) for one in plan.subplans]),
     )
 
 

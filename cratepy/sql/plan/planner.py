@@ -219,7 +219,7 @@ def _plan_phases(
         state=context.state,
         handler_id=context.handler_id,
         estimates=context.estimates,
-        primaries_only=not is_open(AccessPath.REPLICA_READS, context.settings),
+        settings=context.settings,
     )
     return PlannedQuery(plan, columns, optimized)
 

@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from itertools import count
 from typing import Any
 
+from msgspec.structs import replace
+
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
@@ -59,7 +61,10 @@ def state(nodes: int = 3, shards: int = 6, *, only_on: str | None = None) -> Clu
         return ShardRouting(shard=shard, primary_term=1, in_sync=(copy.allocation_id,), copies=(copy,))
 
     tables = {
-        f"uuid-{name}": TableState(definition(name), tuple(routing(shard) for shard in range(shards)))
+        f"uuid-{name}": TableState(
+            replace(definition(name), shards=shards, routing_shards=shards),
+            tuple(routing(shard) for shard in range(shards)),
+        )
         for name in TABLES
     }
     return ClusterState(version=7, master_id="n1", nodes=infos, tables=tables)

@@ -7,11 +7,15 @@ exchanges delivered to it. Rows are compared as multisets.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import duckdb
 
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.partitions import full_definition, tables_with_shards
+from cratepy.model.cluster.routing import document_id, key_text, routing_column, shard_of
+from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
@@ -233,7 +237,8 @@ class Oracle:
                 partition = ", ".join(self._e(p) for p in expression.partition_by)
                 parts = [f"PARTITION BY {partition}"] if partition else []
                 parts += [f"ORDER BY {self._keys(expression.order_by)}"] if expression.order_by else []
-                return f"{expression.function}() OVER ({' '.join(parts)})"
+                arguments = ", ".join(self._e(a) for a in expression.arguments)
+                return f"{expression.function}({arguments}) OVER ({' '.join(parts)})"
             case Call():
                 return self._call(expression)
 
@@ -241,6 +246,8 @@ class Oracle:
         name = {"_sum_exact": "sum", "array_agg": "list"}.get(aggregate.function, aggregate.function)
         inner = ", ".join(self._e(a) for a in aggregate.arguments) or "*"
         text = f"{name}({'DISTINCT ' if aggregate.is_distinct else ''}{inner})"
+        if aggregate.filter is not None:
+            text += f" FILTER (WHERE {self._e(aggregate.filter)})"
         return f"list_sort({text})" if name == "list" else text
 
     def _call(self, call: Call) -> str:
@@ -250,6 +257,8 @@ class Oracle:
             return f"({texts[0]} IS NULL)"
         if name == "op_not":
             return f"(NOT {texts[0]})"
+        if name == "_array":
+            return f"[{', '.join(texts)}]"
         if name == "_narrowed_sum":
             return texts[0]
         for quantifier in ("any", "all"):
@@ -282,11 +291,19 @@ def _literal(value: Any, data_type: DataType) -> str:
 
 
 class Cluster:
-    """A simulated cluster that runs plans over the rows of each shard."""
+    """A simulated cluster that runs plans over the rows of each shard.
 
-    def __init__(self, shards: int) -> None:
-        self.shards = shards
+    ``rows`` has the rows of each table or partition by its uuid. They are routed to their shards as a node would do it.
+    """
+
+    def __init__(self, state: ClusterState, rows: Mapping[str, Sequence[Row]] | None = None) -> None:
+        self.state = state
         self.oracle = Oracle()
+        self._stored: dict[tuple[str, int], list[Row]] = {}
+        for uuid, of_table in (rows or {f"uuid-{name}": table_rows(name) for name in TABLES}).items():
+            table = full_definition(state, state.tables[uuid])
+            for number, row in enumerate(of_table):
+                self._stored.setdefault((uuid, _route(row, f"id-{number}", table)), []).append(row)
 
     def answer(self, relation: Relation) -> list[Row]:
         """Return the rows of the relation, evaluated as a whole."""
@@ -311,20 +328,19 @@ class Cluster:
             if isinstance(leaf, ExchangeInput):
                 return self.oracle.table(leaf.columns, inbox.get((leaf.phase, node), []))
             assert isinstance(leaf, Scan)
-            here = [s.shards for s in phase.shards if s.node_id == node and s.table_uuid == leaf.table_uuid]
-            return self._table(leaf, here[0] if here else ())
+            here = [s for s in phase.shards if s.node_id == node and s.scanned_uuid == leaf.table_uuid]
+            return self._table(leaf, [(source.table_uuid, number) for source in here for number in source.shards])
 
         return self.oracle.run(phase.relation, source)
 
-    def _table(self, leaf: Relation, shards: tuple[int, ...] | None) -> str:
+    def _table(self, leaf: Relation, shards: Sequence[tuple[str, int]] | None) -> str:
         assert isinstance(leaf, Scan)
-        names = [name for name, _ in TABLES[leaf.table.name]]
+        if shards is None:
+            uuids = set(tables_with_shards(self.state, leaf.table_uuid))
+            shards = [shard for shard in self._stored if shard[0] in uuids]
+        names = [column.name for column in self.state.tables[leaf.table_uuid].definition.columns]
         at = [names.index(column.name) for column in leaf.columns]
-        rows = [
-            tuple(row[i] for i in at)
-            for number, row in enumerate(table_rows(leaf.table.name))
-            if shards is None or number % self.shards in shards
-        ]
+        rows = [tuple(row[i] for i in at) for shard in shards for row in self._stored.get(shard, ())]
         return self.oracle.table(output_columns(leaf), rows)
 
     def _send(
@@ -345,6 +361,15 @@ class Cluster:
                     raise AssertionError("the last phase sends to the client")
             for node in targets:
                 inbox.setdefault((phase.id, node), []).append(row)
+
+
+def _route(row: Row, generated_id: str, table: TableDefinition) -> int:
+    """Return the number of the shard that holds a row."""
+    values = {column.name: value for column, value in zip(table.columns, row, strict=True)}
+    if (column := routing_column(table)) is not None and values[column.name] is not None:
+        return shard_of(key_text(values[column.name], column.type), table)
+    key = [values[name] for name in table.primary_key]
+    return shard_of(document_id(key, table) if key else generated_id, table)
 
 
 def _subquery_value(kind: str, rows: list[Row]) -> Any:

@@ -50,7 +50,7 @@ def _check(relation: Relation) -> None:
         plan = planned(relation, STATES[where], SIZES[sizes]).plan
         if direct_leaf(plan) is not None:
             continue
-        cluster = Cluster(len(STATES[where].tables["uuid-ta"].routing))
+        cluster = Cluster(STATES[where])
         if wanted is None:
             wanted = multiset(cluster.answer(relation))
         assert multiset(cluster.execute(plan)) == wanted, f"{where}, sizes {sizes}"

@@ -36,6 +36,7 @@ DEFAULT_SELECTIVITY: Final = 0.3
 #: Min/max come from a sample and cached plans outlive new rows, so no range is assumed to be empty.
 _RANGE_SELECTIVITY_MIN: Final = 0.001
 _SMALL_GROUP_ROWS: Final = 4
+_LOOKUP_SELECTIVITY_MAX: Final = 0.05
 
 
 def estimate_cardinality(relation: Relation, estimates: Estimates) -> float | None:
@@ -73,6 +74,18 @@ def has_small_groups(aggregation: Aggregation, estimates: Estimates) -> bool:
     values = max((_estimate_distinct(column, aggregation.child, estimates) or 0 for column in columns), default=0)
     rows = estimates.rows(aggregation.child)
     return rows is not None and values * _SMALL_GROUP_ROWS >= rows
+
+
+def is_lookup(scan: Scan, estimates: Estimates) -> bool:
+    """Return True if the scan's filter asks for a few of the many values of a column, as that of a dashboard does.
+
+    The answer does not depend on the values themselves, so it is the same for literals and for parameters.
+    """
+    return any(
+        _conjunct_selectivity(part, scan, estimates) <= _LOOKUP_SELECTIVITY_MAX
+        for part in conjuncts(scan.filter)
+        if isinstance(part, InList) or (isinstance(part, Call) and part.function == "op_=")
+    )
 
 
 def _estimate_join(join: Join, estimates: Estimates) -> float | None:

@@ -1,9 +1,9 @@
 """Decides where an aggregation runs.
 
-Rows that are on one node, or already partitioned by the group keys, are aggregated in place. Otherwise each node
-computes partial aggregates, and these are merged on the handler node. If there may be many groups (a large input, a
-high estimate, or a DISTINCT of unknown size), the partial aggregates are instead partitioned by key over the nodes that
-produced them.
+Rows that are on one node, or already partitioned by the group keys through their routing or an earlier exchange, are
+aggregated in place. Otherwise each node computes partial aggregates, and these are merged on the handler node. If there
+may be many groups (a high estimate, or a DISTINCT of unknown size), the partial aggregates are instead partitioned by
+key over the nodes that produced them.
 
 If an aggregate has no partial form, the raw rows are sent, and they are partitioned unless they are certain to be few.
 Raw rows are also sent when the groups have only a few rows each, since partial aggregation would barely reduce them.
@@ -11,7 +11,10 @@ Raw rows are also sent when the groups have only a few rows each, since partial 
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
 
 import msgspec
 
@@ -22,6 +25,7 @@ from cratepy.model.plan.relations import Aggregation, Item, Project
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.cardinality import has_small_groups
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, add_computed_columns, extend_fragment
+from cratepy.sql.plan.distribute.locality import group_apart_from_nulls
 from cratepy.sql.plan.join_keys import is_partitionable
 
 
@@ -36,23 +40,25 @@ class SplitAggregates:
 
 def distribute_aggregation(aggregation: Aggregation, fragment: Fragment, builder: FragmentBuilder) -> Fragment:
     """Return the fragment that aggregates the rows of ``fragment``, adding exchanges where they are needed."""
-    if fragment.is_single_node or _are_groups_colocated(aggregation, fragment):
+    grouped = {item.expression.id for item in aggregation.keys if isinstance(item.expression, Column)}
+    if fragment.has_whole_groups(grouped):
         return _aggregate_in_place(aggregation, fragment)
-    parts = split_aggregates(aggregation.aggregates, builder.new_id)
-    keys = _hash_keys(aggregation)
-    if parts is None:
-        is_few = builder.estimates.is_small(aggregation.child)
-        return _exchange_then_aggregate(aggregation, fragment, builder, keys=() if is_few else keys)
-    if (
-        keys
-        and aggregation.likely_rows > limits.GATHERED_GROUPS_MAX
-        and has_small_groups(aggregation, builder.estimates)
-    ):
-        return _exchange_then_aggregate(aggregation, fragment, builder, keys=keys)
-    # DISTINCT often keeps most of its rows, whereas queries with aggregates usually reduce them.
-    is_many = builder.estimates.is_large(aggregation.child) or aggregation.likely_rows > limits.GATHERED_GROUPS_MAX
-    is_many = is_many or not (aggregation.aggregates or builder.estimates.is_small(aggregation.child))
-    return _aggregate_in_two_steps(aggregation, fragment, parts, builder, keys=keys if is_many else ())
+    estimates = builder.estimates
+    can_split = split_aggregates(aggregation.aggregates, itertools.count().__next__) is not None
+    if not can_split:
+        is_many = not estimates.is_small(aggregation.child)
+    elif aggregation.likely_rows:
+        is_many = aggregation.likely_rows > limits.GATHERED_GROUPS_MAX
+    else:
+        # DISTINCT often keeps most of its rows, whereas queries with aggregates usually reduce them.
+        is_many = not (aggregation.aggregates or estimates.is_small(aggregation.child))
+    is_spread = is_many and bool(_hash_keys(aggregation))
+    sends_rows = not can_split or (is_spread and has_small_groups(aggregation, estimates))
+    exchange = partial(
+        _exchange_then_aggregate if sends_rows else _aggregate_in_two_steps, builder=builder, is_spread=is_spread
+    )
+    apart = group_apart_from_nulls(aggregation, fragment, grouped, builder, exchange) if is_spread else None
+    return apart or exchange(aggregation, fragment)
 
 
 def _hash_keys(aggregation: Aggregation) -> tuple[int, ...]:
@@ -63,35 +69,15 @@ def _hash_keys(aggregation: Aggregation) -> tuple[int, ...]:
     return tuple(item.id for item in aggregation.keys if is_partitionable(item.expression.type))
 
 
-def _are_groups_colocated(aggregation: Aggregation, fragment: Fragment) -> bool:
-    """Return True if each group is already on a single node, because the rows are partitioned by group keys only."""
-    if fragment.partitioning is None or not aggregation.keys:
-        return False
-    grouped = {item.expression.id for item in aggregation.keys if isinstance(item.expression, Column)}
-    return all(columns & grouped for columns in fragment.partitioning)
-
-
 def _aggregate_in_place(aggregation: Aggregation, fragment: Fragment) -> Fragment:
     """Aggregate the fragment's rows in one step on the nodes where they are, keeping the partitioning if possible."""
-    below = extend_fragment(fragment, msgspec.structs.replace(aggregation, child=fragment.relation))
-    renamed: dict[int, set[int]] = {}
-    for item in aggregation.keys:
-        if isinstance(item.expression, Column):
-            renamed.setdefault(item.expression.id, set()).add(item.id)
-    carried = tuple(
-        frozenset(new for old in columns for new in renamed.get(old, ())) for columns in fragment.partitioning or ()
-    )
-    return Fragment(
-        relation=below.relation,
-        nodes=fragment.nodes,
-        shards=fragment.shards,
-        partitioning=carried if carried and all(carried) else None,
-    )
+    relation = msgspec.structs.replace(aggregation, child=fragment.relation)
+    return replace(extend_fragment(fragment, relation), is_row_local=False)
 
 
 def split_aggregates(aggregates: tuple[Item, ...], new_id: Callable[[], int]) -> SplitAggregates | None:
     """Split all aggregates into partial, merge and final steps. Return None if one of them cannot be split."""
-    partial: list[Item] = []
+    first: list[Item] = []
     merged: list[Item] = []
     final: list[Item] = []
     for item in aggregates:
@@ -100,10 +86,10 @@ def split_aggregates(aggregates: tuple[Item, ...], new_id: Callable[[], int]) ->
         split = split_aggregate(aggregate, new_id)
         if split is None:
             return None
-        partial.extend(split.partial)
+        first.extend(split.partial)
         merged.extend(split.merge)
         final.append(Item(item.id, item.name, split.final))
-    return SplitAggregates(tuple(partial), tuple(merged), tuple(final))
+    return SplitAggregates(tuple(first), tuple(merged), tuple(final))
 
 
 def pass_through_keys(aggregation: Aggregation) -> tuple[Item, ...]:
@@ -112,20 +98,16 @@ def pass_through_keys(aggregation: Aggregation) -> tuple[Item, ...]:
 
 
 def _aggregate_in_two_steps(
-    aggregation: Aggregation,
-    fragment: Fragment,
-    parts: SplitAggregates,
-    builder: FragmentBuilder,
-    *,
-    keys: tuple[int, ...],
+    aggregation: Aggregation, fragment: Fragment, *, builder: FragmentBuilder, is_spread: bool
 ) -> Fragment:
-    """Aggregate partially on each node, then merge the results: partitioned by ``keys``, or on the handler node if
-    none.
-    """
-    partial = extend_fragment(
+    """Aggregate partially on each node, then merge the results: spread by their keys, or on the handler node."""
+    parts = split_aggregates(aggregation.aggregates, builder.new_id)
+    assert parts is not None
+    first = extend_fragment(
         fragment, msgspec.structs.replace(aggregation, child=fragment.relation, aggregates=parts.partial)
     )
-    moved = builder.repartition(partial, keys, fragment.nodes) if keys else builder.move_to_handler(partial)
+    keys = _hash_keys(aggregation)
+    moved = builder.repartition(first, keys, fragment.nodes) if is_spread else builder.move_to_handler(first)
     passed = pass_through_keys(aggregation)
     merged = extend_fragment(
         moved, msgspec.structs.replace(aggregation, child=moved.relation, keys=passed, aggregates=parts.merged)
@@ -134,16 +116,16 @@ def _aggregate_in_two_steps(
 
 
 def _exchange_then_aggregate(
-    aggregation: Aggregation, fragment: Fragment, builder: FragmentBuilder, *, keys: tuple[int, ...]
+    aggregation: Aggregation, fragment: Fragment, *, builder: FragmentBuilder, is_spread: bool
 ) -> Fragment:
-    """Send the raw rows, partitioned by ``keys`` or gathered if there are none, and aggregate them in one step."""
-    if not keys:
+    """Send the raw rows, spread by their keys or to the handler node, and aggregate them in one step."""
+    if not is_spread:
         return _aggregate_in_place(aggregation, builder.move_to_handler(fragment))
     # Computed or renamed keys must become columns before the rows are sent.
     new = [
         item for item in aggregation.keys if not (isinstance(item.expression, Column) and item.expression.id == item.id)
     ]
-    moved = builder.repartition(add_computed_columns(fragment, new), keys, fragment.nodes)
+    moved = builder.repartition(add_computed_columns(fragment, new), _hash_keys(aggregation), fragment.nodes)
     return extend_fragment(
         moved, msgspec.structs.replace(aggregation, child=moved.relation, keys=pass_through_keys(aggregation))
     )

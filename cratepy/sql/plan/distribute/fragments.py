@@ -8,22 +8,45 @@ the phase that reads it is closed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from dataclasses import field, replace
 from typing import Final
 
 import msgspec
 
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Column
+from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output, Phase, ShardSource
-from cratepy.model.plan.relations import ExchangeInput, Item, Project, Relation, output_columns
+from cratepy.model.plan.relations import Aggregation, ExchangeInput, Item, Project, Relation, output_columns
 from cratepy.model.plan.walk import operators
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.estimates import Estimates
+from cratepy.sql.plan.distribute.placement import Placement
 
-#: One set of equivalent columns per partitioning key. Rows that agree on one column of each set are on the same node.
-Partitioning = tuple[frozenset[int], ...]
+
+@dataclass(frozen=True, slots=True)
+class ShardLayout:
+    """Where a routing value leads: the number of hash slots, and the node that reads each shard."""
+
+    routing_shards: int
+    nodes: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Partitioning:
+    """Says that the rows of a fragment which agree on some key columns are on the same node."""
+
+    #: One set of equivalent columns for each key.
+    keys: tuple[frozenset[int], ...]
+    #: How the keys choose the node. None is the hash of an exchange, and a string is the uuid of a table whose
+    #: partitions have different layouts. Two fragments with equal layouts and nodes have equal keys on the same node.
+    layout: ShardLayout | str | None = None
+    #: True if rows whose first key is NULL may be on any node.
+    has_stray_nulls: bool = False
+
+    def is_covered_by(self, ids: Set[int]) -> bool:
+        """Return True if ``ids`` include a column for each key."""
+        return all(columns & ids for columns in self.keys)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,6 +74,11 @@ class Fragment:
         """True if all of the fragment's rows are on one node."""
         return len(self.nodes) <= 1
 
+    def has_whole_groups(self, ids: Set[int]) -> bool:
+        """Return True if all rows that agree on the columns ``ids``, NULLs included, are on the same node."""
+        known = self.partitioning
+        return self.is_single_node or (known is not None and not known.has_stray_nulls and known.is_covered_by(ids))
+
 
 @dataclass(slots=True)
 class FragmentBuilder:
@@ -60,8 +88,7 @@ class FragmentBuilder:
     handler_id: str
     estimates: Estimates
     new_id: Callable[[], int]
-    #: If True, no replica is read.
-    primaries_only: bool = False
+    placement: Placement
     phases: list[Phase] = field(default_factory=list)
     _outputs: dict[int, Gather | HashPartition | Broadcast] = field(default_factory=dict)
 
@@ -116,7 +143,13 @@ class FragmentBuilder:
         receiving fragment.
         """
         sent = self._send(fragment, HashPartition(_UNASSIGNED_PHASE, tuple(keys)))
-        return Fragment(relation=sent, nodes=nodes, partitioning=tuple(frozenset({key}) for key in keys))
+        return Fragment(relation=sent, nodes=nodes, partitioning=Partitioning(tuple(frozenset({key}) for key in keys)))
+
+    def repartition_by(self, fragment: Fragment, keys: Sequence[Expression], nodes: tuple[str, ...]) -> Fragment:
+        """Hash-partition a fragment over ``nodes`` by expressions, first computing those that are not columns."""
+        ids = [key.id if isinstance(key, Column) else self.new_id() for key in keys]
+        items = [Item(new, "key", key) for new, key in zip(ids, keys, strict=True) if not isinstance(key, Column)]
+        return self.repartition(add_computed_columns(fragment, items), ids, nodes)
 
     def broadcast(self, fragment: Fragment) -> ExchangeInput:
         """Add an exchange that sends all rows to every node of the receiving fragment, and return its
@@ -142,13 +175,13 @@ def _map_partitioning(partitioning: Partitioning | None, relation: Relation) -> 
     if partitioning is None:
         return None
     given = {column.id: {column.id} for column in output_columns(relation)}
-    if isinstance(relation, Project):
+    if isinstance(relation, Project | Aggregation):
         given = {}
-        for item in relation.items:
+        for item in relation.items if isinstance(relation, Project) else relation.keys:
             if isinstance(item.expression, Column):
                 given.setdefault(item.expression.id, set()).add(item.id)
-    carried = tuple(frozenset(new for old in key for new in given.get(old, ())) for key in partitioning)
-    return carried if all(carried) else None
+    carried = tuple(frozenset(new for old in key for new in given.get(old, ())) for key in partitioning.keys)
+    return replace(partitioning, keys=carried) if all(carried) else None
 
 
 def merge_shard_sources(fragments: Sequence[Fragment]) -> tuple[ShardSource, ...]:

@@ -1,5 +1,6 @@
 """Decides where a join runs. The first strategy that applies is used:
-- in place, if both sides are on the same node or already partitioned by the join keys;
+- in place, if both sides are on the same node or partitioned alike by the join keys, by their routing or by an
+  earlier exchange;
 - at one side, if the other can be computed anywhere;
 - by broadcasting a small side to the nodes of the other;
 - by hash-partitioning both sides on the equality keys;
@@ -16,12 +17,12 @@ from typing import Final
 import msgspec
 
 from cratepy.model.plan.expressions import Column, Expression
-from cratepy.model.plan.relations import Item, Join
+from cratepy.model.plan.relations import Join
+from cratepy.model.plan.walk import unwrap_key_column
 from cratepy.sql.plan.distribute.fragments import (
     Fragment,
     FragmentBuilder,
     Partitioning,
-    add_computed_columns,
     merge_shard_sources,
 )
 from cratepy.sql.plan.join_keys import KeyPair, find_equi_join_keys
@@ -125,41 +126,30 @@ def _join_by_partitioning(
 ) -> Fragment:
     """Join by hash-partitioning on the key pairs. A side that is already partitioned suitably is not moved."""
     nodes = tuple(sorted({*left.nodes, *right.nodes}))
-    left_order = _pair_order(left.partitioning, [one for one, _ in pairs])
-    right_order = _pair_order(right.partitioning, [other for _, other in pairs])
-    if left_order is not None and not left.is_single_node:
-        moved = _partition_by(right, [pairs[i][1] for i in left_order], left.nodes, builder)
-        return _join_copartitioned(join, left, moved)
-    if right_order is not None and not right.is_single_node:
-        moved = _partition_by(left, [pairs[i][0] for i in right_order], right.nodes, builder)
-        return _join_copartitioned(join, moved, right)
-    new_left = _partition_by(left, [one for one, _ in pairs], nodes, builder)
-    new_right = _partition_by(right, [other for _, other in pairs], nodes, builder)
-    return _join_copartitioned(join, new_left, new_right)
+    left_keys, right_keys = [one for one, _ in pairs], [other for _, other in pairs]
+    if (order := _exchange_order(left, left_keys)) is not None:
+        right = builder.repartition_by(right, [right_keys[i] for i in order], left.nodes)
+    elif (order := _exchange_order(right, right_keys)) is not None:
+        left = builder.repartition_by(left, [left_keys[i] for i in order], right.nodes)
+    else:
+        left, right = builder.repartition_by(left, left_keys, nodes), builder.repartition_by(right, right_keys, nodes)
+    return _join_copartitioned(join, left, right)
 
 
-def _partition_by(
-    fragment: Fragment, keys: list[Expression], nodes: tuple[str, ...], builder: FragmentBuilder
-) -> Fragment:
-    """Hash-partition a fragment over ``nodes`` by the key expressions, first computing those that are not columns."""
-    ids: list[int] = []
-    items: list[Item] = []
-    for key in keys:
-        if isinstance(key, Column):
-            ids.append(key.id)
-        else:
-            items.append(Item(builder.new_id(), "key", key))
-            ids.append(items[-1].id)
-    return builder.repartition(add_computed_columns(fragment, items), ids, nodes)
-
-
-def _pair_order(partitioning: Partitioning | None, keys: list[Expression]) -> list[int] | None:
-    """Return, for each partitioning key, the index of the join key that it equals. Return None if one equals none."""
-    if partitioning is None:
+def _exchange_order(side: Fragment, keys: list[Expression]) -> list[int] | None:
+    """Return the indexes of the join keys by which an exchange has already spread this side, or None if none has."""
+    if side.is_single_node or side.partitioning is None or side.partitioning.layout is not None:
         return None
+    return _pair_order(side.partitioning, keys)
+
+
+def _pair_order(partitioning: Partitioning, keys: list[Expression]) -> list[int] | None:
+    """Return, for each partitioning key, the index of the join key that it equals. Return None if one equals none."""
+    # Routing hashes a value's digits, so it does not depend on the width of an integer. An exchange's hash may.
+    found = keys if partitioning.layout is None else [unwrap_key_column(key) for key in keys]
     order: list[int] = []
-    for columns in partitioning:
-        at = next((i for i, key in enumerate(keys) if isinstance(key, Column) and key.id in columns), None)
+    for columns in partitioning.keys:
+        at = next((i for i, key in enumerate(found) if isinstance(key, Column) and key.id in columns), None)
         if at is None:
             return None
         order.append(at)
@@ -167,7 +157,9 @@ def _pair_order(partitioning: Partitioning | None, keys: list[Expression]) -> li
 
 
 def _is_copartitioned(left: Partitioning | None, right: Partitioning | None, pairs: list[KeyPair]) -> bool:
-    """Return True if both sides are partitioned by the same join key pairs, in the same order."""
+    """Return True if both sides are partitioned in the same way by the same join key pairs, in the same order."""
+    if left is None or right is None or left.layout != right.layout:
+        return False
     left_order = _pair_order(left, [one for one, _ in pairs])
     return left_order is not None and left_order == _pair_order(right, [other for _, other in pairs])
 
@@ -178,17 +170,20 @@ def _join_copartitioned(join: Join, left: Fragment, right: Fragment) -> Fragment
     assert left.partitioning is not None
     assert right.partitioning is not None
     keys: list[frozenset[int]] = []
-    for of_left, of_right in zip(left.partitioning, right.partitioning, strict=True):
+    for of_left, of_right in zip(left.partitioning.keys, right.partitioning.keys, strict=True):
         kept: frozenset[int] = frozenset()
         if join.kind in _LEFT_NEVER_NULL_EXTENDED:
             kept |= of_left
         if join.kind in _RIGHT_NEVER_NULL_EXTENDED:
             kept |= of_right
         keys.append(kept)
+    # A row with a NULL key has no partner, so only a join that returns unmatched rows keeps it.
+    preserved = right.partitioning if join.kind == "right" else left.partitioning
+    has_stray_nulls = preserved.has_stray_nulls and join.kind not in ("inner", "semi")
     return Fragment(
         relation=_join_relations(join, left, right),
         nodes=left.nodes,
         shards=merge_shard_sources([left, right]),
         # In a full join, the unmatched rows of the two sides share no key column.
-        partitioning=tuple(keys) if all(keys) else None,
+        partitioning=Partitioning(tuple(keys), preserved.layout, has_stray_nulls) if all(keys) else None,
     )

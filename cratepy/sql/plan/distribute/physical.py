@@ -5,10 +5,10 @@ Rows are moved only where an operator needs rows from several nodes:
 - Scans run on the nodes that hold the shards, system tables on the handler node or on every node, and reads by key on
   the handler node.
 - Filters, projections and set-returning functions run where their input is.
-- Aggregations and joins are placed by ``aggregations.py``, ``eager_aggregation.py`` and ``joins.py``.
+- Aggregations, joins and window functions are placed by ``aggregations.py``, ``joins.py`` and ``windows.py``. They stay
+  where their input is if its routing allows that (``locality.py``).
 - ``ORDER BY … LIMIT n`` and ``LIMIT n`` run on every node and again on the handler node. A sort without a limit runs on
   the handler node.
-- Window functions run where each of their partitions is on one node.
 - UNION ALL stays on the nodes of its branches if they are simple scans. Other set operations, recursive queries and
   remaining Apply subqueries run on the handler node, over the results of their independent subtrees.
 
@@ -18,14 +18,16 @@ on CrateDB's ``ExecutionPlan`` building (``Merge.ensureOnHandler``, ``GroupHashA
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import assert_never
 
 import msgspec
 
+from cratepy.functions.shard_pruning import prune_phases
 from cratepy.functions.volatility import is_volatile
+from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Column, Window
 from cratepy.model.plan.plans import QueryPlan, SubPlan
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -56,6 +58,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import expressions_of, unused_ids, with_output
+from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.cost.size_hints import add_size_hints
 from cratepy.sql.plan.distribute.aggregations import distribute_aggregation
@@ -64,9 +67,10 @@ from cratepy.sql.plan.distribute.eager_aggregation import apply_eager_aggregatio
 from cratepy.sql.plan.distribute.exchanges import prune_exchange_columns
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, extend_fragment, merge_shard_sources
 from cratepy.sql.plan.distribute.joins import distribute_join
+from cratepy.sql.plan.distribute.locality import derive_partitioning, mark_routing_filter
 from cratepy.sql.plan.distribute.mixed_distinct import split_mixed_distinct
-from cratepy.sql.plan.distribute.placement import shard_sources, system_nodes
-from cratepy.sql.plan.join_keys import is_partitionable
+from cratepy.sql.plan.distribute.placement import Placement, system_nodes
+from cratepy.sql.plan.distribute.windows import distribute_window
 from cratepy.sql.plan.optimizer import Optimized
 from cratepy.sql.plan.repeatability import depends_on_row_order, is_repeatable_relation
 from cratepy.sql.plan.rules.limits import max_input_rows
@@ -81,7 +85,7 @@ def plan_query(
     state: ClusterState,
     handler_id: str,
     estimates: Estimates,
-    primaries_only: bool = False,
+    settings: Mapping[str, SettingValue],
 ) -> QueryPlan:
     """Build the physical plan of an optimized query and of the subqueries that run before it.
 
@@ -90,14 +94,16 @@ def plan_query(
 
     def phases_of(relation: Relation, wanted: tuple[OutputColumn, ...]) -> QueryPlan:
         new_id = unused_ids(relation).__next__
-        builder = FragmentBuilder(
-            state=state, handler_id=handler_id, estimates=estimates, new_id=new_id, primaries_only=primaries_only
-        )
         relation = split_mixed_distinct(relation, estimates, new_id, is_single_node=len(state.nodes) == 1)
         relation = add_size_hints(apply_eager_aggregation(relation, estimates, new_id), estimates)
+        placement = Placement(relation, state, handler_id, estimates, settings)
+        builder = FragmentBuilder(
+            state=state, handler_id=handler_id, estimates=estimates, new_id=new_id, placement=placement
+        )
         last = builder.move_to_handler(distribute(relation, builder))
         builder.close(replace(last, relation=with_output(last.relation, wanted)), None)
-        return QueryPlan(phases=prune_exchange_columns(tuple(builder.phases)), columns=wanted)
+        phases = prune_exchange_columns(tuple(builder.phases))
+        return QueryPlan(phases=prune_phases(phases, state), columns=wanted)
 
     subplans = tuple(
         SubPlan(slot=s.slot, kind=s.kind, plan=phases_of(s.relation, output_columns(s.relation)))
@@ -114,17 +120,7 @@ def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
     """
     match relation:
         case Scan():
-            sources = shard_sources(
-                builder.state,
-                relation,
-                handler_id=builder.handler_id,
-                is_large=builder.estimates.should_spread(relation),
-                busy=builder.estimates.busy_nodes,
-                primaries_only=builder.primaries_only,
-            )
-            # With no partition to read there are no rows, so any node will do.
-            nodes = tuple(dict.fromkeys(source.node_id for source in sources)) or (builder.handler_id,)
-            return Fragment(relation=relation, nodes=nodes, shards=sources, is_row_local=True)
+            return _distribute_scan(relation, builder)
         case KeyRead() | RowCount() | ExternalScan() | MaterializedScan():
             return Fragment(relation=relation, nodes=(builder.handler_id,))
         case SystemScan():
@@ -138,7 +134,7 @@ def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
         case Aggregation():
             return distribute_aggregation(relation, distribute(relation.child, builder), builder)
         case WindowCalculation():
-            return _distribute_window(relation, builder)
+            return distribute_window(relation, distribute(relation.child, builder), builder)
         case Join():
             left, right = distribute(relation.left, builder), distribute(relation.right, builder)
             return distribute_join(relation, left, right, builder)
@@ -154,6 +150,20 @@ def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
             raise AssertionError(f"{type(relation).__name__} cannot be placed by itself")
         case _:
             assert_never(relation)
+
+
+def _distribute_scan(scan: Scan, builder: FragmentBuilder) -> Fragment:
+    """Place a scan on the nodes that read its shards, and note what its table's routing implies."""
+    placement = builder.placement
+    sources = placement.choose_sources(scan)
+    # With no partition to read there are no rows, so any node will do.
+    nodes = tuple(dict.fromkeys(source.node_id for source in sources)) or (builder.handler_id,)
+    partitioning = None
+    if len(nodes) > 1 and is_open(AccessPath.COLOCATION, placement.settings):
+        partitioning = derive_partitioning(scan, sources, builder.state)
+    if is_open(AccessPath.SHARD_PRUNING, placement.settings):
+        scan = mark_routing_filter(scan, builder.state.tables[scan.table_uuid].definition)
+    return Fragment(relation=scan, nodes=nodes, shards=sources, partitioning=partitioning, is_row_local=True)
 
 
 def _pin_if_volatile(fragment: Fragment, operator: Relation, builder: FragmentBuilder) -> Fragment:
@@ -187,25 +197,6 @@ def _distribute_limit(limit: Limit, builder: FragmentBuilder) -> Fragment:
             child = extend_fragment(child, limited(child.relation, Limit(child.relation, wanted)))
         child = builder.move_to_handler(child)
     return replace(extend_fragment(child, limited(child.relation, limit)), is_row_local=False)
-
-
-def _distribute_window(window: WindowCalculation, builder: FragmentBuilder) -> Fragment:
-    """Place window functions: partitioned by their common PARTITION BY columns, or else on a single node."""
-    child = distribute(window.child, builder)
-    if child.is_single_node:
-        return _apply_on_single_node(window, child)
-    shared: set[int] | None = None
-    for item in window.items:
-        assert isinstance(item.expression, Window)
-        keys = {
-            key.id for key in item.expression.partition_by if isinstance(key, Column) and is_partitionable(key.type)
-        }
-        shared = keys if shared is None else shared & keys
-    if not shared:
-        return _apply_on_single_node(window, builder.move_to_handler(child))
-    if child.partitioning is None or not all(columns & shared for columns in child.partitioning):
-        child = builder.repartition(child, sorted(shared), child.nodes)
-    return extend_fragment(child, with_children(window, [child.relation]))
 
 
 def _distribute_set_operation(operation: SetOperation, builder: FragmentBuilder) -> Fragment:

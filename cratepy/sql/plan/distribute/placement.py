@@ -3,24 +3,141 @@
 A query reads one copy of every shard (:mod:`cratepy.model.cluster.copy_selection`). A copy that is still being opened
 can be chosen, and execution waits for it. If a shard has neither on a live node, the whole query fails, because a
 result without its rows would be wrong.
+
+Tables that are joined or grouped by their routing columns read equal shard numbers on the same node, if their copies
+allow it (:mod:`cratepy.sql.plan.distribute.locality`).
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Set
+from collections.abc import Mapping, Sequence, Set
 from operator import attrgetter
 from typing import Final
+
+from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.errors import RelationUnknown
 from cratepy.functions.partition_pruning import remaining_partitions
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.system_tables import PER_NODE_TABLES
 from cratepy.model.cluster.copy_selection import choose_copies_to_read
 from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.plan.expressions import Expression, Window
 from cratepy.model.plan.plans import ShardSource
-from cratepy.model.plan.relations import Scan
+from cratepy.model.plan.relations import Aggregation, Join, Relation, Scan, WindowCalculation
+from cratepy.model.plan.walk import column_ids, operators
+from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.sql.plan.cost.cardinality import is_lookup
+from cratepy.sql.plan.cost.estimates import Estimates
+from cratepy.sql.plan.distribute.routing_columns import find_routing_columns
+
+
+class Placement:
+    """Chooses the shard copies for the scans of one query. All scans of a table read the same copies."""
+
+    def __init__(
+        self,
+        relation: Relation,
+        state: ClusterState,
+        handler_id: str,
+        estimates: Estimates,
+        settings: Mapping[str, SettingValue],
+    ) -> None:
+        self.settings = settings
+        self._state, self._handler_id, self._busy = state, handler_id, estimates.busy_nodes
+        self._primaries_only = not is_open(AccessPath.REPLICA_READS, settings)
+        steps = list(operators(relation)) if len(state.nodes) > 1 else []
+        scans = [step for step in steps if isinstance(step, Scan) and step.table_uuid in state.tables]
+        #: The tables that are read on as many nodes as possible.
+        self._spread = {s.table_uuid for s in scans if estimates.should_spread(s) and not is_lookup(s, estimates)}
+        #: For the tables whose copies were chosen together, the numbers of the shards that each node reads.
+        self._aligned: dict[str, dict[str, list[int]]] = {}
+        if is_open(AccessPath.COLOCATION, settings) and (keys := _find_key_ids(steps)):
+            scans.sort(key=lambda scan: -(estimates.rows(scan) or 0))
+            self._align_copies([scan for scan in scans if _is_routed_by(scan, keys, state)], scans)
+
+    def choose_sources(self, scan: Scan) -> tuple[ShardSource, ...]:
+        """Return the shards that a scan reads, like :func:`shard_sources`."""
+        if (chosen := self._aligned.get(scan.table_uuid)) is not None:
+            part_of = scan.table_uuid if scan.partition_columns else ""
+            uuids = self._list_read_tables(scan)
+            return tuple(ShardSource(node, uuid, tuple(chosen[node]), part_of) for node in chosen for uuid in uuids)
+        return shard_sources(
+            self._state,
+            scan,
+            handler_id=self._handler_id,
+            is_large=scan.table_uuid in self._spread,
+            busy=self._busy,
+            primaries_only=self._primaries_only,
+        )
+
+    def _list_read_tables(self, scan: Scan) -> list[str]:
+        """Return the uuids of the partitions that a scan reads, or that of its table if it is not partitioned."""
+        return remaining_partitions(self._state, scan) if scan.partition_columns else [scan.table_uuid]
+
+    def _align_copies(self, routed: Sequence[Scan], scans: Sequence[Scan]) -> None:
+        """Choose copies so that the tables and partitions of the ``routed`` scans have equal shard numbers on one node.
+
+        The first table goes first, and each other one joins those with the same shard counts if it can.
+        """
+        groups: dict[tuple[int, int], tuple[TableState, list[str]]] = {}
+        for table_uuid in dict.fromkeys(scan.table_uuid for scan in routed):
+            uuids = {uuid for scan in scans if scan.table_uuid == table_uuid for uuid in self._list_read_tables(scan)}
+            tables = [self._state.tables[uuid] for uuid in sorted(uuids)]
+            if len(counts := {(len(table.routing), table.definition.routing_shards) for table in tables}) == 1:
+                common, members = groups.get(count := counts.pop(), (tables[0], []))
+                if (narrowed := self._intersect_copies(common, tables)) is not None:
+                    groups[count] = narrowed, [*members, table_uuid]
+        for common, members in groups.values():
+            is_large = not self._spread.isdisjoint(members)
+            chosen = choose_copies_to_read(
+                common, self._state.nodes, near=self._handler_id, is_large=is_large, busy=self._busy
+            )
+            self._aligned.update(dict.fromkeys(members, chosen))
+
+    def _intersect_copies(self, common: TableState, tables: Sequence[TableState]) -> TableState | None:
+        """Return ``common`` with only the copies whose nodes can read the same shard of all ``tables``.
+
+        Return None if that leaves a shard without a copy.
+        """
+        routings = []
+        for routing in common.routing:
+            nodes = set(self._state.nodes)
+            for table in tables:
+                nodes &= {
+                    copy.node_id
+                    for copy in table.routing[routing.shard].copies
+                    if copy.state == "started" and (copy.is_primary or not self._primaries_only)
+                }
+            copies = tuple(copy for copy in routing.copies if copy.node_id in nodes and copy.state == "started")
+            if not copies:
+                return None
+            routings.append(replace(routing, copies=copies))
+        return replace(common, routing=tuple(routings))
+
+
+def _find_key_ids(steps: Sequence[Relation]) -> frozenset[int]:
+    """Return the ids of the columns by which the operators join, group or partition their rows."""
+    keys: list[Expression] = []
+    for step in steps:
+        match step:
+            case Join(condition=condition) if condition is not None:
+                keys.append(condition)
+            case Aggregation():
+                keys += [item.expression for item in step.keys]
+            case WindowCalculation():
+                windows = [item.expression for item in step.items if isinstance(item.expression, Window)]
+                keys += [key for window in windows for key in window.partition_by]
+    return column_ids(*keys)
+
+
+def _is_routed_by(scan: Scan, ids: Set[int], state: ClusterState) -> bool:
+    """Return True if the scan's rows are routed by columns among ``ids``."""
+    columns = find_routing_columns(scan, state.tables[scan.table_uuid].definition)
+    return bool(columns) and all(column.id in ids for column in columns)
 
 
 def shard_sources(
@@ -48,9 +165,7 @@ def shard_sources(
         return tuple(ShardSource(node, scan.table_uuid, tuple(shards)) for node, shards in chosen.items())
     inputs = (tuple(state.nodes), handler_id, is_large, busy, primaries_only)
     sources = [
-        source
-        for uuid in remaining_partitions(state, table.definition, scan)
-        for source in _partition_sources(state, uuid, inputs)
+        source for uuid in remaining_partitions(state, scan) for source in _partition_sources(state, uuid, inputs)
     ]
     return tuple(sorted(sources, key=_node_id))
 

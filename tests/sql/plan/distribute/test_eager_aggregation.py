@@ -137,8 +137,8 @@ def test_random_relations_give_the_same_results_when_eager_aggregation_is_forced
 
 
 def _check(relation: Relation, rows: dict[str, int]) -> None:
-    wanted = multiset(Cluster(6).answer(relation))
+    wanted = multiset(Cluster(state()).answer(relation))
     for nodes in (1, 3):
         plan = planned(relation, state(nodes, 6), rows).plan
         if isinstance(plan, QueryPlan):
-            assert multiset(Cluster(6).execute(plan)) == wanted
+            assert multiset(Cluster(state()).execute(plan)) == wanted

@@ -155,8 +155,8 @@ def test_joins_in_any_order_give_the_same_rows(seed: int, monkeypatch: pytest.Mo
     """Every tree is reordered, whatever the estimated gain."""
     monkeypatch.setattr(limits, "JOIN_ORDER_GAIN_MIN", 0)
     written = _random_joins(seed)
-    wanted = multiset(Cluster(6).answer(written))
+    wanted = multiset(Cluster(state()).answer(written))
     for nodes in (1, 3):
         plan = planned(written, state(nodes, 6), SIZES).plan
         assert isinstance(plan, QueryPlan)
-        assert multiset(Cluster(6).execute(plan)) == wanted
+        assert multiset(Cluster(state()).execute(plan)) == wanted
