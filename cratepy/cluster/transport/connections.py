@@ -140,7 +140,7 @@ class OutgoingConnection:
         self._next_number += 1
         number = self._next_number
         try:
-            self.wire.send(Kind.REQUEST, number, encode_request(action, round(timeout_s * 1000), payload))
+            self.wire.send(Kind.REQUEST, number, encode_request(action, timeout_s * 1000, payload))
         except WireBroken as error:
             raise PeerUnavailable(self.peer_id, sent=True) from error
         with trio.move_on_after(timeout_s):
@@ -160,7 +160,7 @@ class OutgoingConnection:
         self._next_number += 1
         reply: Future[Any] = Future()
         try:
-            self.wire.send(Kind.REQUEST, self._next_number, encode_request(action, round(timeout_s * 1000), payload))
+            self.wire.send(Kind.REQUEST, self._next_number, encode_request(action, timeout_s * 1000, payload))
         except WireBroken:
             reply.fail(PeerUnavailable(self.peer_id, sent=True))
         else:

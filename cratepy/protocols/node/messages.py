@@ -91,14 +91,15 @@ def rejection_reason(hello: Hello, *, cluster_name: str, node_id: str, cluster_u
     return None
 
 
-def encode_request(action: str, timeout_ms: int, payload: bytes) -> bytes:
+def encode_request(action: str, timeout_ms: float, payload: bytes) -> bytes:
     """Encode a request body as ``u32 timeout_ms, u8 length, action, payload``.
 
-    The layout is fixed instead of msgpack because every request has to be decoded.
+    The layout is fixed instead of msgpack because every request has to be decoded. An infinite timeout is sent as the
+    longest one, about 50 days.
     """
     name = action.encode()
     assert 0 < len(name) < 256
-    return _REQUEST_HEAD.pack(min(timeout_ms, 0xFFFFFFFF), len(name)) + name + payload
+    return _REQUEST_HEAD.pack(round(min(timeout_ms, 0xFFFFFFFF)), len(name)) + name + payload
 
 
 def decode_request(body: bytes) -> tuple[str, int, memoryview]:
