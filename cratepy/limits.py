@@ -732,6 +732,22 @@ STOP_STATEMENTS_S: Final = 5.0
 DECOMMISSION_ANSWER_S: Final = 0.2
 #: How long a decommissioned node may take to leave the cluster.
 NODE_STOP_TIMEOUT_S: Final = 60.0
+#: The most processes of one machine, and the memory that ``--processes auto`` leaves to each.
+PROCESSES_MAX: Final = 64
+AUTO_PROCESS_MEMORY_BYTES: Final = 2_048 * MIB
+#: The first and the longest delay before a supervisor restarts a process, and the running time that resets the delay.
+PROCESS_RESTART_FIRST_S: Final = 0.1
+PROCESS_RESTART_MAX_S: Final = 30.0
+PROCESS_STABLE_S: Final = 30.0
+#: How long a starting process keeps clients waiting until the other processes of its machine have joined.
+PROCESSES_JOIN_S: Final = 15.0
+#: How long the processes of a machine may take to stop before their supervisor kills them.
+PROCESSES_STOP_S: Final = 50.0
+#: How long a process waits for the metrics of another process of its machine, or for the outcome of a cancel request.
+SIBLING_ANSWER_S: Final = 3.0
+#: How often a surplus process checks whether its shards have moved, and how often it logs that they have not.
+SURPLUS_POLL_S: Final = 0.5
+SURPLUS_LOG_INTERVAL_S: Final = 60.0
 #: How long it may take to elect a new master after the current one is asked to step down.
 STEP_DOWN_TIMEOUT_S: Final = 5.0
 #: A master that has not stepped down after this time is asked again. It may have missed the request between two terms.

@@ -39,6 +39,22 @@ _SIOCGIFADDR: Final = 0x8915
 _GROUP: Final = re.compile(r"\d+:(?P<controllers>[^:]*):(?P<path>/.*)")
 #: A line of /proc/self/mountinfo (proc_pid_mountinfo(5)) for a tree of groups.
 _MOUNT: Final = re.compile(r"\d+ \d+ \S+ (?P<root>\S+) (?P<point>\S+) .* - cgroup(?P<version>2?) \S+ (?P<options>\S+)")
+#: The number of processes among which the machine is divided.
+_sharing = 1
+
+
+def divide_among(processes: int) -> None:
+    """Make this process size itself as one of several that share the machine. Call it before anything is sized."""
+    global _sharing
+    _sharing = processes
+
+
+def compute_threads() -> int:
+    """Return the number of threads with which this process should compute.
+
+    A process that shares the machine gets twice its share of the processors, because the others are often idle.
+    """
+    return min(processors(), math.ceil(2 * processors() / _sharing))
 
 
 def processors(root: Path = _ROOT) -> int:
@@ -54,10 +70,10 @@ def processor_seconds() -> tuple[float, float]:
 
 def memory_bytes(root: Path = _ROOT, *, limit: int = 0) -> int:
     """Return the memory that this process can use before the kernel throttles or kills it, capped by a positive
-    ``limit``.
+    ``limit``. Processes that share the machine get equal parts of that.
     """
     installed = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    return int(min(installed, limit or installed, _smallest_limit(root, "memory", _memory_limit)))
+    return int(min(installed, limit or installed, _smallest_limit(root, "memory", _memory_limit))) // _sharing
 
 
 def private_memory_bytes() -> int:

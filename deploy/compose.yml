@@ -6,6 +6,7 @@ x-node: &node
   environment:
     CLUSTER_SECRET: ${CLUSTER_SECRET:?a long random text}
     CRATEPY_PASSWORD: ${CRATEPY_PASSWORD:?the password of the user admin}
+  # A container runs one process for each 2 GiB, up to the number of its processors.
   mem_limit: 2g
   restart: unless-stopped
   stop_grace_period: 1m

@@ -61,7 +61,7 @@ class SqlError(Exception):
 
 @dataclass
 class Node:
-    """One server process."""
+    """One ``cratepy start``: a server process, or a supervisor with several."""
 
     #: The tests set this to start nodes faster. The demo and the benchmarks start them as users do.
     fork_servers: ClassVar[ForkServers | None] = None
@@ -76,6 +76,7 @@ class Node:
     host: str = "127.0.0.1"
     #: A command prefix that runs the node somewhere else, such as ``ip netns exec …``.
     prefix: tuple[str, ...] = ()
+    processes: int = 1
 
     @property
     def log(self) -> Path:
@@ -93,10 +94,14 @@ class Node:
         """Start the process without waiting for it to be ready."""
         self.data.mkdir(parents=True, exist_ok=True)
         arguments = ["start", "--data", str(self.data)]
+        if self.processes > 1:
+            arguments += ["--processes", str(self.processes)]
         for setting in self.settings:
             arguments += ["-C", setting]
         with self.log.open("ab") as log:
-            if self.fork_servers is not None and not self.prefix and self.fork_servers.can_start(self.settings):
+            # A supervisor forks, so it needs a fresh interpreter without threads.
+            is_plain = not (self.prefix or self.processes > 1 or (self.data / "processes").exists())
+            if self.fork_servers is not None and is_plain and self.fork_servers.can_start(self.settings):
                 self.process = self.fork_servers.start(arguments, log)
             else:
                 command = [*self.prefix, sys.executable, "-m", "cratepy", *arguments]
@@ -135,9 +140,21 @@ class Node:
             return False
         return True
 
+    def list_processes(self) -> list[psutil.Process]:
+        """Return the started process and then its children, or nothing if it is not running."""
+        if self.process is None or self.process.poll() is not None:
+            return []
+        started = psutil.Process(self.process.pid)
+        return [started, *started.children()]
+
     def kill(self) -> None:
-        """Simulate a crash with SIGKILL."""
+        """Simulate a crash of the whole machine with SIGKILL."""
+        processes = self.list_processes() if (self.data / "processes").exists() else []
+        for process in processes:
+            with contextlib.suppress(psutil.NoSuchProcess):
+                process.kill()
         self._signal(signal.SIGKILL)
+        wait_until_ended(processes)
 
     def stop(self) -> int | None:
         """Stop the node with SIGTERM, or SIGKILL if that takes too long. Return its exit status."""
@@ -165,6 +182,8 @@ class Cluster:
     size: int = 3
     settings: tuple[str, ...] = ()
     nodes: list[Node] = field(default_factory=list)
+    #: The number of processes of each node.
+    processes: int = 1
 
     def __post_init__(self) -> None:
         ports = free_ports(3 * self.size)
@@ -188,6 +207,7 @@ class Cluster:
                     psql_port=ports[self.size + index],
                     transport_port=transports[index],
                     settings=own + self.settings,
+                    processes=self.processes,
                 )
             )
 
@@ -209,7 +229,7 @@ class Cluster:
     def wait_ready(self, nodes: Sequence[Node] | None = None) -> None:
         """Wait until the given nodes (by default all running ones) answer queries and know each other."""
         running = [node for node in (nodes or self.nodes) if node.process is not None]
-        expected = sum(1 for node in self.nodes if node.process is not None)
+        expected = sum(node.processes for node in self.nodes if node.process is not None)
         for node in running:
             for _ in polls(START_TIMEOUT_S):
                 # Check every node, because the others would wait forever for one that has exited.
@@ -252,6 +272,17 @@ def tail(path: Path, lines: int = 30) -> str:
         return "\n".join(path.read_text(errors="replace").splitlines()[-lines:])
     except OSError as error:
         return str(error)
+
+
+def wait_until_ended(processes: Sequence[psutil.Process]) -> None:
+    """Wait until the processes have exited and so released their files. Raise AssertionError if one does not."""
+    for process in processes:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            for _ in polls(START_TIMEOUT_S):
+                if process.status() == psutil.STATUS_ZOMBIE and process.num_threads() == 1:
+                    break
+            else:
+                raise AssertionError(f"process {process.pid} is still running")
 
 
 def is_alive(pid: int) -> bool:

@@ -9,6 +9,9 @@
 The client ports listen before the node has joined, so that clients get a "not joined yet" error (503 / 57P03) instead
 of a refused connection. The last log line of the startup says that the node is ready and at which addresses. Cancelling
 one nursery stops everything, and services are closed in the reverse order of their creation.
+
+A node that is one of several processes of a machine has an ``Assignment`` from its supervisor. It accepts clients only
+once the other processes have joined; until then they wait in the backlog of its ports.
 """
 
 from __future__ import annotations
@@ -39,6 +42,7 @@ from cratepy.cluster.transport.security import SecurityError, TransportSecurity,
 from cratepy.config import NodeConfig
 from cratepy.errors import CrateError
 from cratepy.model.catalog.roles import Role
+from cratepy.model.cluster.machines import format_process_name
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientCertificates, ClientTls
@@ -46,10 +50,13 @@ from cratepy.server.auth.first_user import create_first_user, read_first_user
 from cratepy.server.auth.host_based import Rule, get_exposure_warning, read_rules
 from cratepy.server.free_memory import release_memory_periodically
 from cratepy.server.http.listener import HttpServer
-from cratepy.server.monitoring.metrics import Metrics
+from cratepy.server.monitoring.metrics import MachineMetrics, Metrics
 from cratepy.server.monitoring.slow_statements import log_if_slow
 from cratepy.server.net.client_ports import ClientPort, ClientPorts, StartError, open_client_ports
 from cratepy.server.postgres.listener import PostgresServer
+from cratepy.server.processes.process_config import configure_process
+from cratepy.server.processes.supervised import SupervisedProcess
+from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
 from cratepy.server.retention_schedule import RetentionSchedule
 from cratepy.server.session.temporary_relations import sweep_temporary_tables
 from cratepy.server.statement_services import StatementServices
@@ -61,8 +68,16 @@ http_log = logging.getLogger("cratepy.http")
 psql_log = logging.getLogger("cratepy.psql")
 
 
-def run_node(config: NodeConfig, *, node_name: str, clock: Clock) -> None:
-    """Run a node until SIGTERM, SIGINT or its decommission. Raises StartError or SecurityError if it cannot start."""
+def run_node(config: NodeConfig, *, node_name: str, clock: Clock, assignment: Assignment | None = None) -> None:
+    """Run a node until SIGTERM, SIGINT or its decommission. Raises StartError or SecurityError if it cannot start.
+
+    With an ``assignment``, the configuration and the name are those of the whole machine.
+    """
+    if assignment is not None:
+        config = configure_process(config, assignment)
+        if assignment.number:  # Process 0 logs the start and the stop for the whole server.
+            for logger in (log, http_log, psql_log):
+                logger.setLevel(logging.ERROR)
     log.info("initializing ...")
     log.info("version %s (speaks CrateDB %s), Python %s", __version__, CRATEDB_VERSION, platform.python_version())
     for name in config.without_effect:
@@ -83,8 +98,9 @@ def run_node(config: NodeConfig, *, node_name: str, clock: Clock) -> None:
         ) from error
     with contextlib.ExitStack() as stack:
         try:
-            ports = stack.enter_context(open_client_ports(config))
-            cluster = ClusterService(_cluster_options(config, node_name, ports), clock=clock)
+            ports = stack.enter_context(open_client_ports(config, will_share=assignment is not None))
+            options = _cluster_options(config, node_name, ports, assignment)
+            cluster = ClusterService(options, clock=clock)
         except DirectoryInUse as error:
             raise StartError(str(error)) from error
         except StateDamaged as error:
@@ -100,6 +116,8 @@ def run_node(config: NodeConfig, *, node_name: str, clock: Clock) -> None:
             rules=rules,
             first_user=user,
             certificates=certificates,
+            options=options,
+            assignment=assignment,
         )
         node.install_statement_hooks(stack, clock)
         try:
@@ -145,17 +163,24 @@ def _configured_transport_host(config: NodeConfig) -> str:
     return config.transport_bind_host or _bind_host(config)
 
 
-def _cluster_options(config: NodeConfig, node_name: str, ports: ClientPorts) -> ClusterOptions:
+def _cluster_options(
+    config: NodeConfig, node_name: str, ports: ClientPorts, assignment: Assignment | None
+) -> ClusterOptions:
     """Build the cluster service's options from the node's configuration and its bound client ports."""
     publish_host = config.network_publish_host or _configured_transport_host(config)
     if publish_host in ("0.0.0.0", "::"):
         publish_host = machine.find_external_address()
     security = _transport_security(config)
+    bind_host = _choose_transport_host(config, security)
+    if assignment is not None:
+        node_name = format_process_name(node_name, assignment.number)
+        if bind_host != _configured_transport_host(config):
+            publish_host = bind_host  # The other processes can reach this one on loopback only.
     return ClusterOptions(
         data_path=config.path_data,
         cluster_name=config.cluster_name,
         node_name=node_name,
-        bind_host=_choose_transport_host(config, security),
+        bind_host=bind_host,
         publish_host=publish_host,
         transport_ports=range(config.transport_port.first, config.transport_port.last + 1),
         publish_port=config.transport_publish_port,
@@ -253,6 +278,8 @@ class _Node:
         rules: Sequence[Rule] | None,
         first_user: Role | None,
         certificates: ClientCertificates | None,
+        options: ClusterOptions,
+        assignment: Assignment | None,
     ) -> None:
         self._config = config
         self._rules = rules
@@ -260,6 +287,7 @@ class _Node:
         self._certificates = certificates
         self._node_name = node_name
         self._cluster = cluster
+        self._options = options
         self._ports = ports
         own = config.path_data / "nodes" / "0"
         spill = own / "tmp"
@@ -282,6 +310,7 @@ class _Node:
         )
         self._execution = self._statements.execution
         self._listeners: list[HttpServer | PostgresServer] = []
+        self._supervised = None if assignment is None else SupervisedProcess(assignment, cluster, own)
         self._metrics = Metrics(cluster, self._statements, memory_bytes=machine.memory_bytes(limit=config.memory_limit))
 
     def install_statement_hooks(self, stack: contextlib.ExitStack, clock: Clock) -> None:
@@ -317,13 +346,65 @@ class _Node:
             finally:
                 with trio.CancelScope(shield=True):
                     await trio.to_thread.run_sync(self._statements.store.close)
+            if self._supervised is not None:
+                self._supervised.report_closed()
 
     async def _serve(self, nursery: trio.Nursery) -> None:
         """Start the client listeners and all background services, wait for the first cluster state, and log that the
         node is ready.
         """
-        services = self._statements.for_sessions
+        services, supervised = self._statements.for_sessions, self._supervised
         log.info("starting ...")
+        if supervised is None:
+            await self._serve_clients(nursery, self._metrics.render)
+        await nursery.start(self._execution.run)
+        nursery.start_soon(self._statements.row_counts.run)
+        nursery.start_soon(self._metrics.watch_event_loop)
+        nursery.start_soon(self._execution.load_history.run)
+        nursery.start_soon(release_memory_periodically, self._statements.engine)
+        nursery.start_soon(self._preload_engine)
+        nursery.start_soon(RetentionSchedule(self._cluster, services).run)
+        nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)
+        await nursery.start(self._cluster.run)
+        self._statements.warm_up()  # overlaps with peer discovery
+        if supervised is not None:
+            await self._join_machine(nursery, supervised)
+        await self._cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))
+        gc.freeze()  # objects created at startup are permanent, so collections can skip them
+        if self._certificates is not None:
+            nursery.start_soon(self._certificates.watch)
+        if self._first_user is not None:
+            nursery.start_soon(create_first_user, self._first_user, self._cluster)
+        if supervised is not None:
+            supervised.report(Report.READY)
+        self._log_ready()
+        self._log_exposure_warning()
+
+    async def _join_machine(self, nursery: trio.Nursery, supervised: SupervisedProcess) -> None:
+        """Connect this process with the others of its machine, and serve clients once they have joined."""
+        assignment, cluster, psql = supervised.assignment, self._cluster, self._ports.psql
+        self._statements.for_sessions.sessions.signals.connect(cluster)
+        metrics = MachineMetrics(self._metrics, cluster, number=assignment.number, count=assignment.count)
+        if assignment.first is None:
+            supervised.report(
+                FirstProcess(
+                    node_id=cluster.node_id,
+                    http_port=self._ports.http.number,
+                    psql_port=0 if psql is None else psql.number,
+                    transport_host=self._options.bind_host,
+                    transport_port=cluster.transport.port,
+                    publish_host=self._options.publish_host,
+                )
+            )
+        await supervised.wait_for_all_processes()
+        if assignment.is_surplus:
+            nursery.start_soon(self._stop_after_handover, supervised, nursery.cancel_scope)
+        else:
+            await self._serve_clients(nursery, metrics.render)
+
+    async def _serve_clients(self, nursery: trio.Nursery, render_metrics: Callable[[], bytes]) -> None:
+        """Start accepting clients on the HTTP and PostgreSQL ports."""
+        services = self._statements.for_sessions
         host = _bind_host(self._config)
         authenticator = Authenticator(
             roles=lambda: self._cluster.state.roles,
@@ -337,7 +418,7 @@ class _Node:
         http = HttpServer(
             services,
             node_name=self._node_name,
-            metrics=self._metrics.render,
+            metrics=render_metrics,
             body_bytes_max=self._config.http_max_content_length,
             authenticator=authenticator,
             tls=self._make_tls_getter("http", is_wanted=self._config.ssl_http_enabled),
@@ -354,24 +435,6 @@ class _Node:
             self._listeners.append(postgres)
             await nursery.start(postgres.serve, self._ports.psql.listeners)
             _log_address(psql_log, host, self._ports.psql)
-        await nursery.start(self._execution.run)
-        nursery.start_soon(self._statements.row_counts.run)
-        nursery.start_soon(self._metrics.watch_event_loop)
-        nursery.start_soon(self._execution.load_history.run)
-        nursery.start_soon(release_memory_periodically, self._statements.engine)
-        nursery.start_soon(self._preload_engine)
-        nursery.start_soon(RetentionSchedule(self._cluster, services).run)
-        nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)
-        await nursery.start(self._cluster.run)
-        self._statements.warm_up()  # overlaps with peer discovery
-        await self._cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))
-        gc.freeze()  # objects created at startup are permanent, so collections can skip them
-        if self._certificates is not None:
-            nursery.start_soon(self._certificates.watch)
-        if self._first_user is not None:
-            nursery.start_soon(create_first_user, self._first_user, self._cluster)
-        self._log_ready()
-        self._log_exposure_warning()
 
     def _make_tls_getter(self, protocol: str, *, is_wanted: bool) -> Callable[[], ClientTls | None]:
         """Return a function that gives the protocol's current TLS configuration. It gives None if TLS is off."""
@@ -394,9 +457,14 @@ class _Node:
             log.warning(text)
 
     async def _stop_on_signal(self, signals: AsyncIterator[int], nursery: trio.Nursery) -> None:
-        """Stop the node gracefully on the first signal, and immediately on the second."""
+        """Stop the node gracefully on the first signal, and immediately on the second.
+
+        A supervised process leaves the second to its supervisor, because Ctrl-C reaches it both directly and that way.
+        """
         is_first = True
         async for number in signals:
+            if not is_first and self._supervised is not None:
+                continue
             log.info("stopping ... (%s)", signal.Signals(number).name)
             if not is_first:
                 nursery.cancel_scope.cancel()
@@ -407,7 +475,15 @@ class _Node:
         """Stop the node after a short delay, so that the node that requested the decommission receives the reply."""
         log.info("stopping ... (decommissioned)")
         await trio.sleep(limits.DECOMMISSION_ANSWER_S)
-        await self._stop(nursery.cancel_scope)
+        if self._supervised is None:
+            await self._stop(nursery.cancel_scope)
+        else:
+            self._supervised.report(Report.DECOMMISSIONED)
+
+    async def _stop_after_handover(self, supervised: SupervisedProcess, scope: trio.CancelScope) -> None:
+        """Stop a surplus process once its shards have moved to other nodes."""
+        await supervised.wait_until_handed_over()
+        await self._stop(scope)
 
     async def _stop(self, scope: trio.CancelScope) -> None:
         """Wait a limited time for running statements and connections to finish, and then cancel all services."""
@@ -416,6 +492,8 @@ class _Node:
                 for listener in self._listeners:
                     nursery.start_soon(listener.stop)
             await self._execution.wait_for_running_queries()
+        if self._supervised is not None:
+            await self._supervised.wait_for_permission_to_exit()
         scope.cancel()
 
     async def _preload_engine(self) -> None:

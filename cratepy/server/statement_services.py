@@ -86,7 +86,7 @@ class StatementServices:
         self.engine = Engine(
             memory_bytes=engine_memory_bytes(memory_bytes),
             spill_path=spill_path,
-            partitions=machine.processors(),
+            partitions=machine.compute_threads(),
             operation_limit=lambda: int(str(cluster.state.setting("memory.operation_limit") or 0)),
         )
         outside = outside or ExternalAccessPolicy()

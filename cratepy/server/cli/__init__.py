@@ -1,9 +1,12 @@
 """The ``cratepy`` command: parses the command line and runs its subcommand. Start reading at :func:`main`.
 
-``cratepy start`` runs one node in the foreground and ``cratepy node`` repairs a stopped one. ``shell``, ``wait`` and
+``cratepy start`` runs a server in the foreground and ``cratepy node`` repairs a stopped one. ``shell``, ``wait`` and
 ``config`` are in ``commands``. ``-C key=value`` (or ``-Ckey=value``) may be repeated and overrides ``crate.yml``. The
 exit status is 0 after SIGTERM or SIGINT, 1 if the node could not start or had to stop, and 2 for an invalid command
 line.
+
+This module imports neither Arrow nor NumPy. They read their environment variables when they are loaded, and they start
+threads, which a supervisor must not have when it forks.
 """
 
 from __future__ import annotations
@@ -16,15 +19,20 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from cratepy import CRATEDB_VERSION, __version__, limits, machine
 from cratepy.clock import SystemClock
-from cratepy.config import load_config
+from cratepy.config import NodeConfig, load_config
 from cratepy.errors import CrateError
-from cratepy.server.cli.node_tools import add_parser, run_tool
 from cratepy.server.monitoring.logs import configure_logging, escape_unprintable
 from cratepy.server.node_names import random_node_name
+from cratepy.server.processes import layout
+
+if TYPE_CHECKING:
+    from cratepy.server.processes.supervisor import Assignment
 
 log = logging.getLogger("cratepy.node")
 _FIRST_STEPS = """first steps:
@@ -32,6 +40,14 @@ _FIRST_STEPS = """first steps:
   http://127.0.0.1:4200            its console, in a browser
   cratepy shell                    SQL in a terminal
   psql -h 127.0.0.1 -U crate doc   or any client of PostgreSQL"""
+_NODE_TOOLS = {
+    "unsafe-bootstrap": "make this node the master of a new cluster with its tables",
+    "detach-cluster": "let this node join another cluster",
+    "repurpose": "delete the data of a node that is no longer a data node (node.data=false)",
+    "remove-settings": "remove persistent cluster settings that keep the node from starting",
+    "override-version": "let this version start on data that a newer one wrote",
+    "show-state": "print the node's id, terms, voters, nodes, tables and settings as JSON",
+}
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -41,6 +57,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if parsed.command == "start":
         return _start(parsed)
     if parsed.command == "node":
+        from cratepy.server.cli.node_tools import run_tool
+
         return run_tool(parsed, SystemClock())
     if parsed.command in ("config", "shell", "wait"):
         try:
@@ -75,6 +93,12 @@ def _build_parser() -> argparse.ArgumentParser:
     )
     start.add_argument("--data", type=Path, metavar="DIR", help="data directory (setting path.data; default ./data)")
     start.add_argument("--config", type=Path, metavar="FILE", help="settings file (crate.yml)")
+    start.add_argument(
+        "--processes",
+        default="1",
+        metavar="N|auto",
+        help="run N nodes as one server, to use more processors; auto chooses N for this machine (default: 1)",
+    )
     shell = commands.add_parser("shell", help="send SQL to a node")
     shell.add_argument("-c", dest="script", metavar="SQL", help="run this SQL and exit")
     shell.add_argument("--json", action="store_true", help="print each result as a line of JSON")
@@ -89,9 +113,29 @@ def _build_parser() -> argparse.ArgumentParser:
         client.add_argument("--user", "-U", help="the password is taken from CRATEPY_PASSWORD; the shell asks for it")
     config = commands.add_parser("config", help="list the settings with type, default, unit and description")
     config.add_argument("word", nargs="?", default="", help="only settings with this in their name")
-    add_parser(commands)
+    _add_node_parser(commands)
     start.add_argument("--verbose", action="store_true", help="log at level DEBUG")
     return parser
+
+
+def _add_node_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    """Add the ``node`` subcommand and its tools to the argument parser."""
+    node = commands.add_parser(
+        "node",
+        help="repair the data of a stopped node",
+        description="Repairs for a node that is stopped: the last resort when a cluster has lost its quorum for ever.",
+    )
+    tools_of_node = node.add_subparsers(dest="tool", metavar="TOOL", required=True)
+    for name, help_text in _NODE_TOOLS.items():
+        tool = tools_of_node.add_parser(name, help=help_text, description=help_text)
+        tool.add_argument(
+            "-C", dest="settings", metavar="key=value", action="append", default=[], help="a setting, as for start"
+        )
+        tool.add_argument("--data", type=Path, metavar="DIR", help="data directory (setting path.data; default ./data)")
+        tool.add_argument("--config", type=Path, metavar="FILE", help="settings file (crate.yml)")
+        tool.add_argument("--yes", "-y", action="store_true", help="do not ask for confirmation")
+        if name == "remove-settings":
+            tool.add_argument("patterns", metavar="SETTING", nargs="+", help="a name, or a pattern with *")
 
 
 def _list_settings(word: str) -> int:
@@ -125,19 +169,40 @@ def _run_client_command(parsed: argparse.Namespace) -> int:
 
 
 def _start(parsed: argparse.Namespace) -> int:
-    """Load the configuration and run a node until it stops. Return the exit status."""
+    """Load the configuration, and run a node or a supervisor of several until it stops. Return the exit status."""
     try:
         config = load_config(parsed.settings, file=parsed.config, data=parsed.data)
+        count = layout.choose_process_count(
+            parsed.processes,
+            processors=machine.processors(),
+            memory_bytes=machine.memory_bytes(limit=config.memory_limit),
+        )
     except CrateError as error:
         print(f"cratepy: {error.message}", file=sys.stderr)
         return 2
+    name = config.node_name or random_node_name(SystemClock())
+    level = logging.DEBUG if parsed.verbose else logging.INFO
+    configure_logging(name, level=level, is_json=config.log_format == "json")
+    # The processes of an earlier start have shards, so they run until they have handed them over.
+    surplus = [number for number in layout.find_further_processes(config.path_data) if number >= count]
+    if count == 1 and not surplus:
+        return _run_node(config, name, level)
+    from cratepy.server.processes.supervisor import Supervisor
+
+    run_process = partial(_run_node, config, name, level)
+    return Supervisor(
+        config.path_data, count=count, surplus=surplus, run_process=run_process, clock=SystemClock()
+    ).run()
+
+
+def _run_node(config: NodeConfig, name: str, log_level: int, assignment: Assignment | None = None) -> int:
+    """Prepare the interpreter and the libraries, and run a node in this process. Return the exit status."""
     sys.setswitchinterval(limits.THREAD_SWITCH_S)
-    clock = SystemClock()
-    node_name = config.node_name or random_node_name(clock)
-    configure_logging(
-        node_name, level=logging.DEBUG if parsed.verbose else logging.INFO, is_json=config.log_format == "json"
-    )
     faulthandler.enable()  # print a traceback on a fatal signal, such as one caused by a truncated file
+    if assignment is not None:
+        machine.divide_among(assignment.sharing)
+        for variable in ("OMP_NUM_THREADS", "TOKIO_WORKER_THREADS"):  # The thread pools of Arrow and of the engine.
+            os.environ.setdefault(variable, str(machine.compute_threads()))
     # Nothing here multiplies matrices. NumPy's BLAS threads would compete with the imports and use memory.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     if machine.memory_bytes(limit=config.memory_limit) <= limits.TIGHT_MEMORY_BYTES:
@@ -145,6 +210,7 @@ def _start(parsed: argparse.Namespace) -> int:
             "MIMALLOC_PURGE_DELAY", "0"
         )  # Read by Arrow's and the engine's allocators when they are loaded.
     gc.disable()  # imports create no garbage, and collecting takes a tenth of their time
+    from cratepy.model.cluster.machines import format_process_name
     from cratepy.server.node import run_node  # imported late, so that an invalid option is rejected quickly
     from cratepy.types.memory_checks import NODE_MEMORY
 
@@ -152,8 +218,11 @@ def _start(parsed: argparse.Namespace) -> int:
     gc.freeze()
     gc.set_threshold(limits.GC_YOUNG_OBJECTS)
     gc.enable()
+    if assignment is not None:
+        own_name = format_process_name(name, assignment.number)
+        configure_logging(own_name, level=log_level, is_json=config.log_format == "json")
     try:
-        run_node(config, node_name=node_name, clock=clock)
+        run_node(config, node_name=name, clock=SystemClock(), assignment=assignment)
     except CrateError as error:
         log.error("%s", error.message)
         return 1

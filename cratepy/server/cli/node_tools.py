@@ -8,9 +8,10 @@ Each tool takes the node's directory lock, so it refuses to work on a running no
 from __future__ import annotations
 
 import argparse
+import contextlib
 import sys
 from collections.abc import Callable
-from pathlib import Path
+from dataclasses import replace
 
 from cratepy import __version__
 from cratepy.clock import Clock
@@ -20,6 +21,7 @@ from cratepy.cluster.state.state_log import StateDamaged, StateLog
 from cratepy.cluster.state.tools import ToolError
 from cratepy.config import NodeConfig, load_config
 from cratepy.errors import CrateError
+from cratepy.server.processes.layout import find_further_processes, get_process_path
 
 _Tool = Callable[["_ToolContext"], None]
 
@@ -60,48 +62,33 @@ class _ToolContext:
             raise _Declined
 
 
-def add_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the ``node`` subcommand and its tools to the argument parser."""
-    node = commands.add_parser(
-        "node",
-        help="repair the data of a stopped node",
-        description="Repairs for a node that is stopped: the last resort when a cluster has lost its quorum for ever.",
-    )
-    tools_of_node = node.add_subparsers(dest="tool", metavar="TOOL", required=True)
-    for name, (help_text, _) in _TOOLS.items():
-        tool = tools_of_node.add_parser(name, help=help_text, description=help_text)
-        tool.add_argument(
-            "-C", dest="settings", metavar="key=value", action="append", default=[], help="a setting, as for start"
-        )
-        tool.add_argument("--data", type=Path, metavar="DIR", help="data directory (setting path.data; default ./data)")
-        tool.add_argument("--config", type=Path, metavar="FILE", help="settings file (crate.yml)")
-        tool.add_argument("--yes", "-y", action="store_true", help="do not ask for confirmation")
-        if name == "remove-settings":
-            tool.add_argument("patterns", metavar="SETTING", nargs="+", help="a name, or a pattern with *")
-
-
 def run_tool(parsed: argparse.Namespace, clock: Clock) -> int:
-    """Run the tool that the parsed command line names, and return the exit status."""
+    """Run the tool that the parsed command line names on every process of the machine, and return the exit status."""
     try:
         config = load_config(parsed.settings, file=parsed.config, data=parsed.data)
-        path = config.path_data / "nodes" / "0"
-        if not NodeDirectory.exists(path):
+        if not NodeDirectory.exists(config.path_data / "nodes" / "0"):
             raise ToolError(f"there is no node in {config.path_data}")
-        directory = NodeDirectory(path, new_node_id="")
-    except (CrateError, StateDamaged, OSError) as error:
-        return _report_failure(error)
-    except DirectoryInUse as error:
-        return _report_failure(f"{error}: stop the node first")
-    try:
-        _TOOLS[parsed.tool][1](_ToolContext(parsed, config, directory, clock))
+        _run_on_process(_TOOLS[parsed.tool], parsed, config, clock)
+        further = _TOOLS_OF_FURTHER_PROCESSES.get(parsed.tool)
+        for number in find_further_processes(config.path_data):
+            own = replace(config, path_data=get_process_path(config.path_data, number), node_master=False)
+            if further is not None and NodeDirectory.exists(own.path_data / "nodes" / "0"):
+                print(f"Process {number} of this machine:")
+                _run_on_process(further, parsed, own, clock)
     except _Declined:
         print("nothing was changed")
         return 1
     except (CrateError, StateDamaged, OSError) as error:
         return _report_failure(error)
-    finally:
-        directory.close()
+    except DirectoryInUse as error:
+        return _report_failure(f"{error}: stop the node first")
     return 0
+
+
+def _run_on_process(tool: _Tool, parsed: argparse.Namespace, config: NodeConfig, clock: Clock) -> None:
+    """Lock the directory of one process, and run a tool on it."""
+    with contextlib.closing(NodeDirectory(config.path_data / "nodes" / "0", new_node_id="")) as directory:
+        tool(_ToolContext(parsed, config, directory, clock))
 
 
 def _report_failure(error: Exception | str) -> int:
@@ -194,11 +181,18 @@ def _show_state(run: _ToolContext) -> None:
     print(tools.as_json(tools.describe_state(run.directory, run.open_state_log())))
 
 
-_TOOLS: dict[str, tuple[str, _Tool]] = {
-    "unsafe-bootstrap": ("make this node the master of a new cluster with its tables", _unsafe_bootstrap),
-    "detach-cluster": ("let this node join another cluster", _detach_cluster),
-    "repurpose": ("delete the data of a node that is no longer a data node (node.data=false)", _repurpose),
-    "remove-settings": ("remove persistent cluster settings that keep the node from starting", _remove_settings),
-    "override-version": ("let this version start on data that a newer one wrote", _override_version),
-    "show-state": ("print the node's id, terms, voters, nodes, tables and settings as JSON", _show_state),
+_TOOLS: dict[str, _Tool] = {
+    "unsafe-bootstrap": _unsafe_bootstrap,
+    "detach-cluster": _detach_cluster,
+    "repurpose": _repurpose,
+    "remove-settings": _remove_settings,
+    "override-version": _override_version,
+    "show-state": _show_state,
+}
+#: What a tool does to the further processes of a machine. They do not vote, and follow process 0 into its cluster.
+_TOOLS_OF_FURTHER_PROCESSES: dict[str, _Tool] = {
+    "unsafe-bootstrap": _detach_cluster,
+    "detach-cluster": _detach_cluster,
+    "repurpose": _repurpose,
+    "override-version": _override_version,
 }

@@ -72,7 +72,7 @@ class JsonLogFormatter(NodeLogFormatter):
 
 
 def configure_logging(node_name: str, *, level: int = logging.INFO, is_json: bool = False) -> None:
-    """Send all logging to standard output. Called once, by the command line."""
+    """Send all logging to standard output. Called by the command line."""
     handler = logging.StreamHandler(sys.stdout)
     handler.setFormatter((JsonLogFormatter if is_json else NodeLogFormatter)(node_name))
     root = logging.getLogger()

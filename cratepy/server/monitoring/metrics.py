@@ -1,6 +1,7 @@
 """Renders this node's metrics in Prometheus' text format, for ``GET /metrics``.
 
-No series is labelled with a table or user, so their number is fixed.
+No series is labelled with a table or user, so their number is fixed. On a machine with several processes, any of them
+answers with the series of all, labelled by process. A sum would fall whenever one of them restarts.
 """
 
 from __future__ import annotations
@@ -8,18 +9,42 @@ from __future__ import annotations
 import itertools
 import shutil
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
+import msgspec
 import psutil
 import pyarrow as pa
 import trio
 
 from cratepy import limits, machine
 from cratepy.cluster.service import ClusterService
+from cratepy.cluster.siblings import ask_siblings
 from cratepy.execution.job_metrics import DURATION_BOUNDS, DurationHistogram
 from cratepy.model.cluster.table_health import table_health
 from cratepy.server.statement_services import StatementServices, engine_memory_bytes
 from cratepy.storage.shard_stats import SHARD_METRICS
+
+_COLLECT_ACTION: Final = "node/metrics"
+
+
+class _Collect(msgspec.Struct, frozen=True):
+    """A request for the metrics of another process of the same machine."""
+
+
+class _Family(msgspec.Struct, frozen=True):
+    """One metric of a process. Each sample has a name, labels and a value."""
+
+    name: str
+    text: str
+    type: str
+    samples: list[tuple[str, dict[str, str], float]]
+
+
+class _Collected(msgspec.Struct, frozen=True):
+    """The metrics of one process."""
+
+    process: int
+    families: list[_Family]
 
 
 class Metrics:
@@ -144,3 +169,43 @@ class Metrics:
 def _buckets(durations: DurationHistogram) -> list[tuple[str, float]]:
     """Return Prometheus histogram buckets: each upper bound with its cumulative count."""
     return list(zip((*map(str, DURATION_BOUNDS), "+Inf"), itertools.accumulate(durations.counts), strict=True))
+
+
+class MachineMetrics:
+    """The Prometheus collector for all ``count`` processes of a machine, in the process with the given number."""
+
+    def __init__(self, own: Metrics, cluster: ClusterService, *, number: int, count: int) -> None:
+        self._own, self._cluster, self._number, self._count = own, cluster, number, count
+        cluster.transport.register(_COLLECT_ACTION, _Collect, self._on_collect)
+
+    def render(self) -> bytes:
+        """Return the metrics of all processes in Prometheus' text format. Call on a worker thread of trio."""
+        from prometheus_client import generate_latest
+
+        return generate_latest(self)
+
+    def collect(self) -> Iterator[Any]:
+        """Yield the metric families of the processes that answer, and the number of those that do not."""
+        from prometheus_client.core import GaugeMetricFamily, Metric
+
+        others = trio.from_thread.run(ask_siblings, self._cluster, _COLLECT_ACTION, _Collect(), _Collected)
+        replies = sorted((self._collect_own(), *others), key=lambda reply: reply.process)
+        merged: dict[str, Metric] = {}
+        for reply in replies:
+            for family in reply.families:
+                metric = merged.setdefault(family.name, Metric(family.name, family.text, family.type))
+                for name, labels, value in family.samples:
+                    metric.add_sample(name, {**labels, "process": str(reply.process)}, value)
+        yield from merged.values()
+        missing = self._count - sum(reply.process < self._count for reply in replies)
+        yield GaugeMetricFamily("cratepy_missing_processes", "Processes of this machine that did not answer", missing)
+
+    async def _on_collect(self, _source: str, _: _Collect) -> _Collected:
+        return await trio.to_thread.run_sync(self._collect_own)
+
+    def _collect_own(self) -> _Collected:
+        families = [
+            _Family(one.name, one.documentation, one.type, [(s.name, s.labels, float(s.value)) for s in one.samples])
+            for one in self._own.collect()
+        ]
+        return _Collected(self._number, families)

@@ -56,8 +56,12 @@ class ClientPorts:
 
 
 @contextlib.contextmanager
-def open_client_ports(config: NodeConfig) -> Iterator[ClientPorts]:
-    """Open the client ports for the duration of the ``with`` block. Raises StartError."""
+def open_client_ports(config: NodeConfig, *, will_share: bool = False) -> Iterator[ClientPorts]:
+    """Open the client ports for the duration of the ``with`` block. Raises StartError.
+
+    With ``will_share``, other processes may join the ports afterwards. The ports must still be free at first, so that
+    two servers never share them by accident.
+    """
     host = config.network_bind_host or config.network_host
     with contextlib.ExitStack() as stack:
 
@@ -65,6 +69,8 @@ def open_client_ports(config: NodeConfig) -> Iterator[ClientPorts]:
             port = _listen(setting, host, ports, is_shared=config.network_tcp_reuse_port)
             for listener in port.listeners:
                 stack.enter_context(listener)
+                if will_share:
+                    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             return port
 
         http = listen("http.port", config.http_bind_host or host, config.http_port)

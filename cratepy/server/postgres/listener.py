@@ -1,7 +1,7 @@
 """Accepts a node's PostgreSQL connections and handles cancel requests.
 
-Each connection is one task that owns its socket, so none can block another. A cancel request finds a connection of this
-node by the pid and secret of its BackendKeyData. If a client disconnects while its statement runs, the statement is
+Each connection is one task that owns its socket, so none can block another. A cancel request finds a session of this
+machine by the pid and secret of its BackendKeyData. If a client disconnects while its statement runs, the statement is
 cancelled immediately (``sockets.ClientPoll``).
 """
 
@@ -10,7 +10,6 @@ from __future__ import annotations
 import secrets
 import zlib
 from collections.abc import Callable
-from dataclasses import field
 
 import trio
 
@@ -18,7 +17,6 @@ from cratepy import limits
 from cratepy.errors import CrateError, TooManyRequests, Unauthorized
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import CancelRequest
-from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientTls
 from cratepy.server.net.listening import ClientListener
@@ -33,14 +31,7 @@ from cratepy.server.postgres.startup import (
     write_greeting,
 )
 from cratepy.server.session.session import SessionServices, default_authenticator
-
-
-@dataclass(slots=True)
-class _Registry:
-    """The open connections by their cancellation key, and the next backend process id."""
-
-    next_process_id: int = 0
-    connections: dict[BackendKey, PostgresConnection] = field(default_factory=dict)
+from cratepy.server.session.signals import SessionSignal
 
 
 class PostgresServer(ClientListener):
@@ -59,36 +50,34 @@ class PostgresServer(ClientListener):
         self._tls = tls
         self._authenticator = authenticator or default_authenticator(services)
         # Nodes start from very different pids, so a pid that reaches the wrong node matches no session there.
-        self._registry = _Registry(next_process_id=zlib.crc32(services.cluster.node_id.encode()))
+        self._last_process_id = zlib.crc32(services.cluster.node_id.encode())
 
     async def _serve_client(self, client: ClientSocket) -> None:
         """Run a connection's startup phase under a timeout, then serve its messages."""
         decoder = FrontendDecoder(message_bytes_max=limits.LOGIN_MESSAGE_BYTES_MAX)
-        started: tuple[PostgresConnection, BackendKey] | None = None
+        connection: PostgresConnection | None = None
         with trio.move_on_after(limits.PG_STARTUP_TIMEOUT_S) as scope:
             forget = self._unauthenticated.add(scope, at_most=limits.STRANGERS_MAX)
             try:
-                started = await self._start(client, decoder)
+                connection = await self._start(client, decoder)
             except CrateError as error:
                 if isinstance(error, Unauthorized):
                     self._authenticator.refused_logins.add(client.peer_address, error.message)
                 await send_fatal_error(client, error)
             finally:
                 forget()
-        if started is not None:
-            await self._serve_connection(client, *started)
+        if connection is not None:
+            await self._serve_connection(client, connection)
 
-    async def _start(
-        self, client: ClientSocket, decoder: FrontendDecoder
-    ) -> tuple[PostgresConnection, BackendKey] | None:
+    async def _start(self, client: ClientSocket, decoder: FrontendDecoder) -> PostgresConnection | None:
         """Run the startup handshake and authentication.
 
-        Return the connection and its key, or None for a cancel request.
+        Return the connection, or None for a cancel request. As in PostgreSQL, such a request gets no reply.
         """
         tls = self._tls()
         message = await read_startup(client, decoder, tls)
         if isinstance(message, CancelRequest):
-            self._cancel(message)
+            await self._services.sessions.signals.send(SessionSignal(pid=message.process_id, secret=message.secret))
             return None
         if self._is_full_for(client):
             raise TooManyRequests("sorry, too many clients already")
@@ -96,16 +85,15 @@ class PostgresServer(ClientListener):
         decoder.message_bytes_max = limits.PG_MESSAGE_BYTES_MAX
         session = open_session(message, self._services, user, client)
         key = self._new_key()
-        session.backend_pid = key.process_id
+        session.backend_pid, session.backend_secret = key.process_id, key.secret
         write_greeting(client, message, session, key)
         await client.flush()
-        return PostgresConnection(client, decoder, session, self._open_connections), key
+        return PostgresConnection(client, decoder, session, self._open_connections)
 
-    async def _serve_connection(self, client: ClientSocket, connection: PostgresConnection, key: BackendKey) -> None:
+    async def _serve_connection(self, client: ClientSocket, connection: PostgresConnection) -> None:
         """Run a connection's message loop until it ends, cancel its statement if the client disconnects, and close its
         session.
         """
-        self._registry.connections[key] = connection
         try:
             with self._open_connections.track(connection) as scope:
 
@@ -125,7 +113,6 @@ class PostgresServer(ClientListener):
                     with trio.move_on_after(limits.GOODBYE_S):
                         await connection.send_shutdown_error()
         finally:
-            del self._registry.connections[key]
             with trio.CancelScope(shield=True, deadline=trio.current_time() + limits.CONNECTION_CLOSE_TIMEOUT_S):
                 await connection.aclose()
 
@@ -134,16 +121,5 @@ class PostgresServer(ClientListener):
 
         The secret must be unguessable, so it comes from the operating system and not from the clock.
         """
-        registry = self._registry
-        registry.next_process_id = registry.next_process_id % (2**31 - 2) + 1
-        return BackendKey(process_id=registry.next_process_id, secret=secrets.randbits(32) - 2**31)
-
-    def _cancel(self, request: CancelRequest) -> None:
-        """Cancel the statement of the connection with this key, if there is one.
-
-        As in PostgreSQL, there is no reply in either case.
-        """
-        key = BackendKey(process_id=request.process_id, secret=request.secret)
-        connection = self._registry.connections.get(key)
-        if connection is not None:
-            connection.session.cancel()
+        self._last_process_id = self._last_process_id % (2**31 - 2) + 1
+        return BackendKey(process_id=self._last_process_id, secret=secrets.randbits(32) - 2**31)

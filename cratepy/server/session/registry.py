@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from cratepy import limits
 from cratepy.errors import TooManyRequests
 from cratepy.execution.local_view import CursorEntry, SessionEntry
+from cratepy.server.session.signals import SessionSignals
 
 if TYPE_CHECKING:
     from cratepy.server.session.cursors import Cursor
@@ -28,6 +29,7 @@ class SessionRegistry:
         self._next_id = itertools.count(1)
         self._sessions: dict[int, Session] = {}
         self._by_user: Counter[str] = Counter()
+        self.signals = SessionSignals(self)
 
     def add(self, session: Session) -> int:
         """Register a session and return its id. The caller must remove it when the client disconnects.

@@ -233,6 +233,8 @@ class Session:
         #: The sequence values that this session allocated last, as passed to :class:`StatementContext`.
         self.sequence_values: dict[str, int] = {}
         self.backend_pid = -1
+        #: The secret that a cancel request for this session must present.
+        self.backend_secret = 0
         self.traceparent = ""
         #: Closes the connection. The PostgreSQL listener sets it.
         self.terminate: Callable[[], None] = lambda: None

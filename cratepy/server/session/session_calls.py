@@ -19,6 +19,7 @@ from cratepy.functions.catalog.pg_functions import resolve_sequence
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.roles import Access
 from cratepy.model.plan.plans import CompiledStatement, SessionCallsPlan, StatementContext
+from cratepy.server.session.signals import SessionSignal
 
 if TYPE_CHECKING:
     from cratepy.server.session.session import Session
@@ -47,7 +48,7 @@ async def run_session_calls(session: Session, compiled: CompiledStatement, param
 async def _call(session: Session, context: StatementContext, name: str, arguments: list[Any]) -> Any:
     """Evaluate ``nextval``, ``setval``, ``pg_cancel_backend`` or ``pg_terminate_backend``."""
     if name not in ("nextval", "setval"):
-        return _signal(session, arguments[0], terminates=name == "pg_terminate_backend")
+        return await _signal(session, arguments[0], terminates=name == "pg_terminate_backend")
     if session.settings.is_read_only:
         raise ReadOnlyTransaction(f"cannot execute {name}() in a read-only transaction")
     sequence, sequences = resolve_sequence(context, arguments[0]), session.services.sequences
@@ -59,19 +60,14 @@ async def _call(session: Session, context: StatementContext, name: str, argument
     return arguments[1]
 
 
-def _signal(session: Session, pid: int, *, terminates: bool) -> bool:
-    """Cancel the statement of the local session with this pid or, with ``terminates``, end that session.
+async def _signal(session: Session, pid: int, *, terminates: bool) -> bool:
+    """Cancel the statement of this machine's session with this pid or, with ``terminates``, end that session.
 
     Return False if there is no such session. Raises MissingPrivilege if it is another user's and the caller is not the
     superuser.
     """
-    other = next((one for one in session.services.sessions if one.backend_pid == pid > 0), None)
-    if other is None:
-        return False
-    if session.user not in (SUPERUSER, other.login_user):
+    signal = SessionSignal(pid=pid, user=session.user, terminates=terminates)
+    outcome = await session.services.sessions.signals.send(signal)
+    if outcome.is_found and not outcome.is_allowed:
         raise MissingPrivilege(f"Only '{SUPERUSER}' may stop the sessions of other users")
-    if terminates:
-        other.terminate()
-    else:
-        other.cancel()
-    return True
+    return outcome.is_found

@@ -25,7 +25,7 @@ class Workers:
 
     def __init__(self, *, compute_threads: int | None = None, file_threads: int = limits.FILE_THREADS_MAX) -> None:
         #: The maximum number of concurrent compute threads. Defaults to the processors available to this process.
-        self.compute_threads = compute_threads or machine.processors()
+        self.compute_threads = compute_threads or machine.compute_threads()
         self._compute = trio.CapacityLimiter(self.compute_threads)
         #: The number of callers that are computing or waiting for a compute thread. Worker threads read it.
         self._computing = 0

@@ -1,0 +1,45 @@
+"""Sends a request to the other processes of this node's machine, so that the machine can answer as one server.
+
+One supervisor starts all of them from one installation, so these requests need no capability.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TypeVar
+
+import msgspec
+import trio
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
+from cratepy.model.cluster.machines import find_machine_nodes, get_machine_id
+from cratepy.model.cluster.state import NodeInfo
+
+logger = logging.getLogger(__name__)
+_Reply = TypeVar("_Reply")
+
+
+async def ask_siblings(
+    cluster: ClusterService, action: str, request: msgspec.Struct, reply_type: type[_Reply]
+) -> list[_Reply]:
+    """Send a request to the other processes of this machine, and return the replies that arrive in time."""
+    replies: list[_Reply] = []
+
+    async def ask(node: NodeInfo) -> None:
+        try:
+            reply = await cluster.transport.request(
+                node.id, action, request, reply_type=reply_type, timeout_s=limits.SIBLING_ANSWER_S
+            )
+        except (CrateError, PeerUnavailable, RequestTimeout) as error:
+            logger.info("process %s did not answer the request %s: %s", node.name, action, error)
+        else:
+            replies.append(reply)
+
+    me = cluster.state.nodes.get(cluster.node_id)
+    async with trio.open_nursery() as nursery:
+        for node in () if me is None else find_machine_nodes(cluster.state, get_machine_id(me)):
+            if node.id != cluster.node_id:
+                nursery.start_soon(ask, node)
+    return replies

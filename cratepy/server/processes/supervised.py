@@ -1,0 +1,97 @@
+"""Provides what a node does in addition when it is one of several processes of a machine."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+from pathlib import Path
+
+import trio
+
+from cratepy import limits
+from cratepy.cluster.allocation.balance import get_drain_status
+from cratepy.cluster.service import ClusterService
+from cratepy.cluster.state.tools import shards_on_disk
+from cratepy.model.cluster.machines import find_machine_nodes, is_surplus
+from cratepy.model.cluster.state import ClusterState
+from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
+
+log = logging.getLogger(__name__)
+
+
+class SupervisedProcess:
+    """A node's side of the connection to its supervisor. ``path`` is the directory that holds the node's shards."""
+
+    def __init__(self, assignment: Assignment, cluster: ClusterService, path: Path) -> None:
+        self.assignment = assignment
+        self._cluster, self._path = cluster, path
+        self._is_handed_over = False
+        self._exiting = trio.Lock()
+
+    def report(self, message: Report | FirstProcess) -> None:
+        self.assignment.connection.send(message)
+
+    async def wait_for_all_processes(self) -> None:
+        """Wait a limited time until all processes of the machine have joined, so that clients meet a whole server."""
+        first = self.assignment.first
+        machine_id = self._cluster.node_id if first is None else first.node_id
+
+        def have_joined(state: ClusterState) -> bool:
+            return sum(not is_surplus(node) for node in find_machine_nodes(state, machine_id)) >= self.assignment.count
+
+        with trio.move_on_after(limits.PROCESSES_JOIN_S):
+            await self._cluster.wait_for(have_joined, timeout_s=float("inf"))
+
+    async def wait_for_permission_to_exit(self) -> None:
+        """Report that this node's statements have finished, and wait until no other process needs its shards."""
+        async with self._exiting:  # A signal can arrive while a surplus process is stopping by itself.
+            self.report(Report.IDLE)
+            await trio.lowlevel.wait_readable(self.assignment.connection.fileno())
+
+    async def wait_until_handed_over(self) -> None:
+        """Wait until the cluster needs nothing on the disk of this surplus process, and log what it waits for."""
+        next_log_s = trio.current_time()
+        while (reason := await trio.to_thread.run_sync(self._find_reason_to_stay)) is not None:
+            if trio.current_time() >= next_log_s:
+                next_log_s = trio.current_time() + limits.SURPLUS_LOG_INTERVAL_S
+                log.info("this process is surplus, and runs until its shards have moved: %s", reason)
+            await trio.sleep(limits.SURPLUS_POLL_S)
+        self._is_handed_over = True
+
+    def report_closed(self) -> None:
+        """Let the supervisor delete the directory of a surplus process, now that the node can take no more writes.
+
+        The check is repeated, because a master of an earlier version may have assigned a shard in the meantime.
+        """
+        if self._is_handed_over and self._find_reason_to_stay() is None:
+            self.report(Report.EMPTIED)
+
+    def _find_reason_to_stay(self) -> str | None:
+        stored = {(path.parent.parent.name, path.parent.name) for path in shards_on_disk(self._path)}
+        return find_reason_to_stay(self._cluster.state, self._cluster.node_id, stored)
+
+
+def find_reason_to_stay(state: ClusterState, node_id: str, stored: Collection[tuple[str, str]]) -> str | None:
+    """Return why a node's directory may not be deleted, or None if it may.
+
+    ``stored`` has the table uuid and the shard number of each copy on the node's disk. A copy that is not assigned to
+    the node still counts while its shard has no primary, because it may be the last one.
+    """
+    if node_id not in state.nodes:
+        return "it is not a member of the cluster"
+    left = get_drain_status(state, node_id)
+    if left.stuck:
+        return f"no node may take {left.stuck[0]}"
+    assigned = sum(
+        copy.node_id == node_id for table in state.tables.values() for shard in table.routing for copy in shard.copies
+    )
+    if assigned:
+        return f"{assigned} are left"
+    for uuid, number in sorted(stored):
+        table = state.tables.get(uuid)
+        if table is None:
+            if uuid not in state.dropped:
+                return f"it has files of the unknown table {uuid}; delete them if they are not needed"
+        elif any(str(shard.shard) == number and shard.primary is None for shard in table.routing):
+            return f"shard [{table.definition.name}][{number}] has no primary"
+    return None
