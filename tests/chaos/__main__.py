@@ -1,5 +1,5 @@
-"""``python -m tests.chaos --rounds 100 --seed 1`` puts five real nodes in network namespaces through rounds of faults
-under client load.
+"""``python -m tests.chaos --rounds 100 --seed 1`` puts five machines in network namespaces through rounds of faults
+under client load. Three of them start with two processes.
 
 Meanwhile, columns are added and tables are resized, snapshotted and restored (:mod:`tests.chaos.operations`). Every
 reply is recorded. Rows are checked two epochs after they were used and again at the end, and then all shard copies are
@@ -28,6 +28,7 @@ from tests.chaos.operations import CHECKS, Operations
 from tests.netns.network import Network, stop_on_signals, unavailable
 
 NODES: Final = 5
+PROCESSES: Final = [2, 1]
 SHARDS: Final = 4
 ROUNDS_PER_EPOCH: Final = 4
 #: Large enough for the rows of a hundred rounds, and small enough to fill quickly.
@@ -44,6 +45,9 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=100)
     parser.add_argument("--seed", type=int, default=int(time.time()) % 100_000, help="chance by default")
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=[*KINDS], help="only these faults")
+    parser.add_argument(
+        "--processes", nargs="+", type=int, default=PROCESSES, help="processes of each machine, repeated as needed"
+    )
     options = parser.parse_args()
     reason = unavailable()
     if reason is not None:
@@ -53,7 +57,7 @@ def main() -> int:
     directory = Path(tempfile.mkdtemp(prefix="cratepy-chaos-"))
     plan = make_plan(options.seed, options.rounds, NODES, options.kinds)
     print(f"chaos: {options.rounds} rounds, seed {options.seed}, {directory}", flush=True)
-    run = Run(directory, plan, options.seed)
+    run = Run(directory, plan, options.seed, options.processes)
     try:
         run.run()
     except Exception:  # a fault that the cluster does not survive is a test result
@@ -64,7 +68,9 @@ def main() -> int:
             shutil.rmtree(directory)
     run.report()
     if run.failures:
-        chosen = "" if options.kinds == [*KINDS] else f' ARGS="--kinds {" ".join(options.kinds)}"'
+        kinds = [] if options.kinds == [*KINDS] else ["--kinds", *options.kinds]
+        processes = [] if options.processes == PROCESSES else ["--processes", *map(str, options.processes)]
+        chosen = f' ARGS="{" ".join(kinds + processes)}"' if kinds or processes else ""
         print(
             f"FAILED in round {run.rounds_done + 1}; again: make chaos ROUNDS={options.rounds} "
             f"SEED={options.seed}{chosen}"
@@ -83,13 +89,15 @@ def _describe_round(one: Round) -> str:
 class Run:
     """One chaos run: executes the rounds and collects the findings."""
 
-    def __init__(self, directory: Path, plan: list[Round], seed: int) -> None:
+    def __init__(self, directory: Path, plan: list[Round], seed: int, processes: list[int]) -> None:
         self.failures: list[str] = []
         self.rounds_done = 0
         self._directory, self._plan = directory, plan
         self._history = History()
         repositories = directory / "repositories"
-        self._network = Network(directory, NODES, settings=(f"path.repo={repositories}",), disk_mb=DISK_MB)
+        self._network = Network(
+            directory, NODES, settings=(f"path.repo={repositories}",), disk_mb=DISK_MB, processes=processes
+        )
         self._clients = Clients(self._network.nodes, REPLICAS, self._history, seed=seed)
         self._operations = Operations(
             self._network.nodes, self._clients, repositories=repositories, seed=seed, pause_s=OPERATION_PAUSE_S

@@ -15,7 +15,7 @@ from harness.processes import Cluster, SqlError, polls
 from tests.chaos.faults import RECOVERY_TIMEOUT_S, first_ready, wait_green
 from tests.netns.network import Network
 
-#: (table, shard, node)
+#: (table, shard, machine)
 Copy = tuple[str, int, str]
 Rows = list[Sequence[Any]]
 
@@ -56,9 +56,8 @@ def differing_copies(cluster: Cluster | Network, tables: Collection[str]) -> lis
 
 
 def _copies(cluster: Cluster | Network, tables: Collection[str]) -> set[Copy]:
-    rows = first_ready(cluster).sql("SELECT table_name, id, node['name'] FROM sys.shards WHERE state = 'STARTED'")[
-        "rows"
-    ]
+    query = "SELECT table_name, id, split_part(node['name'], '/', 1) FROM sys.shards WHERE state = 'STARTED'"
+    rows = first_ready(cluster).sql(query)["rows"]
     return {(table, shard, node) for table, shard, node in rows if table in tables}
 
 

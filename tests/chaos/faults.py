@@ -2,6 +2,8 @@
 
 A *plan* depends only on a seed, so it can be printed and replayed. Where a fault depends on the cluster's state, such
 as which shard can move, that is decided when it happens, using the node order from the plan.
+
+A node of the harness is a whole machine. A fault hits all its processes unless it says otherwise.
 """
 
 from __future__ import annotations
@@ -17,7 +19,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from harness.processes import Cluster, Node, SqlError, polls, tail
+import psutil
+
+from cratepy.model.cluster.machines import format_process_name
+from harness.processes import Cluster, Node, SqlError, polls, tail, wait_until_ended
 from tests.netns.network import Network
 
 #: The number of replicas of each table. No more data directories are lost at a time than the smaller number tolerates.
@@ -55,7 +60,7 @@ def make_plan(seed: int, rounds: int, nodes: int, kinds: Sequence[str]) -> list[
         waiting = waiting or chance.sample(kinds, len(kinds))
         names = [waiting.pop()]
         if chance.random() < 0.4:
-            names.append(chance.choice([kind for kind in kinds if kind not in ("wiped", names[0])]))
+            names.append(chance.choice([kind for kind in kinds if kind not in ("wiped", "resized_machine", names[0])]))
         if names[0] == "all_killed" and names[-1] in ("moved", "replicated"):
             names.reverse()  # These faults are statements, which need a running node.
         faults = tuple(
@@ -101,12 +106,21 @@ def all_killed(cluster: Cluster | Network, fault: Fault) -> contextlib.AbstractC
 @contextlib.contextmanager
 def frozen(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
     """Suspend one node with SIGSTOP, and resume it with SIGCONT."""
-    process = cluster.nodes[fault.order[0]].process
-    if process is not None:
-        process.send_signal(signal.SIGSTOP)
+    with _frozen_processes(cluster.nodes[fault.order[0]].list_processes()):
+        yield
+
+
+@contextlib.contextmanager
+def _frozen_processes(processes: Sequence[psutil.Process]) -> Iterator[None]:
+    _signal(processes, signal.SIGSTOP)
     yield
-    if process is not None:
-        process.send_signal(signal.SIGCONT)
+    _signal(processes, signal.SIGCONT)
+
+
+def _signal(processes: Sequence[psutil.Process], number: int) -> None:
+    for process in processes:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            process.send_signal(number)
 
 
 @contextlib.contextmanager
@@ -132,6 +146,58 @@ def wiped(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
         shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
     yield
     _start(node)
+
+
+# --- machines with several processes ---------------------------------------------------------------------------------
+
+
+def _find_supervised(cluster: Cluster | Network, fault: Fault) -> Node:
+    """Return the first machine in the fault's order that has several processes, or else the first of all."""
+    nodes = [cluster.nodes[index] for index in fault.order]
+    return next((node for node in nodes if node.processes > 1), nodes[0])
+
+
+def _choose_process(cluster: Cluster | Network, fault: Fault) -> list[psutil.Process]:
+    """Return one process below a supervisor, in a list that is empty if there is none."""
+    children = _find_supervised(cluster, fault).list_processes()[1:]
+    return [children[fault.order[-1] % len(children)]] if children else []
+
+
+@contextlib.contextmanager
+def process_killed(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
+    """Kill one process of a machine with SIGKILL. Its supervisor has to restart it."""
+    _signal(_choose_process(cluster, fault), signal.SIGKILL)
+    yield
+
+
+def process_frozen(cluster: Cluster | Network, fault: Fault) -> contextlib.AbstractContextManager[None]:
+    """Suspend one process of a machine while the others continue."""
+    return _frozen_processes(_choose_process(cluster, fault))
+
+
+@contextlib.contextmanager
+def supervisor_killed(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
+    """Kill only a supervisor with SIGKILL. None of its processes may survive it."""
+    node = _find_supervised(cluster, fault)
+    processes = node.list_processes()
+    _signal(processes[:1], signal.SIGKILL)
+    wait_until_ended(processes)
+    with _killed_nodes([node]):
+        yield
+
+
+@contextlib.contextmanager
+def resized_machine(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
+    """Restart a machine with two processes if it had one, and otherwise with one fewer. Its shards then move."""
+    node = cluster.nodes[fault.order[0]]
+    node.stop()
+    node.processes = node.processes - 1 or 2
+    node.start()
+    # A new process cannot create its directory once a further fault has filled the disk.
+    for _ in polls(RECOVERY_TIMEOUT_S, interval_s=0.1):
+        if node.is_ready():
+            break
+    yield
 
 
 # --- network ---------------------------------------------------------------------------------------------------------
@@ -224,7 +290,7 @@ def _fill(filler: Path) -> None:
 
 @contextlib.contextmanager
 def moved(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
-    """Relocate a shard copy to a node that has no copy of that shard."""
+    """Relocate a shard copy to a process that has no copy of that shard, perhaps on the same machine."""
     node = first_ready(cluster)
     homes: dict[tuple[str, int], list[str]] = {}
     query = "SELECT table_name, id, node['name'] FROM sys.shards WHERE schema_name = 'doc' ORDER BY 1, 2, 3"
@@ -233,9 +299,9 @@ def moved(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
     first, second, third = fault.order[:3]
     (table, shard), names = [*homes.items()][(first * len(fault.order) + second) % len(homes)]
     source = names[third % len(names)]
-    target = next(
-        (cluster.nodes[index].name for index in fault.order if cluster.nodes[index].name not in names), source
-    )
+    machines = [cluster.nodes[index] for index in fault.order]
+    targets = (format_process_name(machine.name, second % machine.processes) for machine in machines)
+    target = next((name for name in targets if name not in names), source)
     # It is correct for the cluster to refuse a move that is not possible now.
     with contextlib.suppress(SqlError):
         node.sql(f"ALTER TABLE {table} REROUTE MOVE SHARD {shard} FROM '{source}' TO '{target}'")
@@ -288,7 +354,7 @@ def wait_green(cluster: Cluster | Network) -> float:
                 )["rows"][0]
             except (SqlError, OSError, ValueError) as error:
                 told[node.name] = [str(error)]
-        if all(found == ["GREEN", len(cluster.nodes)] for found in told.values()):
+        if all(found == ["GREEN", sum(node.processes for node in cluster.nodes)] for found in told.values()):
             return time.monotonic() - began
     raise AssertionError(f"the nodes do not recover within {RECOVERY_TIMEOUT_S:.0f} s: {told}")
 
@@ -298,7 +364,9 @@ Kind = Callable[..., contextlib.AbstractContextManager[None]]
 #: Faults that work on any nodes, and faults that need separate network namespaces and disks.
 ANYWHERE: Final[tuple[Kind, ...]] = (killed, two_killed, all_killed, frozen, restarted, wiped, moved, replicated)
 IN_NETWORKS: Final[tuple[Kind, ...]] = (isolated, halves, deaf, mute, bridge, ring, slow, full_disks)
-KINDS: Final = {kind.__name__: kind for kind in (*ANYWHERE, *IN_NETWORKS)}
+#: Faults that concern the processes within a machine.
+IN_MACHINES: Final[tuple[Kind, ...]] = (process_killed, process_frozen, supervisor_killed, resized_machine)
+KINDS: Final = {kind.__name__: kind for kind in (*ANYWHERE, *IN_NETWORKS, *IN_MACHINES)}
 
 
 def run_round(cluster: Cluster | Network, one: Round) -> None:

@@ -65,7 +65,7 @@ class Network:
     """A cluster of ``size`` nodes, one namespace each.
 
     ``zones`` gives the zone of each node, by index. With ``disk_mb`` each node has a file system of that size (in
-    memory) for its data.
+    memory) for its data. ``processes`` gives the number of processes of each node, repeated as needed.
     """
 
     def __init__(
@@ -76,12 +76,14 @@ class Network:
         zones: Sequence[str] = (),
         settings: Sequence[str] = (),
         disk_mb: int | None = None,
+        processes: Sequence[int] = (1,),
     ) -> None:
         self._tag = f"cp{os.getpid() % 100_000}x{next(_NUMBERS) % 100}"
         self._directory = directory
         self._settings = tuple(settings)
         self._zones = tuple(zones)
         self._disk_mb = disk_mb
+        self._processes = tuple(processes)
         self.nodes = [self._node(index, size) for index in range(size)]
 
     def _node(self, index: int, size: int, *, port_offset: int = 0) -> Node:
@@ -112,6 +114,7 @@ class Network:
             settings=tuple(settings),
             host=self.address(index),
             prefix=("ip", "netns", "exec", self._namespace(index)),
+            processes=self._processes[index % len(self._processes)],
         )
 
     def move_ports(self, offset: int) -> None:
@@ -154,10 +157,7 @@ class Network:
 
     def close(self) -> None:
         for node in self.nodes:
-            if node.process is not None and node.process.poll() is None:
-                node.process.kill()
-        for node in self.nodes:
-            node.stop()
+            node.kill()
         for index in range(len(self.nodes)):
             subprocess.run(["ip", "link", "del", f"{self._tag}v{index}"], capture_output=True)
             subprocess.run(["ip", "netns", "del", self._namespace(index)], capture_output=True)
@@ -241,8 +241,8 @@ class Network:
         return int(name.removeprefix("n"))
 
     def agree(self, indexes: Sequence[int] | range, members: int | None = None) -> bool:
-        """Return True if these nodes see the same master and ``members`` members (by default, their own number)."""
-        wanted = len(indexes) if members is None else members
+        """Return True if these nodes see the same master and ``members`` members (by default, their processes)."""
+        wanted = sum(self.nodes[index].processes for index in indexes) if members is None else members
         if any(self.members(index) != wanted for index in indexes):
             return False
         return len({self.master(index) for index in indexes}) == 1
