@@ -18,6 +18,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.batches import reserve_for_rows
 from cratepy.execution.engine.inputs import FragmentInput, with_remaining_scans
+from cratepy.execution.interpreter_turns import INTERPRETER
 from cratepy.execution.rows.array_executor import can_run_on_arrays, try_run_on_arrays
 from cratepy.execution.rows.executor import VALUES_MAX, Input, RowInput, Rows, rows_of_batch, try_run_in_python
 from cratepy.execution.rows.unnested_arrays import as_unnested_arrays
@@ -99,13 +100,13 @@ async def run_operators(
         if batches is not None:
             return OperatorResult(batches=batches)
     if callable(inputs):
-        relation, result = await workers.compute(_read_and_run, relation, inputs, context)
+        relation, result = await workers.compute(INTERPRETER.run, _read_and_run, relation, inputs, context)
     elif (rows := try_run_in_python(relation, inputs, context, values_max=inline_values_max)) is not None:
         return OperatorResult(rows=rows)
     else:
         result = OperatorResult(inputs=_to_engine_inputs(inputs))
         if can_run_on_arrays(relation, result.inputs, context):
-            result = await workers.compute(_run_on_arrays, relation, result.inputs, context)
+            result = await workers.compute(INTERPRETER.run, _run_on_arrays, relation, result.inputs, context)
     if result.rows is not None or result.batches is not None:
         return result
     if may_stream and not fits_single_engine_call(relation, [of_leaf.row_count for of_leaf in result.inputs], context):
