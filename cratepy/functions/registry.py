@@ -10,6 +10,7 @@ from __future__ import annotations
 import functools
 import importlib
 from collections.abc import Iterable, Sequence
+from importlib import resources
 from typing import Final
 
 import msgspec
@@ -37,6 +38,7 @@ from cratepy.functions.scalar import (
 from cratepy.functions.scalar.geo import functions
 from cratepy.functions.scalar.text import date_format, patterns, strings, urls
 from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, TableFunctionDeclaration, bind
+from cratepy.functions.time_series import counters
 from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.types.cast_rules import can_cast
@@ -70,6 +72,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *patterns.DECLARATIONS,
     *datetimes.DECLARATIONS,
     *date_format.DECLARATIONS,
+    *counters.DECLARATIONS,
     *arrays.DECLARATIONS,
     *objects.DECLARATIONS,
     *json_functions.DECLARATIONS,
@@ -103,6 +106,7 @@ def _index_by_name(declarations: Iterable[Declaration]) -> dict[str, Declaration
     return found
 
 
+_INTERNAL_PREFIXES: Final = ("op_", "_")
 _SCALARS: Final = _index_by_name(SCALARS)
 _AGGREGATES: Final = _index_by_name(aggregates.DECLARATIONS)
 #: The aggregates that take a timestamp as a number of milliseconds. One with microseconds is cast to that number.
@@ -164,6 +168,26 @@ def is_built_in(name: str) -> bool:
     return is_scalar(name) or is_aggregate(name) or is_window(name) or is_table_function(name)
 
 
+@functools.cache
+def _first_release_names() -> frozenset[str]:
+    """Return the names of the built-in functions of release 0.1.0. The list never changes."""
+    return frozenset(resources.files("cratepy.functions").joinpath("first_release.txt").read_text("ascii").split())
+
+
+def is_added(name: str) -> bool:
+    """Return True for a built-in function that release 0.1.0 does not have."""
+    plain = _strip_system_schema(name)
+    return plain not in _first_release_names() and not plain.startswith(_INTERNAL_PREFIXES) and is_built_in(name)
+
+
+def hides_user_function(name: str) -> bool:
+    """Return True if the name means a built-in function even where a user-defined function has that name.
+
+    A function that was added later does not, because existing programs may call their own function of that name.
+    """
+    return is_built_in(name) and not is_added(name)
+
+
 def is_scalar(name: str) -> bool:
     return _strip_system_schema(name) in _SCALARS
 
@@ -184,7 +208,7 @@ def is_table_function(name: str) -> bool:
 def function_names() -> list[str]:
     """Return the sorted names of all built-in functions that users can call, for pg_proc and completion."""
     names = [*_SCALARS, *_AGGREGATES, *_WINDOWS, *_TABLES]
-    return sorted({name for name in names if not name.startswith(("op_", "_"))})
+    return sorted({name for name in names if not name.startswith(_INTERNAL_PREFIXES)})
 
 
 def procedures() -> list[tuple[str, str, Signature]]:

@@ -20,6 +20,7 @@ import pyarrow as pa
 
 from cratepy.functions.aggregate.collectors import check_fraction, format_topk_item, percentile_fractions, topk_limit
 from cratepy.functions.scalar.comparison_keys import comparison_keys_of_array
+from cratepy.functions.time_series.counters import summarize_counters
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
@@ -30,6 +31,8 @@ from cratepy.types.registry import ORDERED_AS_TEXT
 ArrayCollector = Callable[[Any], Any]
 Types = tuple[DataType, ...]
 Constants = tuple[Any, ...]
+#: The collectors that take a list array for each argument. They have no implementation in Python.
+COLLECTORS_OF_ALL_ARGUMENTS: Final[dict[str, Callable[..., Any]]] = {"counter_agg": summarize_counters}
 
 _NUMBERS: Final = frozenset(
     {TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REAL, TypeKind.DOUBLE}

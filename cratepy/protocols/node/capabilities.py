@@ -21,6 +21,7 @@ class Capability(IntEnum):
     TYPE_WIDENING = 4  # Widens inferred types, preserves their flags and answers ``shard/large_integers``.
     TRANSLOG_FORMAT_2 = 5  # Reads compressed translog records, and tuple rows that hold objects.
     MICROSECONDS = 6  # Has timestamps and intervals with microseconds, and columns of intervals.
+    ADDED_FUNCTIONS = 6  # Has the built-in functions that release 0.1.0 lacks.
 
 
 #: The protocol level of this node.

@@ -48,6 +48,8 @@ class Context:
         #: True if the statement calls a function that looks up names or definitions by oid.
         self.reads_catalog = False
         self.calls_user_functions = False
+        #: True if the statement calls ``time_bucket_gapfill``, ``locf`` or ``interpolate``.
+        self.fills_gaps = False
         #: True if the statement is DDL.
         self.is_ddl = False
         #: The views whose queries are being analyzed, the outermost first.

@@ -42,7 +42,12 @@ from cratepy.execution.engine.window.window_evaluators import make_window_udf
 from cratepy.execution.engine.window.window_groups import ends_before_current_value
 from cratepy.execution.engine.window.window_stages import EVALUATOR_PREFIX, GATHERING_PREFIX
 from cratepy.functions.aggregate.aggregates import NATIVE_EQUALITY, NATIVE_ORDER, SUM_AS_DECIMAL, SUM_OF_HALVES
-from cratepy.functions.aggregate.array_collectors import ArrayCollector, drop_repeated_zeros, find_array_collector
+from cratepy.functions.aggregate.array_collectors import (
+    COLLECTORS_OF_ALL_ARGUMENTS,
+    ArrayCollector,
+    drop_repeated_zeros,
+    find_array_collector,
+)
 from cratepy.functions.aggregate.collectors import Collector, make_collector
 from cratepy.functions.aggregate.distinct_count import rewrite_as_count_distinct
 from cratepy.functions.aggregate.frame_aggregates import aggregate_frames
@@ -279,7 +284,8 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
     first, *rest = expression.arguments
     constants: tuple[Any, ...] | None = None
     engine_deduplicates = not expression.is_distinct or _is_distinct_in_engine(expression)
-    if engine_deduplicates and all(is_constant(argument) for argument in rest):
+    of_all_arguments = COLLECTORS_OF_ALL_ARGUMENTS.get(expression.function)
+    if engine_deduplicates and of_all_arguments is None and all(map(is_constant, rest)):
         constants = tuple(evaluate_expression(argument, NO_COLUMNS, ctx.context) for argument in rest)
     collected = expression.arguments if constants is None else (first,)
     values = [_render_accounted(canonicalize_nan(one) if expression.is_distinct else one, ctx) for one in collected]
@@ -296,6 +302,8 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
         arrays[0] = f"{ctx.add_kernel(('zeros', kind), lambda: drop_repeated_zeros, [kind], kind)}({arrays[0]})"
 
     def make() -> Callable[..., Any]:
+        if of_all_arguments is not None:
+            return _with_memory_check(of_all_arguments, arrow_type(expression.type), ctx)
         fast = (
             None if constants is None else find_array_collector(expression.function, types, expression.type, constants)
         )
@@ -373,16 +381,16 @@ def _with_growth_check(kernel: ArrayCollector, name: str, constants: tuple[Any, 
     return checked
 
 
-def _with_memory_check(fast: ArrayCollector, result: Any, ctx: RenderContext) -> ArrayCollector:
+def _with_memory_check(fast: Callable[..., Any], result: Any, ctx: RenderContext) -> Callable[..., Any]:
     """Wrap a kernel to refuse lists whose copies would exceed the engine's memory limit.
 
     The pool has accounted only for the values.
     """
 
-    def kernel(lists: Any) -> Any:
-        if _LIST_COPIES * _value_bytes(lists) > ctx.memory_bytes:
+    def kernel(*lists: Any) -> Any:
+        if _LIST_COPIES * sum(map(_value_bytes, lists)) > ctx.memory_bytes:
             raise out_of_memory_error(ctx.context.job_id, ctx.memory_bytes)
-        found = fast(lists)
+        found = fast(*lists)
         return found if found.type == result else found.cast(result)
 
     return kernel

@@ -24,6 +24,7 @@ from cratepy.model.plan.expressions import (
     WindowFrame,
 )
 from cratepy.model.plan.relations import Item
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, resolve_overload
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, negate_if
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_call
@@ -69,8 +70,10 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     if node.name[-1] in JSON_CALLS:
         node = rewrite_json_call(node, a.scope)
     name = ".".join(node.name)
-    if not registry.is_built_in(name) and (overloads := a.context.catalog.functions(node.name)):
+    if not registry.hides_user_function(name) and (overloads := a.context.catalog.functions(node.name)):
         return analyze_user_call(a, node, overloads)
+    if registry.is_added(name):
+        a.context.require(Capability.ADDED_FUNCTIONS, f"The function {name}")
     match name.removeprefix("pg_catalog."), node.arguments:
         case "date_part", (tree.StringLiteral() as unit, moment) if registry.is_built_in(
             f"extract_{unit.value.lower()}"

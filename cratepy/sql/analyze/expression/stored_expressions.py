@@ -77,7 +77,7 @@ def _qualify_user_objects(context: Context, text: str) -> str:
         is_type = previous in ("::", "as") and parts[-1] not in TYPE_NAMES
         kind = context.catalog.user_type(parts) if is_type else None
         found: CatalogObject | None = None if kind is None else user_type(kind)
-        if cursor.key == "(" and not registry.is_built_in(".".join(parts)):
+        if cursor.key == "(" and not registry.hides_user_function(".".join(parts)):
             found = next(iter(context.catalog.functions(parts)), None)
         if found is not None:
             pieces += [text[copied_to:start], found.sql_name]

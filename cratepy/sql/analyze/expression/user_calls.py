@@ -1,6 +1,6 @@
 """Analyzes calls of user-defined functions.
 
-A built-in function of the same name takes precedence, unless the call names a schema.
+A built-in function of release 0.1.0 with the same name takes precedence, unless the call names a schema.
 """
 
 from __future__ import annotations
