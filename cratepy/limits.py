@@ -389,6 +389,8 @@ RUN_WATCH_S: Final = 1.0
 JOB_MESSAGE_TIMEOUT_S: Final = 5.0
 #: How long CREATE TABLE waits for its primaries before it answers anyway.
 SHARDS_STARTED_WAIT_S: Final = 10.0
+#: How long a read waits for shards that are being opened, which may have a long translog to replay.
+SHARDS_OPENING_WAIT_S: Final = 60.0
 #: The delay before a shard is opened or reported again after a transient failure.
 SHARD_RETRY_S: Final = 1.0
 #: A node reports opened shard copies to the master when it has no more to open or after this delay, and reports at most
@@ -687,7 +689,7 @@ STARTED_SHARDS_GATHER_S: Final = 0.005
 #: Attempts to bring back a shard copy that fails again and again; CrateDB's ``allocation.max_retries``.
 ALLOCATION_RETRIES_MAX: Final = 5
 #: Setting ``cluster.max_shards_per_node``.
-SHARDS_PER_NODE_MAX: Final = 1_000
+SHARDS_PER_NODE_MAX: Final = 10_000
 #: Setting ``cluster.max_partitions_per_table``: more are nearly always a mistake, such as a partition per second.
 TABLE_PARTITIONS_MAX: Final = 2_000
 #: Partitions for which a node caches the definition and the shard copies last chosen for reading.

@@ -14,7 +14,7 @@ from cratepy.errors import ShardUnavailable, StaleRouting
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.jobs import Job
 from cratepy.model.plan.plans import CompiledStatement, StatementContext
-from cratepy.shards.primary.primary_routing import any_opening, wait_for_routing
+from cratepy.shards.primary.primary_routing import wait_until_opened
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -69,12 +69,7 @@ class RoutingRetrier:
             except ShardUnavailable:
                 pass  # No other shard copy is available, so wait for the master to reroute.
         wanted = stale.shards if isinstance(stale, Unroutable) else ()
-        is_opening = any_opening(self._cluster.state, wanted)
-        if not await wait_for_routing(
-            self._cluster,
-            lambda state: state.version > compiled.state_version and not any_opening(state, wanted),
-            timeout_s=limits.SHARDS_STARTED_WAIT_S if is_opening else limits.ROUTING_WAIT_S,
-        ):
+        if not await wait_until_opened(self._cluster, compiled.state_version, wanted, timeout_s=limits.ROUTING_WAIT_S):
             raise unroutable_error(stale) from stale
         return await self.recompile(compiled, context, ())
 

@@ -54,7 +54,7 @@ from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.segment import LiveSegment, Segment, verify_segment
 from cratepy.storage.segment.statistics import combine_bounds
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
-from cratepy.storage.shard_stats import shard_metrics, shard_stats
+from cratepy.storage.shard_stats import measure_segments, shard_metrics, shard_stats
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.text.top_k import ShortSearch
@@ -120,8 +120,53 @@ class Shard:
                     core.log.close(is_healthy=core.health.failure is None)
                 except OSError as error:
                     core.health.fail(error)
-        core.text.close()
-        core.evict_columns({live.segment.key for live in core.state.segments})
+        core.release_caches(core.open_segments)
+
+    def make_idle(self) -> bool:
+        """Release the copy's files and memory until it is next used, and return True. Call on a worker thread.
+
+        Return False, doing nothing, if the copy needs a refresh, a flush or a merge, or if its operations are not known
+        to be on all in-sync copies. Raises ShardFailed if the translog cannot be synced.
+        """
+        core = self._core
+        with core.maintenance_lock, core.write_lock:
+            if not core.health.is_usable or core.is_idle:
+                return False
+            is_replicated = core.manifest.local_checkpoint >= core.manifest.max_seq_no
+            if not is_replicated or self.needs_refresh or self.is_unflushed or not self._merger.check_settled():
+                return False
+            with core.health.fail_on_error():
+                core.make_idle()
+        return True
+
+    @property
+    def is_idle(self) -> bool:
+        """Return True if the next read or write opens the copy's segments first, and so belongs on a worker thread."""
+        return self._core.is_idle
+
+    @property
+    def needs_attention(self) -> bool:
+        """Return True unless the copy is idle, healthy and without background work."""
+        core = self._core
+        return not core.is_idle or core.is_wake_due or core.health.failure is not None
+
+    @property
+    def was_woken(self) -> bool:
+        """Return True if the copy has been idle before."""
+        return self._core.counters.wakes > 0
+
+    @property
+    def used_at(self) -> float:
+        """Return the time at which the copy was last read, written or maintained, to about a second."""
+        return self._core.used_at
+
+    def wake(self) -> None:
+        """Open the segments of an idle copy. Raises ShardFailed and DiskFull. Call on a worker thread."""
+        self._core.wake()
+
+    def watch(self, on_change: Callable[[], None]) -> None:
+        """Set the function that is called, on any thread, whenever :attr:`needs_attention` may have changed."""
+        self._core.health.on_change = on_change
 
     def __str__(self) -> str:
         return str(self._core)
@@ -254,10 +299,10 @@ class Shard:
     def are_all_new(self, ids: Sequence[str]) -> bool:
         """Return True if the ids are distinct and none has a row.
 
-        Returns False when in doubt, for example on a closed shard.
+        Returns False when in doubt, for example on a closed or idle shard.
         """
         core = self._core
-        if not core.health.is_usable:
+        if not core.health.is_usable or core.is_idle:
             return False
         try:
             return are_all_new_ids(core.state, ids)
@@ -349,7 +394,7 @@ class Shard:
         Otherwise return None; the caller then uses :meth:`search_top_k`.
         """
         core = self._core
-        if not core.health.is_usable or self.in_doubt_seq_no is not None:
+        if not core.health.is_usable or core.is_idle or self.in_doubt_seq_no is not None:
             return None
         if core.buffered_bytes and self.is_search_idle:
             return None
@@ -391,10 +436,10 @@ class Shard:
     def row_count(self) -> int:
         """Return the number of live rows as of the last refresh.
 
-        Touches no file, because the node calls it on every copy each second.
+        Touches no file, and does not wake an idle copy.
         """
         self._core.raise_if_failed_or_closed()
-        return sum(live.live_count for live in self._core.state.segments)
+        return measure_segments(self._core)[0]
 
     def segments(self) -> list[Segment]:
         """Return the segments as of the last refresh."""
@@ -524,7 +569,7 @@ class Shard:
 
     @property
     def segment_count(self) -> int:
-        return len(self._core.state.segments)
+        return len(self._core.held.segments)
 
     @property
     def needs_refresh(self) -> bool:

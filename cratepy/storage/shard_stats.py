@@ -6,35 +6,28 @@ from __future__ import annotations
 
 from typing import Final
 
+from cratepy.storage.core.idle_state import IdleState, describe_segment
 from cratepy.storage.core.shard_core import ShardCore
-from cratepy.storage.operations import SegmentStats, ShardStats
+from cratepy.storage.operations import ShardStats
 
 
 def shard_stats(core: ShardCore) -> ShardStats:
     """Return the current statistics of a shard copy. Also works on a failed or closed one."""
-    state, log = core.state, core.log
-    committed = {entry.number for entry in core.manifest.segments}
-    merging = core.merges.sources()
-    segments = tuple(
-        SegmentStats(
-            name=f"_{live.segment.number}",
-            rows=live.segment.rows,
-            deleted=live.deleted,
-            size_bytes=live.segment.size_bytes,
-            is_committed=live.segment.number in committed,
-            generation=live.segment.number,
-            format=live.segment.entry.format,
-            files=len(live.segment.entry.files),
-            is_merging=live.segment.number in merging,
-            is_compressed=any(piece.raw_size for block in live.segment.blocks for piece in block.chunks),
+    state, log = core.held, core.log
+    if isinstance(state, IdleState):
+        segments, buffered_rows = state.segments, 0
+    else:
+        committed, merging = {entry.number for entry in core.manifest.segments}, core.merges.sources()
+        segments = tuple(
+            describe_segment(live, is_committed=live.segment.number in committed, merging=merging)
+            for live in state.segments
         )
-        for live in state.segments
-    )
+        buffered_rows = state.active.row_count + (0 if state.frozen is None else state.frozen.row_count)
     return ShardStats(
-        docs=sum(live.live_count for live in state.segments),
-        deleted=sum(live.deleted for live in state.segments),
+        docs=sum(segment.rows - segment.deleted for segment in segments),
+        deleted=sum(segment.deleted for segment in segments),
         size_bytes=sum(segment.size_bytes for segment in segments) + log.size_bytes,
-        buffered_rows=state.active.row_count + (0 if state.frozen is None else state.frozen.row_count),
+        buffered_rows=buffered_rows,
         buffered_bytes=core.buffered_bytes,
         max_seq_no=core.history.max_seq_no,
         # A primary writes in order, so there are no gaps below its last operation.
@@ -70,13 +63,26 @@ SHARD_METRICS: Final = {
     "write_buffer_bytes": "Memory of rows that wait for a refresh",
     "merges_running": "Merges that are running",
     "merges_done": "Merges of the open copies since they were opened",
+    "shards_idle": "Copies that have released their files until they are next used",
+    "shard_wakes": "Times that the open copies were used after being idle",
 }
 
 
 def shard_metrics(core: ShardCore) -> tuple[int, ...]:
     """Return the values of ``SHARD_METRICS`` for one copy. They are summed over the node at every scrape."""
-    segments, rows, size = core.state.segments, 0, 0
-    for live in segments:
-        rows += live.live_count
-        size += live.segment.size_bytes
-    return rows, len(segments), size, core.log.size_bytes, core.buffered_bytes, len(core.merges), core.counters.merges
+    merges = len(core.merges), core.counters.merges
+    return *measure_segments(core), core.log.size_bytes, core.buffered_bytes, *merges, core.is_idle, core.counters.wakes
+
+
+def measure_segments(core: ShardCore) -> tuple[int, int, int]:
+    """Return the number of live rows, the number of segments and their size in bytes, without waking the copy."""
+    state, rows, size = core.held, 0, 0
+    if isinstance(state, IdleState):
+        for segment in state.segments:
+            rows += segment.rows - segment.deleted
+            size += segment.size_bytes
+    else:
+        for live in state.segments:
+            rows += live.live_count
+            size += live.segment.size_bytes
+    return rows, len(state.segments), size

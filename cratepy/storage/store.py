@@ -12,12 +12,13 @@ import threading
 import weakref
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.errors import StaleRouting
+from cratepy.errors import CrateError, StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.manifest import Manifest
@@ -47,6 +48,11 @@ class ShardStore:
         self._cache = ColumnCache(self._cap_to_memory_quota(limits.COLUMN_CACHE_BYTES_MAX))
         self._committer = Committer()
         self._shards: dict[tuple[str, int], Shard] = {}
+        #: The copies that need attention. Periodic work looks only at these, however many idle copies there are.
+        self._active: dict[tuple[str, int], Shard] = {}
+        #: The tables that had a copy opened, closed or made idle since :meth:`take_changed_tables`.
+        self._changed_tables: set[str] = set()
+        self._on_opened: list[Callable[[Shard], None]] = []
         self._by_table: dict[str, dict[int, Shard]] = {}
         #: Held while a copy of the shard is opened or closed. A replica may be asked to follow while it is being
         #: promoted, and both steps write files, which must not happen while the table's directory is being deleted.
@@ -128,7 +134,9 @@ class ShardStore:
             )
             try:
                 self._sync_parent_directories(directory, is_new=opened.was_created)
-            except OSError:
+                if len(self._active) >= limits.ACTIVE_SHARDS_SOFT_MAX:
+                    opened.make_idle()
+            except (OSError, CrateError):
                 opened.close()
                 raise
         except BaseException:
@@ -141,8 +149,27 @@ class ShardStore:
             self._shards[definition.uuid, shard] = opened
             self._by_table.setdefault(definition.uuid, {})[shard] = opened
             self._sorted = None
-            self._update_buffer_quotas(opened)
+        update = partial(self._update_activity, (definition.uuid, shard))
+        opened.watch(update)
+        update()
+        for listener in self._on_opened:
+            listener(opened)
         return opened
+
+    def on_opened(self, listener: Callable[[Shard], None]) -> None:
+        """Register a listener that is called with each copy that is opened, on the thread that opened it."""
+        self._on_opened.append(listener)
+
+    def _update_activity(self, key: tuple[str, int]) -> None:
+        """Record whether the shard has an open copy that needs attention."""
+        with self._lock:
+            copy = self._shards.get(key)
+            self._changed_tables.add(key[0])
+            if copy is not None and copy.needs_attention:
+                self._active[key] = copy
+            else:
+                self._active.pop(key, None)
+            self._update_buffer_quotas(copy)
 
     def _sync_parent_directories(self, directory: Path, *, is_new: bool) -> None:
         """Sync the parent directories of a copy, because the process that created them may have been killed before
@@ -191,6 +218,17 @@ class ShardStore:
                 self._sorted = [self._shards[key] for key in sorted(self._shards)]
             return self._sorted.copy()
 
+    def active_shards(self) -> list[Shard]:
+        """Return the open copies that need attention, which are all but the idle ones that are healthy."""
+        with self._lock:
+            return list(self._active.values())
+
+    def take_changed_tables(self) -> set[str]:
+        """Return the uuids of the tables whose local copies or row counts may have changed since the last call."""
+        with self._lock:
+            changed, self._changed_tables = self._changed_tables, set()
+            return changed.union(uuid for uuid, _ in self._active)
+
     def shards_of(self, table_uuid: str) -> list[Shard]:
         """Return the open copies of one table, sorted by shard number."""
         with self._lock:
@@ -223,8 +261,8 @@ class ShardStore:
                 if not of_table:
                     del self._by_table[table_uuid]
                 self._sorted = None
-                self._update_buffer_quotas(None)
         if found is not None:
+            self._update_activity((table_uuid, shard))
             found.close()
 
     def remove_copy(self, table_uuid: str, shard: int, allocation_id: str) -> bool:
@@ -337,7 +375,7 @@ class ShardStore:
         Callers hold back writes above :attr:`buffered_bytes_max`.
         """
         with self._lock:
-            return sum(shard.buffered_bytes for shard in self._shards.values())
+            return sum(shard.buffered_bytes for shard in self._active.values())
 
     @property
     def buffered_bytes_max(self) -> int:
@@ -349,13 +387,13 @@ class ShardStore:
         return size if self._memory_quota is None else min(size, self._memory_quota)
 
     def _update_buffer_quotas(self, opened: Shard | None) -> None:
-        """Recompute each open shard's write buffer quota after a copy was opened or closed."""
+        """Recompute each active shard's write buffer quota after a copy was opened, closed, woken or made idle."""
         # Distribute only half of the memory, to leave room for frozen buffers that are being written.
-        share = self.buffered_bytes_max // 2 // max(1, len(self._shards))
+        share = self.buffered_bytes_max // 2 // max(1, len(self._active))
         share = max(limits.SHARD_BUFFER_BYTES_MIN, min(limits.SHARD_BUFFER_BYTES_MAX, share))
         if share != self._buffer_quota:
             self._buffer_quota = share
-            for shard in self._shards.values():
+            for shard in self._active.values():
                 shard.buffer_bytes_max = share
         elif opened is not None:
             opened.buffer_bytes_max = share

@@ -103,7 +103,7 @@ class Write:
     is_plain: bool
 
 
-Maintenance = Literal["sync", "refresh", "flush", "merge", "optimize", "expunge", "reopen", "term", "get"]
+Maintenance = Literal["sync", "refresh", "flush", "merge", "optimize", "expunge", "reopen", "term", "get", "idle"]
 Step = Write | Maintenance
 
 _MAINTENANCE: Final[tuple[Maintenance, ...]] = (
@@ -116,6 +116,7 @@ _MAINTENANCE: Final[tuple[Maintenance, ...]] = (
     "reopen",
     "term",
     "get",
+    *("idle",) * 2,
 )
 
 
@@ -209,6 +210,10 @@ class Session:
                 ledger.acknowledge()
                 self.open(create=False)
                 self.check_after_opening()
+            case "idle":
+                shard.flush()
+                ledger.acknowledge()
+                shard.make_idle()
             case "term":
                 ledger.primary_term += 1
             case "get":

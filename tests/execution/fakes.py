@@ -118,6 +118,12 @@ class FakeStore:
     def shards(self) -> list[FakeShard]:
         return list(self.opened.values())
 
+    def active_shards(self) -> list[FakeShard]:
+        return self.shards()
+
+    def on_opened(self, _listener: Callable[..., None]) -> None:
+        """Do nothing, since this store never opens a copy."""
+
 
 class FakeCluster:
     """A cluster service whose state is set by the test."""

@@ -186,7 +186,7 @@ def test_the_new_forms_are_refused_while_a_node_is_older(tmp_path: Path) -> None
         transport = node.cluster.transport
         with (
             mock.patch.object(transport, "message_version", return_value=3),
-            mock.patch.object(transport, "is_connected", bool),
+            mock.patch.object(transport, "is_reachable", bool),
         ):
             for column in ("v", "added"):
                 with pytest.raises(InvalidColumnName, match="older version"):

@@ -31,7 +31,7 @@ from cratepy.model.cluster.state import ClusterState, ShardCopy
 from cratepy.records import dataclass
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.local_primary import primary_nowait, wait_for_primary
-from cratepy.shards.primary.primary_routing import any_opening, newer_and_opened, primary_of, wait_for_routing
+from cratepy.shards.primary.primary_routing import any_opening, primary_of, wait_for_routing, wait_until_opened
 from cratepy.shards.primary.write_requests import GET, ShardGet, ShardRows
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -96,7 +96,7 @@ class RowReader:
         except PartitionUnknown:
             return [None] * len(ids)
         copy = self._local_primary(definition, shard)
-        if copy is None:
+        if copy is None or copy.is_idle:
             return None
         rows = copy.get(ids, sources)
         return rows if copy.position_to_await(ids) is None else None
@@ -190,7 +190,7 @@ class RowReader:
                     continue
                 wanted = ShardRead(entry, shard, [ids[i] for i in positions], sources, for_change)
                 copy = self._local_primary(entry, shard)
-                if copy is None:
+                if copy is None or copy.is_idle:
                     remote.append((wanted, positions))
                     continue
                 rows, waiting = wanted.read(copy)
@@ -250,7 +250,7 @@ class RowReader:
                 copy = self._local_primary(definition, shard)
                 if copy is None:
                     return await self._read_remote(primary_of(state, definition.uuid, shard, definition.name), wanted)
-                rows, unsynced = wanted.read(copy)
+                rows, unsynced = await trio.to_thread.run_sync(wanted.read, copy) if copy.is_idle else wanted.read(copy)
                 await self._durability.wait(unsynced)
                 return rows
             except (StaleRouting, PeerUnavailable, RequestTimeout) as error:
@@ -259,7 +259,7 @@ class RowReader:
                 if not any_opening(state, pending):
                     raise
                 last = error
-            await wait_for_routing(self._cluster, newer_and_opened(state, pending), timeout_s=limits.WRITE_RETRY_MAX_S)
+            await wait_until_opened(self._cluster, state.version, pending, timeout_s=limits.WRITE_RETRY_MAX_S)
             if self._cluster.is_cut_off:
                 raise NoMaster(f"{NO_MASTER}, but not by key from [{definition.name}][{shard}]: {last}") from last
         raise ShardUnavailable(f"[{definition.name}][{shard}] cannot be read: {last}") from last
@@ -331,7 +331,7 @@ class RowReader:
             copy = primary_nowait(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
             if (
                 copy is not None
-                and not copy.is_sealed
+                and not (copy.is_sealed or copy.is_idle)
                 and (copy.global_checkpoint is None or self._cluster.may_read_by_key)
             ):
                 rows, unsynced = _shard_read_of(copy, request).read(copy)
@@ -353,7 +353,7 @@ class RowReader:
         if copy.is_sealed:
             return ShardRows(status="stale")
         wanted = _shard_read_of(copy, request)
-        if len(request.ids) <= limits.GET_INLINE_KEYS:
+        if len(request.ids) <= limits.GET_INLINE_KEYS and not copy.is_idle:
             rows, unsynced = wanted.read(copy)
         else:
             rows, unsynced = await trio.to_thread.run_sync(wanted.read, copy)

@@ -27,7 +27,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.relations import RowCount
 from cratepy.shards.lifecycle.refresh import prepare_for_search
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
-from cratepy.shards.primary.primary_routing import any_opening, newer_and_opened, wait_for_routing
+from cratepy.shards.primary.primary_routing import any_opening, wait_until_opened
 from cratepy.shards.primary.write_requests import COUNT, Counted, ShardsOf
 from cratepy.storage.store import ShardStore
 
@@ -74,7 +74,7 @@ class TableCounts:
                     raise
                 unreachable.clear()  # No other copies exist, but these nodes may be back soon.
                 last = error
-            await wait_for_routing(self._cluster, newer_and_opened(state, wanted), timeout_s=limits.WRITE_RETRY_MAX_S)
+            await wait_until_opened(self._cluster, state.version, wanted, timeout_s=limits.WRITE_RETRY_MAX_S)
             if self._cluster.is_cut_off:
                 break
         raise ShardUnavailable(f"[{leaf.table}] cannot be counted: {last}") from last

@@ -29,7 +29,7 @@ def _pg_stats(view: SystemView) -> Iterator[Row]:
         if not table.definition.is_relation or not access.may("DQL", name.schema, name.name):
             continue
         own = shards.get(name, [])
-        rows = sum(segment.rows for shard in own for segment in shard.segments())
+        rows = sum(segment.rows for shard in own for segment in shard.stats().segments)
         for column in table.definition.columns:
             if known := estimate_column_statistics(own, f"c{column.oid}"):
                 yield {

@@ -44,14 +44,14 @@ def definition_of(cluster: ClusterService, table_uuid: str, name: object) -> Tab
 
 
 def lowest_protocol_level(cluster: ClusterService) -> int:
-    """Return the lowest protocol level of this node and the members of the cluster that it is connected to."""
+    """Return the lowest protocol level of this node and the members of the cluster that it can reach."""
     transport = cluster.transport
-    levels = (transport.message_version(node) for node in cluster.state.nodes if transport.is_connected(node))
+    levels = (transport.message_version(node) for node in cluster.state.nodes if transport.is_reachable(node))
     return min(levels, default=PROTOCOL_LEVEL)
 
 
 def has_older_nodes(cluster: ClusterService) -> bool:
-    """Return True if a connected node is too old to widen inferred types."""
+    """Return True if a reachable node is too old to widen inferred types."""
     return lowest_protocol_level(cluster) < Capability.TYPE_WIDENING
 
 

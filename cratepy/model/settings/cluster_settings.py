@@ -37,7 +37,7 @@ _DECLARATIONS: Final = (
         "The largest number of partitions of one table. A write that would create more fails.", minimum=1,
     ),
     _declare(
-        "cluster.max_shards_per_node", "integer", "1000",
+        "cluster.max_shards_per_node", "integer", "10000",
         "The largest number of shard copies for each data node. Creating a table or partition beyond that fails.",
         minimum=1,
     ),

@@ -14,13 +14,16 @@ general/refresh, sql/statements/create-table "WITH"):
 - Small and large merges have one thread each. Small merges run as they come. Large ones run one at a time and are
   throttled to ``limits.MERGE_BYTES_PER_S``, unless a shard has so many segments that reads suffer. The small segments
   of a shard without writes for ``limits.SHARD_INACTIVE_S`` are merged however few they are.
+- A shard that has no such work left and is not used for that time again becomes idle, and is not looked at until it is
+  used. Both times are shorter while the node has more than ``limits.ACTIVE_SHARDS_SOFT_MAX`` active shards.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import field
 from typing import TYPE_CHECKING, Final
 
@@ -74,6 +77,8 @@ class DueWork:
     merge: list[Shard] = field(default_factory=list)
     #: The shards that are no longer written, and may have small segments left over.
     merge_leftovers: list[Shard] = field(default_factory=list)
+    make_idle: list[Shard] = field(default_factory=list)
+    wake: list[Shard] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -85,7 +90,7 @@ class _ShardTimes:
     written_at: float
     position: int
     #: True if there is nothing to do until the next write or the next version of the table definition.
-    is_idle: bool = False
+    is_settled: bool = False
     version: int = 0
 
 
@@ -98,24 +103,35 @@ class Schedule:
     def __init__(self) -> None:
         self._seen: dict[int, _ShardTimes] = {}
 
-    def find_due_work(self, shards: Iterable[Shard], now: float) -> tuple[DueWork, float]:
+    def find_due_work(self, shards: Sequence[Shard], now: float) -> tuple[DueWork, float]:
         """Return the due refreshes, flushes, merges and translog syncs, and the seconds until the next check.
 
         The due periodic refreshes and syncs are recorded as done, so the caller must start them.
         """
         due = DueWork()
         wait_s = _TICK_S_MAX
+        is_crowded = len(shards) > limits.ACTIVE_SHARDS_SOFT_MAX
+        inactive_s = min(limits.SHARD_INACTIVE_S, limits.SHARD_INACTIVE_CROWDED_S if is_crowded else math.inf)
         known, self._seen = self._seen, {}
         for shard in shards:
             if shard.failure is not None or shard.is_closed:
                 continue
-            seen = known.get(id(shard)) or _ShardTimes(now, now, now, shard.position)
+            if shard.is_idle:
+                if shard.needs_attention and not shard.is_maintenance_deferred:
+                    due.wake.append(shard)
+                continue
+            seen = known.get(id(shard))
+            if seen is None:
+                since = -math.inf if shard.was_woken else now  # The write that woke it has waited for this check.
+                seen = _ShardTimes(since, since, now, shard.position)
             self._seen[id(shard)] = seen
-            if seen.is_idle and shard.position == seen.position and shard.definition.version == seen.version:
-                continue  # a thousand idle shards cost one millisecond per second
-            wait_s = min(wait_s, self._check_shard(shard, seen, now, due))
+            if seen.is_settled and shard.position == seen.position and shard.definition.version == seen.version:
+                if now - shard.used_at < inactive_s:
+                    continue
+                due.make_idle.append(shard)
+            wait_s = min(wait_s, self._check_shard(shard, seen, now, due, inactive_s=inactive_s))
             seen.version = shard.definition.version
-            seen.is_idle = (
+            seen.is_settled = (
                 shard.buffered_bytes == 0
                 and shard.synced_position >= shard.position
                 and not shard.wants_merge
@@ -123,13 +139,13 @@ class Schedule:
             )
         return due, max(wait_s, _TICK_S_MIN)
 
-    def _check_shard(self, shard: Shard, seen: _ShardTimes, now: float, due: DueWork) -> float:
+    def _check_shard(self, shard: Shard, seen: _ShardTimes, now: float, due: DueWork, *, inactive_s: float) -> float:
         """Add the shard to the lists of ``due`` that apply, and return the seconds until it should be checked again."""
         settings = shard.definition.settings
         if shard.position != seen.position:
             seen.position, seen.written_at = shard.position, now
         if not shard.is_maintenance_deferred:
-            is_quiet = now - seen.written_at >= limits.SHARD_INACTIVE_S
+            is_quiet = now - seen.written_at >= inactive_s
             is_long = shard.translog_bytes > shard.flush_bytes
             if is_long or shard.wants_space or (is_quiet and shard.is_unflushed):
                 due.flush.append(shard)
@@ -176,13 +192,14 @@ class Refresher:
         self._running: set[tuple[str, int]] = set()
         self._small_merges = trio.CapacityLimiter(1)
         self._big_merges = trio.CapacityLimiter(1)
+        self._idle_changes = trio.CapacityLimiter(1)
 
     async def run(self) -> None:
         """Start the refreshes, flushes, merges and translog syncs that are due, until cancelled."""
         schedule = Schedule()
         async with trio.open_nursery() as nursery:
             while True:
-                shards = self._store.shards()
+                shards = self._store.active_shards()
                 for shard in shards:
                     if shard.failure is not None:
                         self._on_failed(shard)
@@ -193,6 +210,8 @@ class Refresher:
                     (self._merge_small, due.merge),
                     (self._merge_big, due.merge),
                     (self._merge_leftovers, due.merge_leftovers),
+                    (self._make_idle, due.make_idle),
+                    (self._wake, due.wake),
                 ):
                     for shard in wanted:
                         key = (what.__name__, id(shard))
@@ -235,6 +254,12 @@ class Refresher:
 
     async def _flush(self, shard: Shard) -> None:
         await self._workers.run_file_io(shard.flush)
+
+    async def _make_idle(self, shard: Shard) -> None:
+        await trio.to_thread.run_sync(shard.make_idle, limiter=self._idle_changes)
+
+    async def _wake(self, shard: Shard) -> None:
+        await trio.to_thread.run_sync(shard.wake, limiter=self._idle_changes)
 
     async def _merge_small(self, shard: Shard, *, is_quiet: bool = False) -> None:
         """Merge the shard's small segments until no such merge is left."""
@@ -280,7 +305,7 @@ async def prepare_for_search(shard: Shard) -> None:
 
     Call on the event loop.
     """
-    if shard.is_search_idle:
+    if shard.is_search_idle and not shard.is_idle:
         await trio.to_thread.run_sync(shard.prepare_for_search)
     else:
         shard.prepare_for_search()

@@ -69,7 +69,7 @@ class _LazyTotals(Mapping[str, int]):
         return rows
 
     def __iter__(self) -> Iterator[str]:
-        return iter({uuid for counts in list(self._reported.values()) for uuid in counts})
+        return iter({uuid for counts in list(self._reported.values()) for uuid in list(counts)})
 
     def __len__(self) -> int:
         return sum(1 for _ in self)
@@ -89,7 +89,10 @@ class RowCounts:
         self._needs_full_report: set[str] = set()
         #: The counts that cached plans were made with. None means that the count was unknown.
         self._planned: dict[str, int | None] = {}
-        #: The cached totals of partitioned tables, cleared after each round.
+        #: The tables of the cluster state when the counts were last compared with the plans, or None if a count has
+        #: changed significantly since.
+        self._compared_tables: object = None
+        #: The cached totals of partitioned tables, cleared before each such comparison.
         self._partitioned: dict[str, int | None] = {}
         self._busy = BusyNodes(cluster.node_id)
         #: Increases when a count differs by an order of magnitude from what plans assumed, or the set of busy nodes
@@ -109,9 +112,9 @@ class RowCounts:
         ``source`` is the name under which the column is stored.
         """
         state = self._cluster.state
-        parts = set(tables_with_shards(state, table_uuid)) if table_uuid in state.tables else ()
+        parts = sorted(tables_with_shards(state, table_uuid)) if table_uuid in state.tables else ()
         return estimate_column_statistics(
-            [shard for shard in self._store.shards() if shard.table_uuid in parts],
+            [shard for uuid in parts for shard in self._store.shards_of(uuid)],
             source,
             self._estimate_total(table_uuid),
         )
@@ -143,7 +146,7 @@ class RowCounts:
         Return None if it does not exist or none of its shards has been reported.
         """
         table = self._cluster.state.tables.get(table_uuid)
-        parts = [counts[table_uuid] for counts in list(self._reported.values()) if table_uuid in counts]
+        parts = [part for counts in list(self._reported.values()) if (part := counts.get(table_uuid))]
         shards = sum(part[1] for part in parts)
         if table is None or not shards:
             return None
@@ -174,7 +177,9 @@ class RowCounts:
         fraction of the time since the last call in which this node was busy.
         """
         self._publish(self._busy.own_load if self._busy.record_own_load(busy_share) else None)
-        self._partitioned.clear()
+        if self._compared_tables is not self._cluster.state.tables:
+            self._compared_tables = self._cluster.state.tables
+            self._partitioned.clear()
         self._invalidate_stale_plans()
         if self._busy.recompute():
             self.version += 1
@@ -182,6 +187,7 @@ class RowCounts:
     def _forget(self, node_id: str) -> None:
         """Drop the row counts and the load that a node has reported."""
         self._reported.pop(node_id, None)
+        self._compared_tables = None
         self._busy.forget(node_id)
 
     def _publish(self, load: int | None) -> None:
@@ -189,11 +195,12 @@ class RowCounts:
 
         ``load`` is the percentage of time in which this node is busy if that has changed, and otherwise None.
         """
-        counted = self._count_local_rows()
-        self._reported[self._cluster.node_id] = counted
+        counted = {uuid: self._count_local_rows(uuid) for uuid in sorted(self._store.take_changed_tables())}
         changed = {uuid: now for uuid, now in counted.items() if _has_changed_significantly(self._sent.get(uuid), now)}
-        changed |= {uuid: (0, 0) for uuid in self._sent if uuid not in counted}
-        self._sent = {uuid: changed.get(uuid, self._sent.get(uuid, now)) for uuid, now in counted.items()}
+        _update_counts(self._reported.setdefault(self._cluster.node_id, {}), counted)
+        _update_counts(self._sent, changed)
+        if changed:
+            self._compared_tables = None
         transport = self._cluster.transport
         for node_id in transport.connected_peers:
             if node_id in self._needs_full_report:
@@ -206,20 +213,18 @@ class RowCounts:
             ):
                 self._needs_full_report.add(node_id)
 
-    def _count_local_rows(self) -> Counts:
-        """Return the number of rows and of healthy shard copies on this node, by table uuid."""
-        counts: Counts = {}
-        for shard in self._store.shards():
-            if shard.failure is None and not shard.is_closed:
-                rows, shards = counts.get(shard.table_uuid, (0, 0))
-                counts[shard.table_uuid] = (rows + shard.row_count(), shards + 1)
-        return counts
+    def _count_local_rows(self, table_uuid: str) -> tuple[int, int]:
+        """Return the number of rows and of healthy shard copies that this node has of a table."""
+        shards = [shard for shard in self._store.shards_of(table_uuid) if shard.failure is None and not shard.is_closed]
+        return sum(shard.row_count() for shard in shards), len(shards)
 
     def _on_counts(self, source: str, request: RowCountReport) -> Any:
         """Record the row counts and load (percentage of busy time) that the node with the id ``source`` reports."""
         known = {} if request.is_whole else self._reported.get(source, {})
-        merged = {**known, **request.counts}
-        self._reported[source] = {uuid: count for uuid, count in merged.items() if count[1]}
+        _update_counts(known, request.counts)
+        self._reported[source] = known
+        if request.counts or request.is_whole:
+            self._compared_tables = None
         if request.load is not None:
             self._busy.record_load(source, request.load)
 
@@ -235,9 +240,20 @@ class RowCounts:
                 del self._planned[uuid]
 
 
+def _update_counts(counts: Counts, changes: Counts) -> None:
+    """Apply changed counts in place. A count with 0 shards removes its table."""
+    for uuid, count in changes.items():
+        if count[1]:
+            counts[uuid] = count
+        else:
+            counts.pop(uuid, None)
+
+
 def _has_changed_significantly(sent: tuple[int, int] | None, now: tuple[int, int]) -> bool:
     """Return True if the (rows, shard copies) pair was never sent or has changed enough to send again."""
-    return sent is None or sent[1] != now[1] or abs(sent[0] - now[0]) > _PUBLISH_MIN_CHANGE * sent[0]
+    if sent is None:
+        return now[1] > 0
+    return sent[1] != now[1] or abs(sent[0] - now[0]) > _PUBLISH_MIN_CHANGE * sent[0]
 
 
 def _needs_replanning(planned: int | None, now: int) -> bool:

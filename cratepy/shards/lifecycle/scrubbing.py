@@ -8,7 +8,8 @@ failure. Nothing waits for a scrub.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+import weakref
+from collections import deque
 from typing import TYPE_CHECKING
 
 import trio
@@ -27,36 +28,51 @@ logger = logging.getLogger(__name__)
 _TICK_S = 10.0
 
 
-def next_copy(shards: Sequence[Shard], due_at: dict[int, float], now: float) -> Shard | None:
-    """Return the copy whose scrub is most overdue, or None if none is due.
+class ScrubQueue:
+    """The order in which copies are scrubbed. Finding the next one does not depend on how many there are."""
 
-    Updates ``due_at``, keyed by ``id()``, to cover exactly ``shards``.
-    """
-    known = {id(shard): due_at.get(id(shard), now + limits.SCRUB_FIRST_S) for shard in shards}
-    due_at.clear()
-    due_at.update(known)
-    waiting = [shard for shard in shards if shard.failure is None and not shard.is_closed and known[id(shard)] <= now]
-    return min(waiting, key=lambda shard: known[id(shard)], default=None)
+    def __init__(self) -> None:
+        #: The copies that were never scrubbed and the others, each with its due time and in order of that time.
+        self._new: deque[tuple[float, weakref.ref[Shard]]] = deque()
+        self._scrubbed: deque[tuple[float, weakref.ref[Shard]]] = deque()
+
+    def add(self, shard: Shard, now: float) -> None:
+        """Schedule the first scrub of a copy that was just opened. Thread-safe."""
+        self._new.append((now + limits.SCRUB_FIRST_S, weakref.ref(shard)))
+
+    def take_due(self, now: float) -> Shard | None:
+        """Return the copy whose scrub is most overdue and schedule its next one, or return None if none is due.
+
+        Copies that have failed or are closed are dropped.
+        """
+        while due := [queue for queue in (self._new, self._scrubbed) if queue and queue[0][0] <= now]:
+            _, reference = min(due, key=lambda queue: queue[0][0]).popleft()
+            shard = reference()
+            if shard is not None and shard.failure is None and not shard.is_closed:
+                self._scrubbed.append((now + limits.SCRUB_INTERVAL_S, reference))
+                return shard
+        return None
 
 
 class Scrubber:
-    """The background task that scrubs a node's shard copies one after another."""
+    """The background task that scrubs a node's shard copies one after another. An idle copy stays idle."""
 
     def __init__(self, *, store: ShardStore, clock: Clock) -> None:
-        self._store = store
         self._clock = clock
         self._thread = trio.CapacityLimiter(1)
+        self._queue = ScrubQueue()
+        store.on_opened(lambda shard: self._queue.add(shard, clock.monotonic()))
+        for shard in store.shards():
+            self._queue.add(shard, clock.monotonic())
 
     async def run(self) -> None:
         """Scrub each local shard copy when it is due, until cancelled."""
-        due_at: dict[int, float] = {}
         while True:
-            shard = next_copy(self._store.shards(), due_at, self._clock.monotonic())
+            shard = self._queue.take_due(self._clock.monotonic())
             if shard is None:
                 await trio.sleep(_TICK_S)
-                continue
-            due_at[id(shard)] = self._clock.monotonic() + limits.SCRUB_INTERVAL_S
-            await self._scrub(shard)
+            else:
+                await self._scrub(shard)
 
     async def _scrub(self, shard: Shard) -> None:
         """Verify a shard copy's files on a worker thread under a rate limit, and log the outcome."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
+from cratepy import limits
 from cratepy.errors import RelationUnknown, RequestTimeout, ShardUnavailable
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState, ShardCopy
@@ -40,14 +41,6 @@ def any_opening(state: ClusterState, shards: Iterable[tuple[str, int]]) -> bool:
     return False
 
 
-def newer_and_opened(state: ClusterState, shards: Sequence[tuple[str, int]]) -> Callable[[ClusterState], bool]:
-    """Return a predicate for cluster states that are newer than ``state`` and in which none of these shards is being
-    opened.
-    """
-    is_newer = newer_than(state)
-    return lambda newer: is_newer(newer) and not any_opening(newer, shards)
-
-
 def newer_than(state: ClusterState) -> Callable[[ClusterState], bool]:
     """Return a predicate for cluster states that are newer than ``state``. A retry waits for such a state."""
     version = state.version
@@ -66,3 +59,25 @@ async def wait_for_routing(
     except RequestTimeout:
         return False
     return is_wanted(state)
+
+
+async def wait_until_opened(
+    cluster: ClusterService, version: int, shards: Sequence[tuple[str, int]], *, timeout_s: float
+) -> bool:
+    """Wait for a cluster state after ``version`` in which none of the (table uuid, shard number) shards is being
+    opened.
+
+    Return False if there is no newer state within ``timeout_s``, or if this node is cut off. Shards that are being
+    opened, as after a restart, get ``limits.SHARDS_OPENING_WAIT_S`` instead, and then ShardUnavailable is raised.
+    """
+    if not any_opening(cluster.state, shards):
+        return await wait_for_routing(cluster, lambda state: state.version > version, timeout_s=timeout_s)
+    wait_s = limits.SHARDS_OPENING_WAIT_S
+    if await wait_for_routing(cluster, lambda state: not any_opening(state, shards), timeout_s=wait_s):
+        return True
+    if cluster.is_cut_off:
+        return False
+    uuid, number = next((shard for shard in shards if any_opening(cluster.state, (shard,))), shards[0])
+    table = cluster.state.tables.get(uuid)
+    name = uuid if table is None else table.definition.name
+    raise ShardUnavailable(f"shard [{name}][{number}] is not available: it is still being opened after {wait_s:g} s")

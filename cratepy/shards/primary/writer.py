@@ -63,9 +63,10 @@ class PrimaryWriter:
     def write_nowait(self, copy: Shard, batch: WriteBatch) -> WriteResult | None:
         """Write a small batch inline, without waiting for durability.
 
-        Return None, writing nothing, if the shard is over its quota or the node's write buffer is found to be full.
+        Return None, writing nothing, if the shard is idle or over its quota, or the node's write buffer is found to be
+        full.
         """
-        if copy.is_over_quota or self._looks_full(is_small=True):
+        if copy.is_over_quota or copy.is_idle or self._looks_full(is_small=True):
             return None
         return self._write_row(copy, batch)
 
@@ -74,10 +75,10 @@ class PrimaryWriter:
     ) -> tuple[int, bool] | None:
         """Insert one row inline, and return its translog position and whether it was rejected as a duplicate.
 
-        This does not wait for durability. Return None, writing nothing, if the shard is over its quota or the node's
-        write buffer is found to be full.
+        This does not wait for durability. Return None, writing nothing, if the shard is idle or over its quota, or the
+        node's write buffer is found to be full.
         """
-        if copy.is_over_quota or self._looks_full(is_small=True):
+        if copy.is_over_quota or copy.is_idle or self._looks_full(is_small=True):
             return None
         self._check_blocks(copy.definition, "insert")
         before = copy.position
@@ -118,6 +119,7 @@ class PrimaryWriter:
         """
         rows = sum(len(batch.ids) for _, batch in batches)
         is_small = rows <= limits.WRITE_INLINE_ROWS and _fit_inline(batches)
+        is_small = is_small and not any(copy.is_idle for copy, _ in batches)
         for copy, _ in batches if is_small else batches[:1]:
             await self._wait_for_capacity(copy, is_small=is_small)
         if is_small:

@@ -265,7 +265,7 @@ class ReplicaHost:
             and (replica.table_uuid, replica.shard) not in self._locks
             and copy.definition.version >= replica.definition_version
             and not copy.is_over_quota
-            and _is_small(request.frame)
+            and _is_quick(copy, request.frame)
             and not self._ends_recovery(request)
         )
         if not is_inline:
@@ -306,7 +306,7 @@ class ReplicaHost:
             try:
                 if copy.is_over_quota:
                     await trio.to_thread.run_sync(copy.enforce_limits, limiter=self._threads)
-                if _is_small(frame):
+                if _is_quick(copy, frame):
                     position = _log_operations(copy, request)
                 else:
                     position = await trio.to_thread.run_sync(_log_operations, copy, request, limiter=self._threads)
@@ -427,9 +427,11 @@ def _acknowledge(
         reply.complete(_make_failure_reply(replica, failure))
 
 
-def _is_small(frame: LogBatch | None) -> bool:
-    """Return True if the batch is small enough to be logged on the event loop."""
-    return frame is None or sum(map(uncompressed_record_size, frame.records)) <= limits.REPLICA_INLINE_BYTES
+def _is_quick(copy: Shard, frame: LogBatch | None) -> bool:
+    """Return True if the batch can be logged on the event loop, because it is small and wakes no idle copy."""
+    if frame is None:
+        return True
+    return not copy.is_idle and sum(map(uncompressed_record_size, frame.records)) <= limits.REPLICA_INLINE_BYTES
 
 
 def _log_operations(copy: Shard, request: ReplicateOperations) -> int:

@@ -89,6 +89,8 @@ class Replicator:
         )
         self._recovery_throttle = RecoveryThrottle(cluster)
         self._primaries: dict[_Key, _Primary] = {}
+        #: The primaries on which a caller may be waiting for replicas.
+        self._awaited: dict[_Key, None] = {}
         #: Links whose task has not started yet, and demoted copies that have to be closed.
         self._new_links: list[ReplicaLink] = []
         self._demoted: list[Shard] = []
@@ -150,7 +152,10 @@ class Replicator:
         for uuid, table in new.tables.items():
             if old.tables.get(uuid) is not table:
                 self._apply_routing(table)
-        for key in [key for key in self._primaries if key[0] not in new.tables]:
+        dropped = [
+            (uuid, r.shard) for uuid, table in old.tables.items() if uuid not in new.tables for r in table.routing
+        ]
+        for key in filter(self._primaries.__contains__, dropped):
             # Its rows may live on in the shards of a resize, built from another copy. If it stayed primary, it would
             # acknowledge writes that only it has.
             self._primaries[key].group.shard.replication.demote()
@@ -348,6 +353,7 @@ class Replicator:
         """Wake the links of a local primary, and report as stale the unassigned copies that a write waits for."""
         primary_state = self._primaries.get(key)
         if primary_state is not None:
+            self._awaited[key] = None
             for link in primary_state.links.values():
                 link.wake()
             self._report_unassigned_copies(primary_state)
@@ -426,7 +432,11 @@ class Replicator:
             await trio.sleep(limits.REPLICA_WATCH_S)
             now = self._clock.monotonic()
             before, since, is_cut_off = since, {}, self._cluster.is_cut_off
-            for key, primary_state in self._primaries.items():
+            for key in list(self._awaited):
+                primary_state = self._primaries.get(key)
+                if primary_state is None or primary_state.group.confirmation.last_awaited < 0:
+                    del self._awaited[key]
+                    continue
                 awaited = primary_state.group.confirmation.first_awaited
                 if awaited < 0 and is_cut_off:
                     awaited = (

@@ -48,6 +48,12 @@ class RequestDeduplicator:
         self._known.clear()
         self._forgotten_until = self._clock.monotonic()
 
+    def forget_recorded(self) -> None:
+        """Free the table. Requests that are first sent after the last recorded one can still be retried safely."""
+        if self._known:
+            self._forgotten_until = self._known.popitem()[1].at
+            self._known = OrderedDict()
+
     def record(
         self,
         request_id: str,

@@ -7,7 +7,7 @@ stays, and work resumes when there is space. See ``docs/decisions/0009``.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
@@ -20,6 +20,10 @@ from cratepy.storage.text.failures import TextIndexFailed
 
 #: The errors that defer maintenance. No data is lost, and the work is retried later.
 DEFERRABLE_ERRORS: Final = (DiskFull, TextIndexFailed, CopiesBehind)
+
+
+def _do_nothing() -> None:
+    """Ignore a change of a copy that no store watches."""
 
 
 class ShardHealth:
@@ -35,6 +39,7 @@ class ShardHealth:
         "is_open",
         "last_error",
         "name",
+        "on_change",
         "wants_space",
     )
 
@@ -54,6 +59,8 @@ class ShardHealth:
         #: True if a write found no space for the translog. A flush may free some by trimming it.
         self.wants_space = False
         self._deferred_until = float("-inf")
+        #: Called on any thread after the copy has failed, become idle or woken, or is due to wake.
+        self.on_change: Callable[[], None] = _do_nothing
 
     @property
     def is_usable(self) -> bool:
@@ -74,6 +81,7 @@ class ShardHealth:
         """Mark the copy as permanently failed. Only the first reason is kept."""
         if self.failure is None:
             self.failure = self.last_error = f"{self.name} failed: {error}"
+            self.on_change()
 
     def fail_with(self, error: BaseException | str) -> ShardFailed:
         """Mark the copy as permanently failed, and return the error for the caller to raise."""

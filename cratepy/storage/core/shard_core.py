@@ -3,10 +3,15 @@
 Locks are always taken in this order: the *maintenance* lock (to change the list of segments: refresh, flush, and the
 start and end of a merge), the *write* lock (to change rows), the translog's own locks, and last the maintainer's lock
 on file pins (to remove files that readers may hold). Readers take no lock, because ``state`` is replaced as a whole.
+
+A copy that is flushed and unused can be made *idle*: it drops its segments and closes its translog file. The next read
+of ``state`` wakes it, under a lock that may be taken while holding any other. What replication knows about the copy
+(its role, history and checkpoints) stays in memory, so other nodes cannot tell an idle copy from an active one.
 """
 
 from __future__ import annotations
 
+import errno
 import threading
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
@@ -17,18 +22,21 @@ from cratepy.clock import Clock
 from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.records import dataclass
+from cratepy.storage import recovery
+from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.core.deduplication import RequestDeduplicator
 from cratepy.storage.core.health import ShardHealth
 from cratepy.storage.core.history import OperationHistory
+from cratepy.storage.core.idle_state import IdleState, describe_segment
 from cratepy.storage.core.role import ReplicationRole
 from cratepy.storage.core.running_merges import RunningMerges
 from cratepy.storage.core.visibility import SearchVisibility
-from cratepy.storage.io.filesystem import FileSystem
+from cratepy.storage.io.filesystem import FileSystem, is_disk_full
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.column_cache import ColumnCache
-from cratepy.storage.segment.segment import Segment
+from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.tombstones import Tombstones
@@ -42,6 +50,8 @@ class ShardCounters:
     #: How long opening took, and whether the copy was newly created.
     opening_s: float = 0.0
     was_created: bool = False
+    #: How often the copy was woken after being idle.
+    wakes: int = 0
     refreshes: int = 0
     refresh_s: float = 0.0
     flushes: int = 0
@@ -55,7 +65,7 @@ class ShardCore:
     """The shared state of one open shard copy. The module docstring gives the lock order."""
 
     __slots__ = (
-        "_sizes_checked_at",
+        "_wake_lock",
         "allocation_id",
         "cache",
         "clock",
@@ -64,7 +74,9 @@ class ShardCore:
         "directory",
         "files",
         "health",
+        "held",
         "history",
+        "is_wake_due",
         "layout",
         "log",
         "maintenance_lock",
@@ -74,9 +86,9 @@ class ShardCore:
         "role",
         "shard",
         "small_segment_lock",
-        "state",
         "text",
         "tombstones",
+        "used_at",
         "visibility",
         "write_lock",
     )
@@ -87,7 +99,8 @@ class ShardCore:
     manifest: Manifest
     #: The number of the next new segment. Guarded by the maintenance lock.
     next_segment: int
-    state: ShardState
+    #: The current :attr:`state`, or what is left of it while the copy is idle. Reading this wakes nothing.
+    held: ShardState | IdleState
     tombstones: Tombstones
 
     def __init__(
@@ -119,24 +132,94 @@ class ShardCore:
         self.counters = ShardCounters()
         self.deduplicator = RequestDeduplicator(clock)
         self.text = ShardText(files, directory)
-        self._sizes_checked_at = clock.monotonic()
+        #: When rows or files were last used, to within ``FILE_SIZES_FRESH_S``. The file sizes were checked then.
+        self.used_at = clock.monotonic()
+        #: True if the copy is idle, but a new definition has given it background work.
+        self.is_wake_due = False
+        self._wake_lock = threading.Lock()
 
     def __str__(self) -> str:
         return f"shard {self.shard} of {self.layout.definition.name} ({self.allocation_id})"
 
     @property
+    def state(self) -> ShardState:
+        """Return the write buffers and segments, waking an idle copy first. Raises the errors of :meth:`wake`."""
+        state = self.held
+        return state if type(state) is ShardState else self.wake()
+
+    @state.setter
+    def state(self, state: ShardState) -> None:
+        self.held = state
+
+    @property
+    def is_idle(self) -> bool:
+        return type(self.held) is IdleState
+
+    def make_idle(self) -> None:
+        """Release the segments, the caches and the translog file of a copy whose manifest has all its operations.
+
+        Call under the maintenance lock and the write lock. Running scans keep the segments that they have.
+        """
+        segments = self.state.segments
+        self.log.release_file()
+        self.deduplicator.forget_recorded()
+        self.held = IdleState(tuple(describe_segment(live, is_committed=True) for live in segments))
+        self.health.on_change()
+        self.release_caches(segments)
+
+    def wake(self) -> ShardState:
+        """Open and verify the segments if the copy is idle, as a restart would, and return the state.
+
+        Raises ShardFailed or StaleRouting if the copy is damaged or closed. Raises DiskFull, and leaves the copy idle,
+        if the process cannot open or map more files.
+        """
+        with self._wake_lock:
+            if isinstance(self.held, ShardState):
+                return self.held
+            self.raise_if_failed_or_closed()
+            try:
+                segments = recovery.open_segments(self.files, self.directory, self.manifest, self.cache)
+            except (ShardFailed, OSError) as error:
+                self.raise_if_failed_or_closed()  # The files of a copy that was closed meanwhile may be gone.
+                if isinstance(error, OSError) and (is_disk_full(error) or error.errno in (None, errno.ENOMEM)):
+                    raise self.health.on_maintenance_disk_full(error) from error
+                raise self.health.fail_with(error) from error
+            self.held = state = ShardState(WriteBuffer(), None, segments)
+            self.used_at, self.is_wake_due = self.clock.monotonic(), False
+            self.counters.wakes += 1
+        self.health.on_change()
+        return state
+
+    def release_caches(self, segments: Iterable[LiveSegment]) -> None:
+        """Close the text searchers, and evict the cached columns of the copy's segments."""
+        self.text.close()
+        if keys := {live.segment.key for live in segments}:
+            self.evict_columns(keys)
+
+    @property
+    def open_segments(self) -> tuple[LiveSegment, ...]:
+        """Return the segments that are open, which are none while the copy is idle."""
+        state = self.held
+        return () if isinstance(state, IdleState) else state.segments
+
+    @property
     def buffered_bytes(self) -> int:
         """Return the estimated memory of the rows that are not in a segment yet."""
-        state = self.state
+        state = self.held
+        if isinstance(state, IdleState):
+            return 0
         return state.active.buffered_bytes + (0 if state.frozen is None else state.frozen.buffered_bytes)
 
     def update_definition(self, definition: TableDefinition) -> None:
         """Apply a new table definition, unless it is older than the current one."""
         with self.write_lock:
             if definition.version >= self.layout.definition.version:
-                self.layout = Layout(definition)
+                before, self.layout = self.layout, Layout(definition)
                 self.health.name = str(self)
                 self.update_tombstone_retention()
+                if self.is_idle and self.layout.is_compacted and not before.is_compacted:
+                    self.is_wake_due = True
+                    self.health.on_change()
 
     def update_tombstone_retention(self) -> None:
         """Start or stop keeping tombstones, depending on whether the table is published or being resized.
@@ -171,7 +254,7 @@ class ShardCore:
         """
         if self.health.failure is not None or self.health.is_closed:  # Saves a call on each write and read by key.
             self.raise_if_failed_or_closed()
-        if self.clock.monotonic() - self._sizes_checked_at > limits.FILE_SIZES_FRESH_S:
+        if self.clock.monotonic() - self.used_at > limits.FILE_SIZES_FRESH_S:
             self.check_sizes()
 
     def raise_if_failed_or_closed(self) -> None:
@@ -192,8 +275,8 @@ class ShardCore:
 
         Reading its memory map past the end would kill the process (SIGBUS).
         """
-        self._sizes_checked_at = self.clock.monotonic()
-        self.check_sizes_of(live.segment for live in self.state.segments)
+        self.used_at = self.clock.monotonic()
+        self.check_sizes_of(live.segment for live in self.open_segments)
 
     def check_sizes_of(self, segments: Iterable[Segment]) -> None:
         """Mark the copy as failed and raise ShardFailed if a file of one of these segments was truncated.

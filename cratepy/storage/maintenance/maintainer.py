@@ -21,6 +21,7 @@ from cratepy import limits
 from cratepy.storage import recovery
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
+from cratepy.storage.core.idle_state import IdleState
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
 from cratepy.storage.maintenance import segment_files
@@ -84,7 +85,7 @@ class ShardMaintainer:
         with core.maintenance_lock:
             core.raise_if_unusable()
             with core.health.fail_on_error():
-                is_changed = self.refresh_locked(on_frozen=on_frozen)
+                is_changed = not core.is_idle and self.refresh_locked(on_frozen=on_frozen)
         if is_changed:
             core.counters.refresh_s += core.clock.monotonic() - started
         return is_changed
@@ -172,7 +173,8 @@ class ShardMaintainer:
         """Return True if a flush would change what is on disk."""
         core = self._core
         committed = [(entry.number, entry.deleted) for entry in core.manifest.segments]
-        now = [(live.segment.number, live.deleted) for live in core.state.segments]
+        state = core.held
+        now = committed if isinstance(state, IdleState) else [(s.segment.number, s.deleted) for s in state.segments]
         is_point_moved = core.manifest.deletes_known_from != core.tombstones.known_from
         is_certain_now = self._replicated_seq_no(core.manifest.max_seq_no) > core.manifest.local_checkpoint
         return core.log.operations > 0 or committed != now or is_point_moved or is_certain_now
@@ -272,5 +274,5 @@ class ShardMaintainer:
         core = self._core
         with self._pins_lock:
             if not self._file_pins:
-                spared = {live.segment.number for live in core.state.segments} | core.merges.outputs()
+                spared = {live.segment.number for live in core.open_segments} | core.merges.outputs()
                 recovery.remove_orphans(core.files, core.directory, core.manifest, spared=spared)

@@ -58,22 +58,41 @@ class _MergeTask:
     sources: frozenset[int]
 
 
+def _identify(segments: Sequence[LiveSegment]) -> tuple[tuple[int, int], ...]:
+    """Return a value that changes with the segments and their deletes, and that does not keep them open."""
+    return tuple((live.segment.number, live.deleted) for live in segments)
+
+
 class ShardMerger:
     """Merges the segments of one shard copy. Several merges may run at once on worker threads."""
 
     def __init__(self, core: ShardCore) -> None:
         self._core = core
-        #: The list of segments that was last found to need no merge.
-        self._checked_segments: tuple[LiveSegment, ...] | None = None
+        #: The segments that were last found to need no merge, as given by ``_identify``.
+        self._checked_segments: tuple[tuple[int, int], ...] | None = None
         self._checked_layout: Layout | None = None
 
     @property
     def is_wanted(self) -> bool:
         """Return True if :meth:`merge` may find work. Cheap while the segments and the definition are unchanged."""
         core = self._core
-        if core.health.is_stopping or core.health.is_maintenance_deferred:
+        if core.health.is_stopping or core.health.is_maintenance_deferred or core.is_idle:
             return False
-        return core.state.segments is not self._checked_segments or core.layout is not self._checked_layout
+        return core.layout is not self._checked_layout or _identify(core.open_segments) != self._checked_segments
+
+    def check_settled(self) -> bool:
+        """Return True if no merge runs or is wanted, and remember that. Call under the maintenance lock."""
+        core = self._core
+        segments, layout = core.state.segments, core.layout
+        sizes = self._sizes(segments)
+        if (
+            core.merges
+            or self._find_unindexed(segments, sizes)
+            or self._choose(sizes, bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX)
+        ):
+            return False
+        self._checked_segments, self._checked_layout = _identify(segments), layout
+        return True
 
     @property
     def merges_max(self) -> int:
@@ -101,22 +120,15 @@ class ShardMerger:
                 return False
             segments = core.state.segments
             sizes = self._sizes(segments)
-            layout = core.layout
             choice = self._choose(sizes, bytes_min=bytes_min, bytes_max=bytes_max)
             if choice is None and is_quiet:
                 choice = choose_leftovers(sizes, bytes_max=bytes_max)
             # Small merges must not delay each other, so they leave building vector indexes to the large ones.
             may_take_long = bytes_max > limits.MERGE_SMALL_BYTES_MAX
-            unindexed = self._find_unindexed(segments, sizes)
             if choice is None and may_take_long:
-                choice = unindexed
+                choice = self._find_unindexed(segments, sizes)
             if choice is None:
-                if (
-                    not core.merges
-                    and not unindexed
-                    and self._choose(sizes, bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX) is None
-                ):
-                    self._checked_segments, self._checked_layout = segments, layout
+                self.check_settled()
                 return False
             if self._missing_bytes([choice], sizes):
                 return False
@@ -149,7 +161,7 @@ class ShardMerger:
         Called after a refresh, in case background merging falls behind.
         """
         core = self._core
-        while len(core.state.segments) > limits.SEGMENTS_MAX and not core.health.is_maintenance_deferred:
+        while len(core.open_segments) > limits.SEGMENTS_MAX and not core.health.is_maintenance_deferred:
             try:
                 if not self.merge(bytes_min=0, bytes_max=limits.MERGE_SMALL_BYTES_MAX, pause=no_pause):
                     return

@@ -136,6 +136,8 @@ class ShardFollower:
             self._begin_term(primary_term)
             if frame is not None and frame.first_seq_no != self.last_seq_no + 1:
                 raise OutOfOrder(f"{core} waits for operation {self.last_seq_no + 1}, not {frame.first_seq_no}")
+            if taken:
+                core.wake()  # An idle copy gets no background work, and these operations will need a flush.
             for operation in taken:
                 self._writer.log_replicated(operation)
                 self._unapplied.append(operation)
@@ -186,7 +188,8 @@ class ShardFollower:
                 raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.history.primary_term}")
             global_checkpoint = min(core.history.max_seq_no, self._known_global_checkpoint)
             self._apply_up_to(self.last_seq_no)
-            self._writer.index_pending_rows()
+            if not core.is_idle:
+                self._writer.index_pending_rows()
             core.history.begin_term(primary_term)
             core.visibility.required_seq_no = core.history.max_seq_no
             core.role.is_primary = True

@@ -20,7 +20,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BadRequest
-from cratepy.storage.io.filesystem import FileSystem, is_disk_full
+from cratepy.storage.io.filesystem import AppendFile, FileSystem, is_disk_full
 from cratepy.storage.operations import Refusal
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -38,7 +38,7 @@ from cratepy.storage.translog.records import (
     uncompressed_size,
 )
 from cratepy.storage.translog.replay import Replay
-from cratepy.storage.translog.translog_file import create_translog
+from cratepy.storage.translog.translog_file import create_translog, translog_name
 
 
 class ShardLog:
@@ -265,6 +265,15 @@ class ShardLog:
         """Update the counters after a flush has removed the older generations, which held ``operations`` operations."""
         self.operations -= operations
         self._older_bytes = self._older_saved_bytes = 0
+
+    def release_file(self) -> None:
+        """Make everything durable and close the file. The next record opens it again."""
+        self.sync()
+        with self._lock:
+            self._writer.release_file(self._reopen_file)
+
+    def _reopen_file(self) -> AppendFile:
+        return self._files.append(self._directory / translog_name(self.generation), at=self._writer.end)
 
     def close(self, *, is_healthy: bool) -> None:
         """Close the file. If ``is_healthy``, first make everything durable and append a closing mark."""

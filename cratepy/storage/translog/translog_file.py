@@ -24,7 +24,7 @@ from __future__ import annotations
 import errno
 import struct
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -61,10 +61,23 @@ class TranslogWriter:
     Records whose writers wait for a sync are buffered, and the sync writes them all with one system call.
     """
 
-    __slots__ = ("_allocated", "_buffered", "_file", "_reserved", "_seed", "_write_lock", "end", "generation", "synced")
+    __slots__ = (
+        "_allocated",
+        "_buffered",
+        "_file",
+        "_reopen",
+        "_reserved",
+        "_seed",
+        "_write_lock",
+        "end",
+        "generation",
+        "synced",
+    )
 
     def __init__(self, file: AppendFile, *, generation: int, file_id: bytes, end: int) -> None:
         self._file = file
+        #: Set while the file is released; see :meth:`release_file`.
+        self._reopen: Callable[[], AppendFile] | None = None
         self._seed: int = google_crc32c.value(file_id)
         self.generation = generation
         #: The file offset after the last record.
@@ -148,6 +161,8 @@ class TranslogWriter:
         """
         # Write buffered records first, because a failed preallocation truncates the file.
         self._write_buffered()
+        if self._reopen is not None:  # A released file has no preallocated space, so its next record comes here.
+            self._file, self._reopen = self._reopen(), None
         more = min(max(needed, limits.TRANSLOG_RESERVE_BYTES_MIN), limits.TRANSLOG_RESERVE_BYTES_MAX)
         self._reserved = needed + more
         self._allocated = self._reserved if self._file.reserve(self._reserved) else 0
@@ -177,9 +192,17 @@ class TranslogWriter:
             self.synced = end
         return end
 
+    def release_file(self, reopen: Callable[[], AppendFile]) -> None:
+        """Seal and close the file. The next record calls ``reopen``, which must open the file at ``end``."""
+        self.seal()
+        if self._reopen is None:
+            self._file.close()
+        self._reopen = reopen
+
     def close(self) -> None:
         """Close the file without writing buffered records or syncing. Call :meth:`sync` first to keep them."""
-        self._file.close()
+        if self._reopen is None:
+            self._file.close()
 
 
 def create_translog(

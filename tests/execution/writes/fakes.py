@@ -180,6 +180,9 @@ class FakeTransport:
     def register(self, action: str, request_type: type, handler: Handler) -> None:
         self.handlers[action] = (request_type, handler)
 
+    def is_reachable(self, node_id: str) -> bool:
+        return True
+
     def message_version(self, node_id: str) -> int:
         return PROTOCOL_LEVEL
 

@@ -38,6 +38,10 @@ class Shard:
     is_unflushed: bool = True
     wants_merge: bool = False
     wants_space: bool = False
+    is_idle: bool = False
+    needs_attention: bool = True
+    was_woken: bool = False
+    used_at: float = 0.0
     position: int = 10
     synced_position: int = 10
 
@@ -66,10 +70,26 @@ def test_a_written_shard_is_refreshed_every_interval() -> None:
     assert rounds("refresh", Shard({"refresh_interval": 200}), [0.0, 0.1, 0.2, 0.3, 0.4]) == [0.2, 0.4]
 
 
-def test_a_shard_without_writes_is_never_due() -> None:
+def test_a_shard_without_writes_is_due_for_nothing_but_becoming_idle() -> None:
     shard = Shard(buffered_bytes=0, is_unflushed=False)
     for field_ in dataclasses.fields(DueWork):
-        assert rounds(field_.name, shard, [0.0, 1.0, 2.0, 1_000.0]) == []
+        assert rounds(field_.name, shard, [0.0, 1.0, 2.0, 1_000.0]) == [1_000.0] * (field_.name == "make_idle")
+
+
+def test_a_shard_that_is_read_does_not_become_idle() -> None:
+    assert rounds("make_idle", Shard(buffered_bytes=0, is_unflushed=False, used_at=999.0), [0.0, 1_000.0]) == []
+
+
+def test_shards_become_idle_sooner_on_a_crowded_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    shard, times = Shard(buffered_bytes=0, is_unflushed=False), [0.0, limits.SHARD_INACTIVE_CROWDED_S]
+    assert rounds("make_idle", shard, times) == []
+    monkeypatch.setattr(limits, "ACTIVE_SHARDS_SOFT_MAX", 0)
+    assert rounds("make_idle", shard, times) == times[1:]
+
+
+def test_the_write_that_wakes_a_shard_is_refreshed_and_synced_by_the_next_check() -> None:
+    woken = Shard(was_woken=True, synced_position=5)
+    assert rounds("refresh", woken, [0.0]) == rounds("sync", woken, [0.0]) == [0.0]
 
 
 def test_disabling_refresh_still_flushes_a_large_translog() -> None:
@@ -117,7 +137,7 @@ def test_nothing_but_syncing_is_done_while_the_disk_is_full() -> None:
     assert [rounds(what, full, times) for what in ("refresh", "flush", "merge", "sync")] == [[], [], [], [5.0]]
 
 
-def test_an_idle_shard_is_skipped_until_the_next_write() -> None:
+def test_a_settled_shard_is_skipped_until_the_next_write() -> None:
     shard = Shard(buffered_bytes=0, is_unflushed=False)
     schedule = Schedule()
     shards: list[Any] = [shard]

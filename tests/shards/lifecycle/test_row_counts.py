@@ -53,7 +53,8 @@ class FakeNode:
         self.cluster: Any = SimpleNamespace(
             node_id=node_id, transport=self.transport, state=SimpleNamespace(tables=tables)
         )
-        self.counts = RowCounts(cluster=self.cluster, store=SimpleNamespace(shards=lambda: self.shards))  # type: ignore[arg-type]
+        store: Any = SimpleNamespace(shards_of=lambda _: self.shards, take_changed_tables=lambda: {"t"})
+        self.counts = RowCounts(cluster=self.cluster, store=store)
 
     def holds(self, *rows: int) -> None:
         self.shards[:] = [

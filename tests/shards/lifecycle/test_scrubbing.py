@@ -12,7 +12,7 @@ import trio
 
 from cratepy import limits
 from cratepy.clock import SystemClock
-from cratepy.shards.lifecycle.scrubbing import Scrubber, next_copy
+from cratepy.shards.lifecycle.scrubbing import Scrubber, ScrubQueue
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.store import ShardStore
 from tests.execution.fakes import table_definition
@@ -27,17 +27,18 @@ class Shard:
 def test_copies_are_scrubbed_in_turn_starting_a_while_after_they_are_first_seen() -> None:
     first: Any = Shard()
     second: Any = Shard()
-    due_at: dict[int, float] = {}
-    assert next_copy([first], due_at, 0.0) is None
-    assert next_copy([first, second], due_at, 1.0) is None
-    assert next_copy([first, second], due_at, limits.SCRUB_FIRST_S) is first
-    due_at[id(first)] = limits.SCRUB_FIRST_S + limits.SCRUB_INTERVAL_S
-    assert next_copy([first, second], due_at, limits.SCRUB_FIRST_S) is None
-    assert next_copy([first, second], due_at, limits.SCRUB_FIRST_S + 1.0) is second
+    queue = ScrubQueue()
+    queue.add(first, 0.0)
+    queue.add(second, 1.0)
+    assert queue.take_due(1.0) is None
+    assert queue.take_due(limits.SCRUB_FIRST_S) is first
+    assert queue.take_due(limits.SCRUB_FIRST_S) is None
+    assert queue.take_due(limits.SCRUB_FIRST_S + 1.0) is second
     second.failure = "broken"
-    assert next_copy([first, second], due_at, limits.SCRUB_FIRST_S + 1.0) is None
-    assert next_copy([first], due_at, 2 * limits.SCRUB_INTERVAL_S) is first
-    assert list(due_at) == [id(first)], "copies that are gone are forgotten"
+    assert queue.take_due(2 * limits.SCRUB_INTERVAL_S) is first
+    assert queue.take_due(2 * limits.SCRUB_INTERVAL_S) is None
+    first.is_closed = True
+    assert queue.take_due(4 * limits.SCRUB_INTERVAL_S) is None
 
 
 def test_the_loop_finds_a_damaged_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
