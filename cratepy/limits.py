@@ -64,6 +64,15 @@ PARAMETERS_MAX: Final = 65_535
 PLAN_CACHE_ENTRIES_MAX: Final = 1_024
 #: Longer statements, such as bulk VALUES lists, are not kept in the plan cache.
 PLAN_CACHE_TEXT_CHARS_MAX: Final = 16_384
+#: The time zones that stay loaded, at up to 30 KiB each, and the longest name or POSIX rule of one.
+TIME_ZONES_CACHED_MAX: Final = 1_024
+TIME_ZONE_NAME_CHARS_MAX: Final = 255
+#: The longest template of ``to_char`` and ``to_timestamp``, and the number of parsed templates that are kept.
+TEMPLATE_CHARS_MAX: Final = 2_048
+TEMPLATES_CACHED_MAX: Final = 64
+#: A longer pattern of ``to_char`` or ``date_format`` is applied row by row, where the sizes of results are checked.
+PATTERN_KERNEL_PARTS_MAX: Final = 128
+PATTERN_KERNEL_CHARS_MAX: Final = 512
 #: A longer query, or one whose plan has more nodes, does not share its plan with queries that have other literals.
 PLAN_TEMPLATE_CHARS_MAX: Final = 4_096
 PLAN_TEMPLATE_NODES_MAX: Final = 4_096
