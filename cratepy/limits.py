@@ -107,6 +107,11 @@ HTTP_INFLATE_STEP_BYTES: Final = 4 * KIB
 #: Bodies of requests up to this size are parsed on the event loop, in about half a millisecond; bigger ones on a worker
 #: thread.
 HTTP_INLINE_BODY_BYTES: Final = 64 * KIB
+#: From this size on, the objects of a bulk request are left as JSON texts until a statement needs their values.
+HTTP_OBJECT_TEXTS_BYTES_MIN: Final = 8 * KIB
+#: The beginning of such a request in which its first row must end; and the row shapes whose decoders are kept.
+HTTP_FIRST_ROW_BYTES_MAX: Final = 16 * KIB
+HTTP_ROW_DECODERS_MAX: Final = 64
 #: A PostgreSQL message before authentication, as in CrateDB.
 PG_STARTUP_BYTES_MAX: Final = 10_000
 PG_MESSAGE_BYTES_MAX: Final = 256 * MIB
@@ -438,6 +443,20 @@ ID_POOL_IDS_MAX: Final = 32_768
 ID_POOL_REFILL_IDS: Final = 8_192
 #: Tables with a pool of ids, of 40 bytes each.
 ID_POOLS_MAX: Final = 32
+#: Consecutive single rows that go to one shard. This must be a power of two.
+ID_TURN_ROWS_MAX: Final = 1_024
+#: Finding an id for that shard takes one try per shard on average. The most shards, and the most tries for one row.
+ID_TURN_SHARDS_MAX: Final = 16
+ID_TURN_TRIES_MAX: Final = 64
+#: Memory for the stored texts of objects that clients send repeatedly, and the columns that have such texts.
+OBJECT_CACHE_BYTES_MAX: Final = 16 * MIB
+OBJECT_CACHE_COLUMNS_MAX: Final = 64
+#: The largest bulk request that is written together with concurrent ones, and the most requests in one batch.
+COMBINED_REQUEST_ROWS_MAX: Final = 256
+COMBINED_REQUEST_BYTES_MAX: Final = 128 * KIB
+COMBINED_REQUESTS_MAX: Final = 16
+#: How long such requests wait for the previous batch of their statement to be built.
+COMBINED_WAIT_S: Final = 0.05
 #: Array elements that are unnested on the event loop, at about 10 ns each. More go to a worker thread.
 UNNESTED_INLINE_VALUES: Final = 8_192
 #: Threads that write batches or convert files, all statements together.
@@ -628,6 +647,8 @@ SCRUB_CHUNK_BYTES: Final = 1 * MIB
 #: If a translog fsync takes this long while others wait, another thread starts syncing; and the most such threads.
 COMMIT_PATIENCE_S: Final = 0.005
 COMMIT_HELPERS_MAX: Final = 3
+#: After a commit for this many writers, the syncs of one turn of the event loop are requested together.
+COMMIT_SIBLINGS_MIN: Final = 3
 #: Callers waiting for group commits of a node.
 DURABILITY_WAITERS_MAX: Final = 65_536
 
