@@ -965,8 +965,6 @@ JOIN_FILTER_SPAN_MAX: Final = 32 * MIB
 #: Dictionary entries, over all blocks of a column, up to which a condition or key is computed per entry instead of per
 #: row.
 DICTIONARY_VALUES_MAX: Final = 500_000
-#: From this many rows on, several grouping keys are combined into one integer. Decoding the groups takes milliseconds.
-COMBINED_KEY_ROWS_MIN: Final = 200_000
 #: Indexes of blocks that wait to be built: each takes milliseconds.
 CACHE_ORDERS_MAX: Final = 2_048
 #: Values of an IN list that are looked up in block indexes.
