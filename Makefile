@@ -6,9 +6,13 @@ VENV ?= .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 COMPILED := $(VENV)/.compiled
+PYTEST := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
+
+# Containers set this, and each of the tests' many processes would then compile the tests and the harness again.
+unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test test-quick chaos check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test test-long test-quick chaos check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -22,7 +26,7 @@ $(STAMP): pyproject.toml
 
 # Where PYTHONDONTWRITEBYTECODE is set (containers) every process would compile all of it again: half a second of each start.
 $(COMPILED): $(STAMP) $(shell find cratepy -name '*.py')
-	@$(BIN)/python -m compileall -q cratepy
+	@$(BIN)/python -m compileall -q -j 0 cratepy
 	@touch $@
 
 setup: $(COMPILED)  ## make the virtual environment and install everything into it
@@ -33,11 +37,14 @@ demo: $(COMPILED)  ## three nodes, real data, a tour of queries; stays up until 
 demo-check: $(COMPILED)  ## the same, every answer compared with DuckDB's; prints N passed, N failed
 	@$(BIN)/python -m demo --check
 
-test: $(COMPILED)  ## the whole test suite, in two processes (WORKERS=0: in one)
-	@$(BIN)/python -m pytest -n $(or $(WORKERS),2) --dist loadfile $(ARGS)
+test: $(COMPILED)  ## the whole test suite, in three processes because many tests wait (WORKERS=0: in one)
+	@$(PYTEST) -n $(or $(WORKERS),3) $(ARGS)
+
+test-long: $(COMPILED)  ## the same with more seeds, examples and combinations, and with screenshots of the console
+	@$(PYTEST) -n $(or $(WORKERS),2) --long $(ARGS)
 
 test-quick: $(COMPILED)  ## the tests without real processes, long simulations or large data
-	@$(BIN)/python -m pytest -n $(or $(WORKERS),2) --dist loadfile -m "not processes and not slow" $(ARGS)
+	@$(PYTEST) -n $(or $(WORKERS),2) --quick $(ARGS)
 
 corpus: $(COMPILED)  ## every SQL record of tests/corpus in every combination of ways to its answer (ARGS="-k joins")
 	@$(BIN)/python -m pytest tests/corpus --every-way $(ARGS)
@@ -54,7 +61,7 @@ costs: $(COMPILED)  ## work and memory by the size of a statement, for each cons
 chaos: $(COMPILED)  ## five nodes killed, frozen, cut off, filled, wiped, moved; every answer is judged (ROUNDS=100 SEED=chance; root, as netns)
 	@$(BIN)/python -m tests.chaos --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
-sim: $(STAMP)  ## simulated clusters: coordination, replication, whole nodes, mutants, replays (ARGS=nodes; SCALE=100 times the tests')
+sim: $(STAMP)  ## simulated clusters: coordination, replication, whole nodes, mutants, replays (ARGS=nodes; SCALE=100 times test-long)
 	@$(BIN)/python -m tests.simulation $(ARGS)
 
 crash-sim: $(STAMP)  ## the shard on a simulated disk: a million crash and fault histories, and mutants (HISTORIES=n, REPLAY=name)

@@ -19,6 +19,7 @@ from hypothesis import settings
 from cratepy import limits
 from harness.fork_server import ForkServers
 from harness.processes import Node
+from tests import effort
 
 # Use the same examples in every run, so that a failure means a change. HYPOTHESIS_PROFILE=default searches for new
 # ones. There is no deadline, because tests never assert on time.
@@ -36,7 +37,20 @@ MEMORY_FILE_SYSTEM = "/dev/shm"
 MEMORY_FILE_SYSTEM_BYTES_MIN = 8 << 30
 
 
-def pytest_configure() -> None:
+def pytest_configure(config: pytest.Config) -> None:
+    effort.is_long = config.getoption("--long")
+    if config.getoption("--quick"):
+        config.option.markexpr = "not processes and not slow"
+    _keep_temporary_files_in_memory()
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not even import the folders whose tests ``--quick`` leaves out."""
+    is_marked = collection_path.parent == Path(__file__).parent and collection_path.name in FOLDER_MARKERS
+    return True if is_marked and config.getoption("--quick") else None
+
+
+def _keep_temporary_files_in_memory() -> None:
     """Keep temporary files in memory, unless TMPDIR names a place for them."""
     with contextlib.suppress(OSError):
         found = os.statvfs(MEMORY_FILE_SYSTEM)
@@ -59,15 +73,19 @@ def pytest_collection() -> Iterator[None]:
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by marker
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    root = Path(__file__).parent
+    """Mark the tests of the slow folders and run them first, so that the workers end together on short files."""
+    root, slow, quick = Path(__file__).parent, [], []
     for item in items:
         if marker := FOLDER_MARKERS.get(item.path.relative_to(root).parts[0]):
             item.add_marker(marker)
+        (slow if marker else quick).append(item)
+    items[:] = slow + quick
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--update-goldens", action="store_true", help="write what the code gives into the golden files")
-    parser.addoption("--long", action="store_true", help="run the long form of the tests in tests/costs")
+    parser.addoption("--long", action="store_true", help="run the long form of each test: more seeds, larger inputs")
+    parser.addoption("--quick", action="store_true", help="leave out the tests that are marked processes or slow")
 
 
 @pytest.fixture(scope="session", autouse=True)

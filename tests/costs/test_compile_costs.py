@@ -22,6 +22,7 @@ from cratepy.model.plan.relations import Project
 from cratepy.model.plan.walk import subexpressions
 from cratepy.sql.dialects.translation import translate_statements
 from cratepy.types.data_types import INTEGER, TEXT
+from tests import effort
 from tests.costs.constructs import INHERENTLY_EXPONENTIAL, LISTS, NESTED_EXPRESSIONS, NESTED_QUERIES, nest
 from tests.costs.measuring import CONTEXT, compile_query, count_calls, measure
 
@@ -42,12 +43,12 @@ QUADRATIC: Final = frozenset(
 DEEP: Final = frozenset({"set operations", "subqueries in rows", "nested correlation"})
 
 
-def _smaller_size(name: str, *, is_long: bool) -> int:
+def _smaller_size(name: str) -> int:
     """Return the smaller of the two sizes to compare.
 
     Small operands and filters are copied, so the first levels do grow quickly. The short form starts above them.
     """
-    if not is_long:
+    if not effort.is_long:
         return 9 if name == "doubling with filters" else 6
     if name in DEEP:
         return 10
@@ -63,15 +64,12 @@ def engine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engine]:
 
 
 @pytest.mark.parametrize("name", CONSTRUCTS)
-def test_compile_costs_grow_in_proportion_to_the_statement(
-    name: str, engine: Engine, request: pytest.FixtureRequest
-) -> None:
-    is_long = request.config.getoption("--long")
-    size = _smaller_size(name, is_long=is_long)
-    for nodes in (1, 3) if is_long else (1,):
+def test_compile_costs_grow_in_proportion_to_the_statement(name: str, engine: Engine) -> None:
+    size = _smaller_size(name)
+    for nodes in effort.choose(short=(1,), long=(1, 3)):
         small, large = (measure(CONSTRUCTS[name](n), engine, nodes=nodes) for n in (size, 2 * size))
         for kind, cost in large.items():
-            is_linear = is_long and "calls" not in kind and name not in QUADRATIC
+            is_linear = effort.is_long and "calls" not in kind and name not in QUADRATIC
             assert cost <= (3 if is_linear else 6) * max(small[kind], 200), f"{kind}: {small[kind]}, then {cost}"
 
 

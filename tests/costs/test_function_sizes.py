@@ -28,6 +28,7 @@ from cratepy.types.data_types import INTEGER, JSONB, NUMERIC, OBJECT, TEXT, Data
 from cratepy.types.memory_checks import value_bytes_max
 from cratepy.types.registry import TYPE_NAMES
 from cratepy.types.value_sizes import value_bytes
+from tests import effort
 from tests.costs.allocations import measure, small_node
 from tests.costs.calls import SIZE, calls_of, values_of
 from tests.execution.engine.tables import CONTEXT
@@ -85,20 +86,14 @@ def check_costs(expression: Call | Cast, values: tuple[Any, ...], *, counts_step
         assert steps <= STEPS_PER_BYTE_MAX * (sum(sizes) + SIZE), shown
 
 
-def is_long(request: pytest.FixtureRequest) -> bool:
-    return bool(request.config.getoption("--long", default=False))
-
-
 @pytest.mark.parametrize(
     "declaration",
     [one for one in SCALARS if one.is_immutable and one.name not in PLANNED and any(calls_of(one))],
     ids=lambda one: one.name,
 )
-def test_a_function_stays_within_the_memory_of_the_node(
-    declaration: Declaration, request: pytest.FixtureRequest
-) -> None:
+def test_a_function_stays_within_the_memory_of_the_node(declaration: Declaration) -> None:
     chance, overloads = random.Random(declaration.name), list(calls_of(declaration))
-    for number in range(150 if is_long(request) else 2):
+    for number in range(effort.choose(short=2, long=150)):
         types, result = chance.choice(overloads)
         values = tuple(chance.choice(values_of(data_type)) for data_type in types)
         call = Call(declaration.name, tuple(map(Literal, values, types)), result)

@@ -1,4 +1,4 @@
-"""The quick version of ``make bit-flips``, which tries one corruption in twenty-five."""
+"""The quick version of ``make bit-flips``, which tries a sample of the corruptions."""
 
 from __future__ import annotations
 
@@ -6,12 +6,21 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests import effort
 from tests.crash.damage import Damage, examine, make_specimen
 
 
 def test_corruption_is_either_harmless_or_refused_with_the_file_name() -> None:
     done = subprocess.run(
-        [sys.executable, "-m", "tests.crash.flips", "--every", "25", "--processes", "2"],
+        [
+            sys.executable,
+            "-m",
+            "tests.crash.flips",
+            "--every",
+            effort.choose(short="101", long="25"),
+            "--processes",
+            "2",
+        ],
         cwd=Path(__file__).parents[2],
         capture_output=True,
         text=True,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests import effort
 from tests.crash.killing import Chain, strace_refusal
 
 
@@ -13,6 +14,6 @@ def test_a_killed_process_loses_no_acknowledged_write(is_traced: bool) -> None:
     if refusal is not None:
         pytest.skip(refusal)
     chain = Chain(seed=7, is_traced=is_traced)
-    chain.run(8)
+    chain.run(effort.choose(short=4, long=8))
     assert chain.failures == []
     assert not is_traced or chain.points.total() > 0

@@ -7,6 +7,7 @@ import pytest
 
 from harness.answers import ask_http, ask_postgres, difference
 from harness.processes import Cluster
+from tests import effort
 from tests.processes.conftest import SHARD_COUNTS
 from tests.processes.statements import STATEMENTS
 
@@ -15,12 +16,12 @@ from tests.processes.statements import STATEMENTS
 def test_results_match_duckdb_on_every_node_and_protocol(
     number: int, flights: Cluster, oracle: duckdb.DuckDBPyConnection
 ) -> None:
-    """Each schema (1, 3 and 7 shards) is queried through each node and each protocol."""
+    """Each schema (1, 3 and 7 shards) is queried over each protocol, on one node in turn or, if long, on all."""
     sql, duckdb_sql, is_ordered = STATEMENTS[number]
     expected = oracle.execute(duckdb_sql or sql).fetchall()
-    for schema in SHARD_COUNTS:
-        for node in flights.nodes:
-            for ask in (ask_postgres, ask_http):
+    for first, schema in enumerate(SHARD_COUNTS, number):
+        for turn, ask in enumerate((ask_postgres, ask_http), first):
+            for node in effort.choose(short=[flights.nodes[turn % len(flights.nodes)]], long=flights.nodes):
                 _, rows, _ = ask(node, sql, schema=schema)
                 problem = difference(rows, expected, is_ordered=is_ordered)
                 assert problem is None, f"{ask.__name__} {node.name} {schema}: {sql}: {problem}"

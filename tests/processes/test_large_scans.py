@@ -163,11 +163,10 @@ def session(node):
 
 @pytest.mark.parametrize("sql", QUERIES)
 def test_all_access_paths_give_the_same_answer(session, duck, sql):
+    wanted = duck.execute(sql).fetchall()
     for closed in ("", "short_fragments", "short_fragments, row_selection", "whole_scans", "all"):
         session.execute(f"SET closed_access_paths = '{closed}'")
-        assert not difference(
-            session.execute(sql).fetchall(), duck.execute(sql).fetchall(), is_ordered="ORDER" in sql
-        ), closed
+        assert not difference(session.execute(sql).fetchall(), wanted, is_ordered="ORDER" in sql), closed
 
 
 @pytest.mark.parametrize(

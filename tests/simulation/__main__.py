@@ -1,6 +1,6 @@
 """``python -m tests.simulation`` runs the simulations at any scale, and replays single seeds with their event log.
 
-    python -m tests.simulation                      everything, SCALE times what the test suite does (default 100)
+    python -m tests.simulation                      everything, SCALE times what `make test-long` does (default 100)
     python -m tests.simulation kernel|cluster|trio|replication|nodes|mutants|nodes-mutants|determinism
     python -m tests.simulation replay SEED [MUTANT] one history of the cluster simulation, with all events
     python -m tests.simulation kernel-replay SEED [MUTANT]

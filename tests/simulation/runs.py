@@ -149,10 +149,10 @@ def _on_all_cores(
     function: Callable[..., Any], *arguments: Any, is_verbose: bool = False, what: str = ""
 ) -> Iterator[Any]:
     total, done, told = len(arguments[0]), 0, time.perf_counter()
-    # Spawn fresh processes: a mutant's patches must not be inherited, and threads do not survive a fork.
-    with ProcessPoolExecutor(
-        os.cpu_count(), mp_context=get_context("spawn"), initializer=end_with, initargs=(os.getpid(),)
-    ) as pool:
+    # Fork from a fresh process: a mutant's patches must not be inherited, and threads do not survive a fork.
+    context = get_context("forkserver")
+    context.set_forkserver_preload([__name__])
+    with ProcessPoolExecutor(os.cpu_count(), mp_context=context, initializer=end_with, initargs=(os.getpid(),)) as pool:
         for result in pool.map(function, *arguments, chunksize=max(1, min(50, total // 16))):
             done += 1
             if is_verbose and time.perf_counter() - told > 10:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from tests import effort
 from tests.simulation.replication import explore
 from tests.simulation.replication_mutants import NODE_MUTANTS, RULE_MUTANTS, find_violation
 from tests.simulation.runs import REPLICATION_STEPS, explore_replication
 
 
 def test_no_acknowledged_write_is_lost_and_no_read_is_stale() -> None:
-    tally = explore_replication(10_000)
+    tally = explore_replication(effort.choose(short=2_000, long=10_000))
     assert tally.failures == []
 
 

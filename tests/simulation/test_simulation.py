@@ -1,4 +1,4 @@
-"""Runs the coordination simulations at a size that fits a test run. ``make sim`` does a hundred times as much."""
+"""Runs the coordination simulations at a size that fits a test run. ``make sim`` does far more."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.commands import CreateTable
 from cratepy.types.data_types import INTEGER
+from tests import effort
 from tests.simulation.cluster import SimulatedCluster
 from tests.simulation.kernel import KernelExplorer
 from tests.simulation.runs import explore_cluster, explore_kernel, explore_trio, find_mutants, replay_elsewhere
@@ -39,19 +40,20 @@ def test_no_split_has_two_masters_that_commit(voters: int) -> None:
         assert len(winners) == (1 if max(size, voters - size) >= voters // 2 + 1 else 0)
 
 
-def test_the_coordination_state_stays_safe_for_three_million_steps() -> None:
-    tally = explore_kernel(1_000)
+def test_the_coordination_state_stays_safe_under_random_steps() -> None:
+    seeds = effort.choose(short=250, long=1_000)
+    tally = explore_kernel(seeds)
     assert tally.failures == []
-    assert tally.passed == 1_000
+    assert tally.passed == seeds
 
 
 def test_clusters_stay_safe_under_every_fault_and_make_progress_when_healed() -> None:
-    tally = explore_cluster(80)
+    tally = explore_cluster(effort.choose(short=16, long=80))
     assert tally.failures == []
 
 
 def test_the_driver_on_trio_keeps_the_invariants_too() -> None:
-    tally = explore_trio(8)
+    tally = explore_trio(effort.choose(short=2, long=8))
     assert tally.failures == []
 
 
@@ -62,7 +64,7 @@ def test_every_mutant_is_found() -> None:
 
 
 def test_seeds_replay_bit_for_bit_in_another_process_with_another_hash_seed() -> None:
-    tally = replay_elsewhere(50)
+    tally = replay_elsewhere(effort.choose(short=10, long=50))
     assert tally.failures == []
 
 

@@ -41,6 +41,7 @@ from cratepy.types.data_types import (
     DataType,
     array_of,
 )
+from tests import effort
 from tests.storage.shards import open_shard, table
 
 DATE = DataType("date")
@@ -216,7 +217,8 @@ def whole(shards: list[Shard]) -> tuple[list[tuple[int, str]], pa.RecordBatch]:
     return rows, pa.concat_batches(batches)
 
 
-@settings(max_examples=600, deadline=None)
+@pytest.mark.slow
+@settings(max_examples=effort.choose(short=200, long=600), deadline=None)
 @given(predicate=_predicates())
 def test_no_matching_row_is_in_a_pruned_block(
     engine: Engine, shards: list[Shard], whole: tuple[list[tuple[int, str]], pa.RecordBatch], predicate: Expression

@@ -48,6 +48,7 @@ def test_all_matches_for_one_text_share_a_time_budget() -> None:
         assert len(expression.matches("aa")) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "settings", "text"),
     [

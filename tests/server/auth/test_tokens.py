@@ -52,6 +52,7 @@ def test_a_signed_token_is_accepted_and_keys_are_cached_and_rotated(issuer: Issu
         _check(authenticator, _token(issuer, exp=None))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changed", "error"),
     [

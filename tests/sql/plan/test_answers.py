@@ -56,6 +56,7 @@ def _check(relation: Relation) -> None:
         assert multiset(cluster.execute(plan)) == wanted, f"{where}, sizes {sizes}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_case_gives_the_same_rows_however_it_is_distributed(name: str) -> None:
     relation = CASES[name](Builder())
@@ -64,6 +65,7 @@ def test_case_gives_the_same_rows_however_it_is_distributed(name: str) -> None:
     _check(relation)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_random_relation_gives_the_same_rows_however_it_is_distributed(seed: int) -> None:
     _check(random_relation(random.Random(seed)))

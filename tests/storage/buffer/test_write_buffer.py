@@ -13,6 +13,7 @@ from cratepy.storage.io.hashing import hash_id
 from cratepy.storage.rows.ids import IdArray
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_an_id_maps_to_its_newest_row_across_batches_of_any_size(seed: int) -> None:
     chance = random.Random(seed)

@@ -16,6 +16,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.term_history import TermHistory, term_of
 from cratepy.storage.translog.log_batches import HistoryTrimmed
 from cratepy.storage.translog.log_reader import LogCursor, LogReader
+from tests import effort
 from tests.storage.shards import delete, insert, open_shard
 
 SOURCES = ("_id", "c1", "c2", "_seq_no", "_primary_term", "_version")
@@ -68,6 +69,7 @@ def test_a_demoted_primary_refuses_to_create_a_log_reader(tmp_path: Path) -> Non
         primary.replication.log_reader(after=-1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_a_replica_has_the_rows_of_its_primary(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
@@ -160,7 +162,8 @@ class _Copies:
         self.join(before)
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(effort.choose(short=10, long=25)))
 def test_no_replicated_operation_is_lost_in_a_failover(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     copies = _Copies(tmp_path, chance)

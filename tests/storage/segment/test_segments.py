@@ -34,6 +34,7 @@ from cratepy.types.data_types import (
     DataType,
     array_of,
 )
+from tests import effort
 from tests.storage.shards import open_shard, table
 
 pytestmark = pytest.mark.slow
@@ -375,10 +376,10 @@ def test_a_flipped_bit_anywhere_is_detected_or_harmless(tmp_path: Path, codec: s
     shard.flush()
     expected = repr(read(shard, columns))
     shard.close()
-    found = 0
+    found, step = 0, effort.choose(short=5, long=1)
     for path in sorted((tmp_path / "s" / "seg-1").iterdir()):
         whole = path.read_bytes()
-        for at in range(0, len(whole), 1 if path.name != "columns" else 5):
+        for at in range(0, len(whole), step if path.name != "columns" else 5 * step):
             path.write_bytes(whole[:at] + bytes([whole[at] ^ (1 << at % 8)]) + whole[at + 1 :])
             try:
                 again = open_shard(tmp_path / "s", definition=definition, create=False)
@@ -395,7 +396,7 @@ def test_a_flipped_bit_anywhere_is_detected_or_harmless(tmp_path: Path, codec: s
                     again.verify()
             again.close()
         path.write_bytes(whole)
-    assert found > 500
+    assert found > 500 / step
 
 
 def test_corruption_of_a_column_is_detected_when_that_column_is_read(tmp_path: Path) -> None:

@@ -24,6 +24,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.text.searching import top_k_values
 from cratepy.storage.text.top_k import top_k_query
 from cratepy.types.data_types import OBJECT, TEXT, DataType
+from tests import effort
 from tests.storage.shards import delete, insert, open_shard, scanned
 from tests.storage.text.texts import bm25, found, fulltext, match, words
 
@@ -347,7 +348,8 @@ def test_fields_keep_their_numbers_when_columns_are_added_and_dropped(tmp_path: 
     assert shard.text_view_failure is None
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(effort.choose(short=2, long=6)))
 def test_a_search_finds_the_same_rows_as_a_brute_force_scan(tmp_path: Path, seed: int) -> None:
     """Compares random inserts, updates, deletes, refreshes, merges and reopens with a simple model."""
     chance = random.Random(seed)

@@ -119,6 +119,10 @@ NUMBER = (item(60, Column(10, "x10", INTEGER)),)
 TEXTS = (item(60, Column(11, "x11", TEXT)),)
 
 
+#: The results of ``subquery_rows``. Many tests apply different operators to the same subquery.
+_SUBQUERY_ROWS: dict[str, list[tuple[Any, ...]]] = {}
+
+
 async def subquery_rows(engine: Engine, right: Relation, left_row: tuple[Any, ...]) -> list[tuple[Any, ...]]:
     """Run the subquery alone for one left row."""
     values = {
@@ -128,7 +132,10 @@ async def subquery_rows(engine: Engine, right: Relation, left_row: tuple[Any, ..
     def bound(expression: Expression) -> Expression:
         return bind_outer_columns(expression, values)
 
-    return await rows_async(engine, map_all_expressions(right, bound))
+    subquery = map_all_expressions(right, bound)
+    if (key := repr(subquery)) not in _SUBQUERY_ROWS:
+        _SUBQUERY_ROWS[key] = await rows_async(engine, subquery)
+    return _SUBQUERY_ROWS[key]
 
 
 def answer(kind: str, operator: str | None, operand: Any, found: list[tuple[Any, ...]], data_type: DataType) -> Any:

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 
 from cratepy.execution.external.files import chunks as copy_chunks
 from cratepy.execution.external.files.formats import csv_header as copy_header
+from tests import effort
 from tests.execution.external.files.reading import rows_of
 
 CSV: Final = (
@@ -57,8 +58,13 @@ def changed(data: bytes, changes: list[tuple[int, bytes | int]]) -> bytes:
     return data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("text", "ending"), [(CSV[0], "csv"), (CSV[1], "csv"), (JSON, "json")])
-@settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(
+    max_examples=effort.choose(short=15, long=40),
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture],
+)
 @given(times=st.sampled_from([1, 3]), changes=CHANGES, chunk_bytes=st.sampled_from([1, 7, 50, 200]))
 def test_chunks_of_any_size_give_the_same_rows(
     tmp_path: Path, text: str, ending: str, times: int, changes: list[tuple[int, bytes | int]], chunk_bytes: int

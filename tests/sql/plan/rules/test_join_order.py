@@ -15,6 +15,7 @@ from cratepy.model.plan.walk import operators
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.explain import logical_text
 from cratepy.sql.plan.rules.join_order import order_joins
+from tests import effort
 from tests.sql.plan.building import Builder, both, call, eq, gt, lit, state, where
 from tests.sql.plan.planning import planned
 from tests.sql.plan.random_relations import RelationGenerator
@@ -150,7 +151,8 @@ def _key(chance: random.Random, relation: Relation) -> Column:
     return chance.choice([Column(c.id, c.name, c.type) for c in output_columns(relation) if c.name.endswith("id")])
 
 
-@pytest.mark.parametrize("seed", range(16))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(effort.choose(short=8, long=16)))
 def test_joins_in_any_order_give_the_same_rows(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Every tree is reordered, whatever the estimated gain."""
     monkeypatch.setattr(limits, "JOIN_ORDER_GAIN_MIN", 0)
