@@ -342,6 +342,11 @@ RESULT_BATCHES_AHEAD: Final = 2
 RESULT_HELD_S: Final = 1.0
 RESULT_HELD_ROWS: Final = 50_000
 RESULT_HELD_BYTES: Final = 16 * MIB
+#: How often a query that has delivered rows is run again after losing a node.
+QUERY_RESUMES_MAX: Final = 3
+#: The most that such a query may have delivered. Its rows are kept, in a file beyond ``RESULT_HELD_BYTES``.
+RESUMABLE_ROWS_MAX: Final = 4_000_000
+RESUMABLE_BYTES_MAX: Final = 512 * MIB
 #: A larger batch on a data stream is split. This is far below TRANSPORT_FRAME_BYTES_MAX.
 STREAM_BATCH_BYTES: Final = 8 * MIB
 #: A batch with more bytes than this is compacted for another node on a worker thread.
@@ -558,6 +563,8 @@ ACTIVE_SHARDS_WAIT_S: Final = 30.0
 GRACEFUL_STOP_S: Final = 7200.0
 #: The pause between two rebalancing checks on the master.
 BALANCE_PAUSE_S: Final = 0.05
+#: The pause after a search for shard moves is at least its duration divided by this.
+BALANCE_TIME_SHARE: Final = 0.5
 #: How long a relocating primary may block writes, and how long it waits for writes in flight before the handover.
 HANDOVER_S: Final = 2.0
 HANDOVER_DRAIN_S: Final = 0.5
@@ -714,6 +721,10 @@ DONE_CHANGES_MAX: Final = 1_000
 MASTER_QUEUE_MAX: Final = 10_000
 #: Commands put into one publication.
 MASTER_BATCH_MAX: Final = 1_000
+#: One cluster state removes the nodes of at most this many shard copies, or a single node.
+REMOVED_COPIES_MAX: Final = 10_000
+#: A published state or diff of at least this size is compressed.
+PUBLICATION_COMPRESSED_BYTES_MIN: Final = 2 * KIB
 #: How long a publication that only starts shards waits for the other shards of the same tables to be reported.
 STARTED_SHARDS_GATHER_S: Final = 0.005
 #: Attempts to bring back a shard copy that fails again and again; CrateDB's ``allocation.max_retries``.

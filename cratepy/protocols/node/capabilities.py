@@ -22,6 +22,7 @@ class Capability(IntEnum):
     TRANSLOG_FORMAT_2 = 5  # Reads compressed translog records, and tuple rows that hold objects.
     MICROSECONDS = 6  # Has timestamps and intervals with microseconds, and columns of intervals.
     ADDED_FUNCTIONS = 6  # Has the built-in functions that release 0.1.0 lacks.
+    COMPRESSED_PUBLICATIONS = 6  # Reads the packet ``publish_compressed``.
 
 
 #: The protocol level of this node.
