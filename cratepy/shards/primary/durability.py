@@ -4,6 +4,9 @@ node.
 A translog position is durable once it is on the local disk and on all in-sync copies. Writers wait here for their own
 rows, and reads by key wait for other clients' rows that are not yet replicated. If the table setting
 ``translog.durability`` is ASYNC, callers wait only for the replicas to receive the operations, not for disks.
+
+While many clients write, the syncs that one turn of the event loop asks for are requested together at its end. The
+committer would otherwise sync after nearly every row, and take the interpreter's lock from the loop each time.
 """
 
 from __future__ import annotations
@@ -15,7 +18,8 @@ from functools import partial
 
 import trio
 
-from cratepy.errors import Condition, CrateError, OutcomeUnknown, ShardFailed
+from cratepy import limits
+from cratepy.errors import Condition, CrateError, OutcomeUnknown, ShardFailed, TooManyRequests
 from cratepy.future import Future, OnDone, after_all
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -34,6 +38,10 @@ class Durability:
         self._completed: deque[tuple[OnDone, BaseException | None]] = deque()
         #: True while a wake-up of the event loop is pending. Waking the loop is expensive.
         self._is_woken = False
+        #: The waiters whose syncs have not been requested yet, with their shard copies and translog positions.
+        self._gathered: list[tuple[Shard, int, OnDone]] = []
+        #: The number of waiters that the last wake-up notified, which shows how many clients are writing.
+        self._last_notified = 0
         self._token: trio.lowlevel.TrioToken | None = None
         store.on_commit(self._wake_event_loop)
 
@@ -90,8 +98,26 @@ class Durability:
                 return
         if self._token is None:
             self._token = trio.lowlevel.current_trio_token()
+        if self._last_notified < limits.COMMIT_SIBLINGS_MIN:
+            self._request_sync(copy, position, waiter)
+            return
+        self._gathered.append((copy, position, waiter))
+        if len(self._gathered) == 1:
+            self._token.run_sync_soon(self._request_gathered_syncs)
+
+    def _request_sync(self, copy: Shard, position: int, waiter: OnDone) -> None:
+        """Ask the committer to sync a translog position, and to queue ``waiter`` afterwards. Raises TooManyRequests."""
         completed = self._completed.append
         self._store.when_durable(copy, position, lambda failure: completed((waiter, failure)))
+
+    def _request_gathered_syncs(self) -> None:
+        """Pass the gathered waiters to the committer, and fail those for which it has no capacity."""
+        gathered, self._gathered = self._gathered, []
+        for copy, position, waiter in gathered:
+            try:
+                self._request_sync(copy, position, waiter)
+            except TooManyRequests as error:
+                waiter(error)
 
     def _call_when_all_durable(self, written: Sequence[tuple[Shard, int]], waiter: OnDone) -> None:
         """Call ``waiter`` once all positions are on the local disk. The shards must have no replicas to wait for.
@@ -130,6 +156,7 @@ class Durability:
         # Reset the flag first, so that a position that completes during the loop below triggers another wake-up.
         self._is_woken = False
         completed = self._completed
+        self._last_notified = len(completed) or self._last_notified
         while completed:
             waiter, failure = completed.popleft()
             waiter(None if failure is None else _as_client_error(failure))

@@ -8,8 +8,10 @@ from unittest import mock
 import pytest
 import trio
 
+from cratepy import limits
 from cratepy.clock import FakeClock
-from cratepy.errors import OutcomeUnknown, ShardFailed
+from cratepy.errors import OutcomeUnknown, ShardFailed, TooManyRequests
+from cratepy.future import Future
 from cratepy.shards.primary.durability import Durability
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -75,4 +77,30 @@ def test_the_failure_of_one_of_several_shards_is_reported(tmp_path: Path) -> Non
     copies[1].fail("a test")
     with pytest.raises(ShardFailed):
         trio.run(Durability(store).wait, written)
+    store.close()
+
+
+@pytest.mark.parametrize("outcome", [type(None), ShardFailed, TooManyRequests])
+def test_many_writers_share_one_request_for_a_sync(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, outcome: type
+) -> None:
+    monkeypatch.setattr(limits, "COMMIT_SIBLINGS_MIN", 0)
+    store = ShardStore(tmp_path, clock=FakeClock())
+    durability, (copy, _) = Durability(store), _written(store)
+
+    async def main() -> None:
+        writes = [(copy.write(insert({key: (1, "x")})).position, Future[object]()) for key in "bcd"]
+        with mock.patch.object(store, "when_durable") as requested:
+            for position, future in writes:
+                durability.when_durable(copy, position, future.complete)
+        assert not requested.called
+        if outcome is ShardFailed:
+            copy.fail("a test")
+        elif outcome is TooManyRequests:
+            monkeypatch.setattr(limits, "DURABILITY_WAITERS_MAX", 0)
+        for position, future in writes:
+            assert type(await future.wait()) is outcome
+            assert (copy.synced_position >= position) == (outcome is type(None))
+
+    trio.run(main)
     store.close()
