@@ -78,6 +78,15 @@ _EXACT: Final[dict[TypeKind, frozenset[type]]] = {
 _ELEMENTS: Final = frozenset(_EXACT) - {TypeKind.DATE, TypeKind.CHARACTER} | {TypeKind.IP, TypeKind.UUID}
 #: Kinds whose values have more than one JSON type: NaN and long decimals are strings among numbers.
 _MIXED_ELEMENTS: Final = JSON_TEXT_KINDS | {TypeKind.REAL, TypeKind.DOUBLE, TypeKind.NUMERIC}
+#: The NumPy types whose memory is already the stored array of a type kind.
+_SAME_LAYOUT: Final = frozenset(
+    {
+        (np.dtype(np.float64), TypeKind.DOUBLE),
+        (np.dtype(np.int64), TypeKind.BIGINT),
+        (np.dtype(np.int64), TypeKind.TIMESTAMPTZ),
+        (np.dtype(np.int64), TypeKind.TIMESTAMP),
+    }
+)
 _SINGLE: Final = struct.Struct("<f")
 _NO_TYPES: Final[frozenset[type]] = frozenset()
 _ARROW_ERRORS: Final = (pa.ArrowInvalid, pa.ArrowTypeError, pa.ArrowNotImplementedError, OverflowError, ValueError)
@@ -323,6 +332,9 @@ def column_of_raw_values(values: ParameterColumn, data_type: DataType, errors: d
 def _from_numpy(values: np.ndarray, data_type: DataType) -> pa.Array | None:
     """Convert a NumPy array to a stored array in one step. Return None if its values must be converted individually."""
     of, kind = values.dtype.kind, data_type.kind
+    if (values.dtype, kind) in _SAME_LAYOUT and values.flags.c_contiguous and values.flags.aligned:
+        # Unlike Arrow's conversion, this does not give up the interpreter's lock, which is slow to get back.
+        return pa.Array.from_buffers(stored_type(data_type), len(values), [None, pa.py_buffer(values)], 0)
     if of == "i" and data_type.is_timestamp:
         return pa.array(values.astype(np.int64, copy=False)).view(stored_type(data_type))
     if not (

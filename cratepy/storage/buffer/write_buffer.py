@@ -48,6 +48,8 @@ _TOMBSTONES: Final = -2
 #: The number of chunks of one size class that are merged into one of the next. Takes 60 µs for one-row chunks.
 _JOINED_CHUNKS: Final = 32
 _NEVER_JOINED: Final = 2
+#: Chunks of this many rows are not merged, because the copy would cost more than it saves the refresh.
+_JOINED_ROWS_MAX: Final = 256
 #: Estimated memory per row (its id in the dict, the list and the arrays). Per-batch and per-column estimates follow
 #: below.
 _ROW_BYTES: Final = 250
@@ -471,4 +473,4 @@ def _size_class(block: Block | TupleBlock) -> int:
     rows = block.row_count
     if rows < _JOINED_CHUNKS:
         return 0
-    return 1 if rows < _JOINED_CHUNKS * _JOINED_CHUNKS else _NEVER_JOINED
+    return 1 if rows < _JOINED_ROWS_MAX else _NEVER_JOINED
