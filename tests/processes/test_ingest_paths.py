@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import itertools
 import json
 import random
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 import psycopg
@@ -17,7 +19,7 @@ import pytest
 
 from harness.processes import Cluster, Node, SqlError
 
-CLOSED: Final = "SET closed_access_paths = 'known_objects, direct_kernels, single_writes'"
+CLOSED: Final = "SET closed_access_paths = 'known_objects, direct_kernels, single_writes, unnested_arrays'"
 #: For each declared type, values that its key stores without an error.
 FITTING: Final[dict[str, list[Any]]] = {
     "TEXT": ["", "a", 'ü"\\\n', "null", "NaN"],
@@ -143,7 +145,7 @@ def test_objects_are_stored_and_refused_as_on_the_general_path(node: Node, seed:
         columns = f"id INTEGER PRIMARY KEY, o {_format_type(chance, shape)}"
         assert "error" not in twins.ask(f"CREATE TABLE t ({columns}) CLUSTERED INTO 1 SHARDS WITH ({settings})")
         insert, first = "INSERT INTO t (id, o) ", 0
-        for form in chance.choices(("bulk", "one", "args", "values", "unnest", "postgres"), (4, 4, 4, 1, 1, 2), k=40):
+        for form in chance.choices(("bulk", "one", "args", "values", "unnest", "postgres"), (4, 4, 4, 2, 2, 2), k=40):
             count = {"bulk": chance.choice((5, 40, 300)), "one": 1, "args": 1}.get(form, 3)
             hostility = chance.choice((0, 0.02, 0.2))
             rows = [[first + number, _make_value(chance, shape, hostility)] for number in range(count)]
@@ -191,6 +193,45 @@ def test_generated_columns_have_the_values_of_the_general_path(node: Node, expre
         twins.ask("REFRESH TABLE t")
         assert len(twins.ask("SELECT id, g::BIGINT FROM t ORDER BY id")["rows"]) >= 20 * len(edges)
         twins.ask("DROP TABLE t")
+
+
+@pytest.mark.parametrize("count", [3, 40])
+def test_unnested_arrays_are_cast_as_by_the_engine(node: Node, count: int) -> None:
+    types = "TIMESTAMP WITH TIME ZONE", "SMALLINT", "BIGINT", "REAL", "DOUBLE PRECISION", "VARCHAR(3)", "NUMERIC(6, 2)"
+    values = 7, 2.5, -3.5, 2**15, 2**53 + 1, 1e39, 1_772_323_200_000, True, "7", "abcd", "2020-01-01T10:00:00+02:00"
+    with contextlib.ExitStack() as stack:
+        twins = _Twins(node, stack, f"unnested{count}")
+        columns = ", ".join(f"c{number} {name}" for number, name in enumerate(types))
+        assert "error" not in twins.ask(f"CREATE TABLE t (id INTEGER, {columns}) CLUSTERED INTO 1 SHARDS")
+        for number, (column, value) in enumerate(itertools.product(range(len(types)), values)):
+            arrays = [[number] * count, [value] * (count - 1)]
+            twins.ask(f"INSERT INTO t (id, c{column}) SELECT * FROM unnest(?, ?)", args=arrays)
+        twins.ask("REFRESH TABLE t")
+        assert len(twins.ask("SELECT DISTINCT * FROM t ORDER BY 1, 2, 3, 4, 5, 6, 7, 8")["rows"]) > 60
+        twins.ask("DROP TABLE t")
+
+
+def test_concurrent_requests_with_repeated_objects_each_get_their_own_results(node: Node) -> None:
+    node.sql("CREATE TABLE together (n INTEGER CHECK (n % 97 <> 0), o OBJECT AS (s TEXT)) CLUSTERED INTO 2 SHARDS")
+    insert = "INSERT INTO together (n, o) VALUES (?, ?)"
+    rows = [[n, {"s": "s" * 200, f"k{n // 1_000}": n % 5} if n % 11 else None] for n in range(3_000)]
+
+    def send(first: int) -> None:
+        if first % 400 == 0:
+            with pytest.raises(SqlError, match="Cannot cast"):
+                node.sql(insert, bulk_args=[*rows[first : first + 50], [2**40, {}]])
+        results = node.sql(insert, bulk_args=rows[first : first + 50])["results"]
+        assert [one["rowcount"] for one in results] == [1 if n % 97 else -2 for n in range(first, first + 50)]
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(send, range(0, len(rows), 50)))
+    changes = [[{"s": "t" * 200}, n] for n in range(1, 51)]
+    node.sql("REFRESH TABLE together")
+    assert node.sql("SELECT n, o FROM together ORDER BY n")["rows"] == [row for row in rows if row[0] % 97]
+    node.sql("CREATE TABLE changed (n INTEGER PRIMARY KEY, o OBJECT) CLUSTERED INTO 1 SHARDS")
+    node.sql("INSERT INTO changed (n, o) VALUES (?, ?)", bulk_args=rows[1:51])
+    node.sql("UPDATE changed SET o = ? WHERE n = ?", bulk_args=changes)
+    assert node.sql("SELECT o, n FROM changed WHERE n = 50")["rows"] == changes[-1:]
 
 
 def test_batches_without_a_key_reach_every_shard_and_are_found_by_their_ids(node: Node) -> None:

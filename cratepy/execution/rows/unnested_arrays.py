@@ -7,6 +7,7 @@ has to be reported, the engine runs it instead.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 import pyarrow as pa
@@ -31,15 +32,15 @@ BATCH_ROWS: Final = 8_192
 class UnnestedArrays:
     """A relation that only unnests constant arrays.
 
-    ``columns`` has each output column's array expression and element type.
+    ``columns`` has each output column's array expression and type, and the cast that its elements still need, if any.
     """
 
     relation: Relation
-    columns: tuple[tuple[Expression, DataType], ...]
+    columns: tuple[tuple[Expression, DataType, Cast | None], ...]
 
     def lengths(self, context: StatementContext) -> list[int]:
         """Return the length of each column's array."""
-        return [_length(argument, context) for argument, _ in self.columns]
+        return [_length(argument, context) for argument, _, _ in self.columns]
 
     def batches(self, context: StatementContext) -> list[pa.RecordBatch] | None:
         """Return the rows as batches, at a few tens of nanoseconds per value.
@@ -52,29 +53,37 @@ class UnnestedArrays:
         batch = pa.RecordBatch.from_arrays(arrays, schema=arrow_schema(output_columns(self.relation)))
         return [batch.slice(first, BATCH_ROWS) for first in range(0, batch.num_rows, BATCH_ROWS)]
 
-    def arrays(self, context: StatementContext, *, at_rest: bool) -> list[pa.Array] | None:
+    def arrays(
+        self, context: StatementContext, *, at_rest: bool, cast: Callable[[int, list[Any], Cast], Any] | None = None
+    ) -> list[Any] | None:
         """Return the columns as Arrow arrays, padded with NULLs to the same length.
 
-        Return None on an error, as :meth:`batches` does.
+        A column that needs a cast is what ``cast`` returns for its index and elements. Return None if that is None, and
+        on an error, as :meth:`batches` does.
         """
         rows = max(self.lengths(context))
+        arrays = []
         try:
-            lists = [_elements(argument, context) for argument, _ in self.columns]
-            return [
-                encode_values(
-                    values if len(values) == rows else values + [None] * (rows - len(values)),
-                    data_type,
-                    at_rest=at_rest,
-                )
-                for values, (_, data_type) in zip(lists, self.columns, strict=True)
-            ]
+            for index, (argument, data_type, needed) in enumerate(self.columns):
+                values = _elements(argument, context)
+                values = values if len(values) == rows else values + [None] * (rows - len(values))
+                if needed is None:
+                    arrays.append(encode_values(values, data_type, at_rest=at_rest))
+                elif cast is None or (array := cast(index, values, needed)) is None:
+                    return None
+                else:
+                    arrays.append(array)
         except (CrateError, ValueError, TypeError):
             return None
+        return arrays
 
 
-def as_unnested_arrays(relation: Relation, context: StatementContext) -> UnnestedArrays | None:
-    """Return the relation as UnnestedArrays if it only outputs the unchanged elements of constant
-    arrays, or else None.
+def as_unnested_arrays(
+    relation: Relation, context: StatementContext, *, allows_casts: bool = False
+) -> UnnestedArrays | None:
+    """Return the relation as UnnestedArrays if it only outputs the elements of constant arrays, or else None.
+
+    The elements must be unchanged, except for implicit casts with ``allows_casts``.
     """
     items: tuple[Item, ...] | None = None
     source = relation
@@ -88,12 +97,14 @@ def as_unnested_arrays(relation: Relation, context: StatementContext) -> Unneste
     columns = []
     unused = set(arguments)
     for item in items:
-        column = item.expression
+        column, needed = item.expression, None
         if isinstance(column, Cast) and _is_lossless_widening(column.type, column.argument.type):
             column = column.argument
+        elif isinstance(column, Cast) and allows_casts and column.is_implicit and not column.is_try:
+            column, needed = column.argument, column
         if not isinstance(column, Column):
             return None
-        columns.append((arguments[column.id], item.expression.type))
+        columns.append((arguments[column.id], item.expression.type, needed))
         unused.discard(column.id)
     if unused:
         return None  # an unselected array still affects the row count, and may raise

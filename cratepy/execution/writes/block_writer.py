@@ -27,8 +27,8 @@ from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.routing.router import StartedWrite, WriteReport, WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.coercion import coerce_column
-from cratepy.execution.writes.rows.id_pools import IdPools
-from cratepy.execution.writes.rows.identity import assign_partition_shards
+from cratepy.execution.writes.rows.id_pools import IdPools, RowTurns
+from cratepy.execution.writes.rows.identity import TakeIds, assign_partition_shards
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import WriteProgram
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
@@ -93,8 +93,9 @@ class BlockWriter:
         self._growth = growth
         self._conflicts = conflicts
         self._sequences = sequences
-        self.ids = IdGenerator(clock)
-        self._id_pools = IdPools(self.ids)
+        self._ids = IdGenerator(clock)
+        self._id_pools = IdPools(self._ids)
+        self._row_turns = RowTurns(self._ids)
         self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
 
     # --- building ----------------------------------------------------------------------------------------------------
@@ -239,14 +240,21 @@ class BlockWriter:
         if not grown:
             add_sequence_values(block, dict(program.numbered), numbers)
             self._choose_ids(block, context)
-            program.complete(block, self._engine, context, self.ids.take)
+            program.complete(block, self._engine, context, self._ids.take)
         return grown
 
     def _choose_ids(self, block: RowBlock, context: StatementContext) -> None:
         """Give the rows ids that keep them on one shard, if they are routed by generated ids and that pays."""
-        layout = block.layout
-        if not layout.key and layout.routing is None and is_open(AccessPath.ID_POOLS, context.settings):
-            block.ids, block.routing_hashes = self._id_pools.take(block.count, layout.definition) or ((), None)
+        if _uses_id_pools(block.layout, context):
+            block.ids, block.routing_hashes = self._id_pools.take(block.count, block.layout.definition) or ((), None)
+
+    def row_ids(self, layout: TableLayout, context: StatementContext) -> TakeIds:
+        """Return the source of the generated id of a single row, which keeps consecutive rows on one
+        shard if it can.
+        """
+        if _uses_id_pools(layout, context):
+            return lambda _count: [self._row_turns.take(layout.definition, layout.shard_of)]
+        return self._ids.take
 
     def _fill_and_start_write(
         self, fill: Callable[[], dict[str, DataType]], program: WriteProgram, block: RowBlock, *, only_if_new: bool
@@ -392,6 +400,11 @@ class BlockWriter:
             for piece in changed.pieces
         )
         return [duplicates[position] for position in sorted(changed.missing)]
+
+
+def _uses_id_pools(layout: TableLayout, context: StatementContext) -> bool:
+    """Return True if the table's rows are routed by generated ids, and the statement may choose those."""
+    return not layout.key and layout.routing is None and is_open(AccessPath.ID_POOLS, context.settings)
 
 
 def _make_row_writes(

@@ -11,6 +11,7 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
+from msgspec.structs import replace
 
 from cratepy.errors import CrateError, SQLParseError
 from cratepy.execution.column_values import (
@@ -24,12 +25,14 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.rows.inferred_types import raw_targets, raw_values
 from cratepy.execution.writes.rows.known_objects import KnownObjects, holds_objects
 from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.execution.writes.rows.row_block import TargetValues
 from cratepy.execution.writes.rows.row_expressions import evaluate, parameter_column_id, with_columns_for_parameters
 from cratepy.functions.exact_values import raw_value
 from cratepy.functions.volatility import is_volatile
+from cratepy.model.catalog.guessed_types import takes_raw_values
 from cratepy.model.plan.expressions import Cast, Expression, Literal, Parameter
-from cratepy.model.plan.parameter_columns import ParameterColumn, columns_of_rows, values_of_column
+from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn, columns_of_rows, values_of_column
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import subexpressions
@@ -46,6 +49,7 @@ def bulk_columns(
     engine: Engine,
     context: StatementContext,
     refused: dict[int, CrateError],
+    objects: ObjectCache,
 ) -> tuple[list[TargetValues], dict[int, CrateError]]:
     """Return the target columns of a bulk INSERT for all parameter rows, and the errors of rows with unconvertible
     values.
@@ -67,6 +71,10 @@ def bulk_columns(
         if name in raw:
             return bulk.raw_column(expression)
         if name in known and (parameter := known[name].parameter_of(expression)) is not None:
+            texts = given[parameter.index]
+            if isinstance(texts, ObjectTexts) and width == 1 and known[name].column.type.kind == TypeKind.OBJECT:
+                if (encoded := objects.encode(texts, known[name])) is not None:
+                    return encoded
             return bulk.object_column(expression, parameter, known[name])
         return bulk.column(expression, layout.column(name).type)
 
@@ -118,6 +126,27 @@ def bulk_values(
             values = column_of_raw_values(values, expression.type, bulk.errors)
         arrays.append(values)
     return arrays, bulk.errors
+
+
+def cast_elements(
+    values: list[Any], cast: Cast, name: str, layout: TableLayout, engine: Engine, context: StatementContext
+) -> TargetValues | None:
+    """Apply the cast for the target ``name`` to the elements of an unnested array, as if they were bulk parameters.
+
+    Return None if a value cannot be cast, or if the values may decide the column's type.
+    """
+    column = layout.find(name)
+    if column is None or takes_raw_values(column):
+        return None
+    parameter, errors = Parameter(0, cast.argument.type), dict[int, CrateError]()
+    expression = replace(cast, argument=parameter)
+    bulk = _BulkEvaluator([values], len(values), engine, context, errors, errors)
+    known = layout.known_objects.get(name) if is_open(AccessPath.KNOWN_OBJECTS, context.settings) else None
+    if known is not None and known.parameter_of(expression) is not None:
+        found: TargetValues = bulk.object_column(expression, parameter, known)
+    else:
+        found = bulk.column(expression, cast.type)
+    return None if errors else found
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,7 +260,7 @@ def _is_number_or_timestamp(data_type: DataType) -> bool:
 def _check_parameters(expressions: Sequence[Expression], given: int) -> None:
     """Raise SQLParseError if an expression refers to a parameter beyond the ``given`` number of values."""
     for expression in expressions:
-        for part in subexpressions(expression):
+        for part in (expression,) if type(expression) is Parameter else subexpressions(expression):
             if isinstance(part, Parameter) and part.index >= given:
                 raise SQLParseError(
                     f"The query contains a parameter placeholder ${part.index + 1}, "

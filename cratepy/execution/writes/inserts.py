@@ -30,19 +30,24 @@ from cratepy.execution.writes.block_writer import (
     ReadColumns,
     first_error,
 )
-from cratepy.execution.writes.bulk_rows import bulk_columns
+from cratepy.execution.writes.bulk_rows import bulk_columns, cast_elements
+from cratepy.execution.writes.combining import FinishBulk, InsertCombiner, can_combine, is_small_request
 from cratepy.execution.writes.in_order import skip_rows_after_failure
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.routing.pending import PendingWrite, try_single_row_write
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.rows.column_changes import restart_if_widened
 from cratepy.execution.writes.rows.inferred_types import raw_targets, target_values
+from cratepy.execution.writes.rows.known_objects import KnownObjects
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
+from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.execution.writes.rows.program import RowProgramCache, compile_row_insert, insert_program
 from cratepy.execution.writes.rows.row_block import TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.single_changes import SingleRowChanges
+from cratepy.model.plan.expressions import Cast, Expression, Literal
+from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, is_open
 
@@ -74,6 +79,9 @@ class InsertExecutor:
         self._reader = reader
         self._singles = RowProgramCache(compile_row_insert)
         self._changes = changes
+        self._objects = ObjectCache()
+        self._combinable = RowProgramCache(can_combine)
+        self._combiner = InsertCombiner()
 
     async def insert(self, plan: InsertPlan, context: StatementContext) -> Result:
         """Execute an INSERT, and return the number of rows written or the rows of RETURNING."""
@@ -93,7 +101,7 @@ class InsertExecutor:
             return None
         layout = self._layout(plan)
         insert = self._singles.of(plan, layout)
-        row = None if insert is None else insert.build_row(context, self._blocks.ids.take)
+        row = None if insert is None else insert.build_row(context, self._blocks.row_ids(layout, context))
         if insert is None or row is None:
             return None
         if insert.change is not None:
@@ -194,7 +202,7 @@ class InsertExecutor:
         async def write_elements(arrays: UnnestedArrays) -> bool:
             await gate.acquire()
             try:
-                await write(partial(_read_unnested_columns, arrays, context), max(arrays.lengths(context)), 0)
+                await write(partial(self._read_unnested, plan, arrays, context), max(arrays.lengths(context)), 0)
             except _NeedsQuery:
                 return False
             return True
@@ -210,6 +218,23 @@ class InsertExecutor:
             return Result(rowcount=written)
         layout = self._layout(plan)
         return await compute_inline_or_in_thread(context, self._returning, plan, pieces, layout, context)
+
+    def _read_unnested(
+        self, plan: InsertPlan, arrays: UnnestedArrays, context: StatementContext, _refused: dict[int, CrateError]
+    ) -> Sequence[TargetValues]:
+        """Return the elements of unnested arrays as target columns, or raise `_NeedsQuery`.
+
+        Runs on the thread that completes the rows.
+        """
+        layout = self._layout(plan)
+
+        def cast(index: int, values: list[Any], expression: Cast) -> TargetValues | None:
+            return cast_elements(values, expression, plan.targets[index], layout, self._engine, context)
+
+        columns = arrays.arrays(context, at_rest=True, cast=cast)
+        if columns is None:
+            raise _NeedsQuery
+        return columns
 
     # --- bulk --------------------------------------------------------------------------------------------------------
 
@@ -231,7 +256,7 @@ class InsertExecutor:
             return []
         if plan.query is not None:
             return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
-        definition = definition_of(self._cluster, plan.table_uuid, plan.table)
+        layout = self._layout(plan)
         if len(parameter_rows) == 1:
             single = context.with_parameters(parameter_rows[0])
             try:
@@ -240,11 +265,26 @@ class InsertExecutor:
                 return [BulkItem(0, error)]
             if written is not None:
                 return [BulkItem(written)]
+        build = partial(self._build_bulk, plan, context, stops_at_error)
+        is_small = isinstance(parameter_rows, ParameterColumns) and is_small_request(parameter_rows, context)
+        if is_small and not stops_at_error and self._combinable.of(plan, layout):
+            assert isinstance(parameter_rows, ParameterColumns)
+            return await self._combiner.insert(plan, context, parameter_rows, build)
+        finish = await build(parameter_rows)
+        return await finish()
+
+    async def _build_bulk(
+        self, plan: InsertPlan, context: StatementContext, stops_at_error: bool, parameter_rows: Sequence[Sequence[Any]]
+    ) -> FinishBulk:
+        """Build the rows of a bulk INSERT … VALUES, and return the function that finishes the write.
+
+        Nothing was written if this raises CrateError. The rows may already be in the translogs when it returns.
+        """
         width = len(plan.columns_data[0]) if plan.columns_data is not None else len(plan.rows or ())
         count = width * len(parameter_rows)
         program = insert_program(plan)
         read = partial(self._read_bulk, plan, context, parameter_rows, stops_at_error)
-        refuses_duplicates = plan.conflict is None and bool(definition.primary_key)
+        refuses_duplicates = plan.conflict is None and bool(self._layout(plan).key)
         # A completed row can fail only on a duplicate key, so keys are checked before any row is written.
         block, started = await self._blocks.build_and_start_write(
             program, read, count, context, is_raw=True, only_if_new=stops_at_error and refuses_duplicates
@@ -256,11 +296,15 @@ class InsertExecutor:
         for row in () if stops_at_error else sorted(block.errors):
             if block.errors[row].message == "A primary key value must not be NULL":
                 raise block.errors[row]
-        outcome = await self._blocks.write(program, block, context, started=started)
-        if not outcome.errors and not outcome.skipped:
-            # Repeat one object, which `run_length_encode` exploits.
-            return [BulkItem(width)] * len(parameter_rows)
-        return [_to_bulk_item(outcome, range(start, start + width)) for start in range(0, count, width)]
+
+        async def finish() -> list[BulkItem]:
+            outcome = await self._blocks.write(program, block, context, started=started)
+            if not outcome.errors and not outcome.skipped:
+                # Repeat one object, which `run_length_encode` exploits.
+                return [BulkItem(width)] * len(parameter_rows)
+            return [_to_bulk_item(outcome, range(start, start + width)) for start in range(0, count, width)]
+
+        return finish
 
     def _read_bulk(
         self,
@@ -275,7 +319,7 @@ class InsertExecutor:
         An unconvertible value raises an error or, with ``keeps_errors``, is added to ``refused`` for its row.
         """
         layout = self._layout(plan)
-        columns, errors = bulk_columns(plan, layout, parameter_rows, self._engine, context, refused)
+        columns, errors = bulk_columns(plan, layout, parameter_rows, self._engine, context, refused, self._objects)
         if errors and not keeps_errors:
             raise first_error(errors)
         refused.update(errors)
@@ -290,21 +334,10 @@ class _NeedsQuery(Exception):
 
 def _single_batch_unnest(query: QueryPlan, context: StatementContext) -> UnnestedArrays | None:
     """Return the arrays of a query that only unnests arrays into exactly one batch of rows, or else None."""
-    arrays = None if len(query.phases) != 1 or query.subplans else as_unnested_arrays(query.phases[0].relation, context)
+    if len(query.phases) != 1 or query.subplans:
+        return None
+    arrays = as_unnested_arrays(query.phases[0].relation, context, allows_casts=True)
     return arrays if arrays is not None and 0 < max(arrays.lengths(context)) <= BATCH_ROWS else None
-
-
-def _read_unnested_columns(
-    arrays: UnnestedArrays, context: StatementContext, _refused: dict[int, CrateError]
-) -> Sequence[TargetValues]:
-    """Return the elements of unnested arrays as target columns, or raise `_NeedsQuery`.
-
-    Runs on the thread that completes the rows.
-    """
-    columns = arrays.arrays(context, at_rest=True)
-    if columns is None:
-        raise _NeedsQuery
-    return columns
 
 
 def _read_given_columns(columns: Sequence[TargetValues], _refused: dict[int, CrateError]) -> Sequence[TargetValues]:
@@ -334,8 +367,22 @@ def _evaluate_values_list(
     width = len(plan.targets)
     expressions = [expression for row in plan.rows for expression in row]
     raw = raw_targets(plan, layout)
+    for index, name in enumerate(plan.targets if is_open(AccessPath.KNOWN_OBJECTS, context.settings) else ()):
+        if name not in raw and (known := layout.known_objects.get(name)) is not None:
+            expressions[index::width] = [_skip_object_cast(one, known, context) for one in expressions[index::width]]
     values = target_values(expressions, [name in raw for name in plan.targets] * len(plan.rows), context)
     return [values[i::width] for i in range(width)], len(plan.rows)
+
+
+def _skip_object_cast(expression: Expression, known: KnownObjects, context: StatementContext) -> Expression:
+    """Replace the cast of an object parameter by the value to store, if ``known`` recognizes the object."""
+    parameter = known.parameter_of(expression)
+    if parameter is None or parameter is expression:
+        return expression
+    try:
+        return Literal(known.convert(context.parameters[parameter.index]), expression.type)
+    except ValueError:
+        return expression
 
 
 def _error_with_row_count(error: CrateError, *, written: int, count: int | None) -> CrateError:

@@ -6,7 +6,7 @@ path consumes them; without this shared type, each would transpose a thousand ro
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeAlias, overload
 
 import numpy as np
@@ -16,14 +16,45 @@ import pyarrow as pa
 ParameterColumn: TypeAlias = Sequence[Any] | np.ndarray | pa.StringArray
 
 
+class ObjectTexts(Sequence[Any]):
+    """A parameter column of objects and NULLs that are kept as the client's JSON texts, and decoded on first use."""
+
+    __slots__ = ("_values", "decode", "distinct", "texts")
+
+    def __init__(self, texts: list[bytes], decode: Callable[[Sequence[bytes]], list[Any]]) -> None:
+        self.texts = texts
+        self.distinct = dict.fromkeys(texts).keys()
+        #: Decodes some of the texts. Raises CrateError.
+        self.decode = decode
+        self._values: list[Any] | None = None
+
+    def __len__(self) -> int:
+        return len(self.texts)
+
+    def __getitem__(self, index: int | slice) -> Any:
+        return self.values[index]
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self.values)
+
+    @property
+    def values(self) -> list[Any]:
+        """Return the decoded values. The result is cached."""
+        if self._values is None:
+            self._values = self.decode(self.texts)
+        return self._values
+
+
 class ParameterColumns(Sequence[tuple[Any, ...]]):
     """An immutable sequence of ``count`` parameter rows that is stored by column. Row tuples are built on first use."""
 
-    __slots__ = ("_count", "_rows", "columns")
+    __slots__ = ("_count", "_rows", "columns", "source_bytes")
 
-    def __init__(self, columns: Sequence[ParameterColumn], count: int) -> None:
+    def __init__(self, columns: Sequence[ParameterColumn], count: int, *, source_bytes: int = 0) -> None:
         assert all(len(column) == count for column in columns)
         self.columns = columns
+        #: The size of the request that the rows came in, or 0 if it is not known.
+        self.source_bytes = source_bytes
         self._count = count
         self._rows: list[tuple[Any, ...]] | None = None
 
@@ -74,6 +105,20 @@ def concat_column_chunks(chunks: Sequence[ParameterColumn]) -> ParameterColumn:
             [part if isinstance(part, pa.Array) else pa.array(part, pa.string()) for part in chunks]
         )
     return [value for part in chunks for value in values_of_column(part)]
+
+
+def concat_parameters(requests: Sequence[ParameterColumns]) -> ParameterColumns:
+    """Concatenate the rows of several requests. Unlike `concat_column_chunks`, this changes the type of no value."""
+    columns: list[ParameterColumn] = []
+    for parts in zip(*(request.columns for request in requests), strict=True):
+        first: Any = parts[0]
+        if all(isinstance(part, np.ndarray) and part.dtype == first.dtype for part in parts):
+            columns.append(np.concatenate(parts))
+        elif all(isinstance(part, ObjectTexts) for part in parts):
+            columns.append(ObjectTexts([text for part in parts for text in part.texts], first.decode))
+        else:
+            columns.append([value for part in parts for value in values_of_column(part)])
+    return ParameterColumns(columns, sum(map(len, requests)))
 
 
 def values_of_column(column: ParameterColumn) -> Sequence[Any]:

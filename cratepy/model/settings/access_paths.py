@@ -93,6 +93,8 @@ class AccessPath(StrEnum):
     DIRECT_KERNELS = "direct_kernels"
     #: Generated ids keep a batch on one shard, and are not looked up. If closed: its rows are spread over all shards.
     ID_POOLS = "id_pools"
+    #: Small bulk inserts that arrive together are written as one batch. If closed: each on its own.
+    COMBINED_INSERTS = "combined_inserts"
     #: A long VALUES list of literals is read without a syntax tree.
     LITERAL_ROWS = "literal_rows"
 

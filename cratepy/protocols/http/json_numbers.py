@@ -28,13 +28,18 @@ def loads(data: bytes) -> Any:
     A fraction that a float would change becomes a Decimal, except inside nested objects, where it is rounded to a
     float.
     """
-    if _LONG_RUN not in data.translate(_DIGITS_ALIKE) or not any(map(_may_lose_digits, _LONG_NUMBER.findall(data))):
+    if not has_long_numbers(data):
         return orjson.loads(data)
     try:
         return _floats_in_objects(_EXACT.decode(data), depth=0)
     except (msgspec.DecodeError, UnicodeDecodeError):
         # Invalid JSON, or a number with thousands of digits. Let orjson raise, because clients know its messages.
         return orjson.loads(data)
+
+
+def has_long_numbers(data: bytes) -> bool:
+    """Return True if the JSON text may have a number that orjson would round."""
+    return _LONG_RUN in data.translate(_DIGITS_ALIKE) and any(map(_may_lose_digits, _LONG_NUMBER.findall(data)))
 
 
 def _may_lose_digits(digits: bytes) -> bool:

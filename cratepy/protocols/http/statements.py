@@ -17,6 +17,7 @@ from cratepy import limits
 from cratepy.errors import RequestError, SQLParseError
 from cratepy.functions.exact_values import has_large_integer
 from cratepy.protocols.http import json_numbers
+from cratepy.protocols.http.bulk_objects import parse_with_object_texts
 from cratepy.records import dataclass
 from cratepy.types.cast_rules import common_type
 from cratepy.types.data_types import (
@@ -45,11 +46,14 @@ _LONG: Final = bounded_numeric(_LONG_DIGITS, 0)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SqlRequest:
-    """A statement and its arguments from ``POST /_sql``. ``bulk_rows`` is None unless it is a bulk request."""
+    """A statement and its arguments from ``POST /_sql``. ``bulk_rows`` is None unless it is a bulk request.
+
+    In the rows of a large request, all values of a column may be ``msgspec.Raw`` texts for `decode_texts`.
+    """
 
     text: str
     arguments: tuple[Any, ...]
-    bulk_rows: list[list[Any]] | None
+    bulk_rows: Sequence[Sequence[Any]] | None
 
 
 def parse_body(body: bytes) -> SqlRequest:
@@ -57,16 +61,9 @@ def parse_body(body: bytes) -> SqlRequest:
     if not body.strip():
         raise SQLParseError("Missing request body")
     reserve_for_parsing("the body of the request", body, b",[{")
-    try:
-        parsed = json_numbers.loads(body.removeprefix(b"\xef\xbb\xbf"))
-    except orjson.JSONDecodeError as error:
-        # Add the parser's reason if the JSON looks correct. Otherwise CrateDB's message is enough.
-        include_reason = any(word in error.msg for word in _HIDDEN_REASONS)
-        raise SQLParseError(
-            f"{_parse_error_message(body)} ({error})" if include_reason else _parse_error_message(body)
-        ) from error
-    except RecursionError:
-        raise nested_too_deeply("the body of a request") from None
+    if len(body) >= limits.HTTP_OBJECT_TEXTS_BYTES_MIN and (found := parse_with_object_texts(body)) is not None:
+        return SqlRequest(text=found[0], arguments=(), bulk_rows=found[1])
+    parsed = _parse_json(body)
     if not isinstance(parsed, dict) or "stmt" not in parsed:
         raise RequestError("Field [stmt] is missing")
     if not parsed.keys() <= _KEYS:
@@ -93,6 +90,30 @@ def parse_body(body: bytes) -> SqlRequest:
             )
     is_bulk = bool(bulk) or ("bulk_args" in parsed and "args" not in parsed)
     return SqlRequest(text=text, arguments=tuple(arguments), bulk_rows=bulk if is_bulk else None)
+
+
+def decode_texts(texts: Sequence[bytes], *, body: bytes) -> list[Any]:
+    """Decode JSON texts that `parse_body` has left undecoded in ``body``. Raise the body's error if one is invalid."""
+    try:
+        values: list[Any] = orjson.loads(b"[%b]" % b",".join(texts))
+    except orjson.JSONDecodeError:
+        _parse_json(body)  # Skipping a text does not notice a number that is too large for a double.
+        raise SQLParseError(_parse_error_message(body)) from None
+    return values
+
+
+def _parse_json(body: bytes) -> Any:
+    """Decode a whole body. Raise SQLParseError if it is not valid JSON."""
+    try:
+        return json_numbers.loads(body.removeprefix(b"\xef\xbb\xbf"))
+    except orjson.JSONDecodeError as error:
+        # Add the parser's reason if the JSON looks correct. Otherwise CrateDB's message is enough.
+        include_reason = any(word in error.msg for word in _HIDDEN_REASONS)
+        raise SQLParseError(
+            f"{_parse_error_message(body)} ({error})" if include_reason else _parse_error_message(body)
+        ) from error
+    except RecursionError:
+        raise nested_too_deeply("the body of a request") from None
 
 
 def _parse_error_message(body: bytes) -> str:

@@ -10,14 +10,17 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
+import msgspec
 import numpy as np
 
+from cratepy import limits
 from cratepy.errors import ConversionError, SQLParseError
-from cratepy.model.plan.parameter_columns import ParameterColumn, ParameterColumns, values_of_column
-from cratepy.model.plan.plans import CompiledStatement
-from cratepy.protocols.http.statements import column_type, value_type
+from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn, ParameterColumns, values_of_column
+from cratepy.model.plan.plans import CompiledStatement, InsertPlan
+from cratepy.protocols.http.statements import column_type, decode_texts, value_type
 from cratepy.protocols.postgres.parameters import parameter_decoder
 from cratepy.server.session.session import check_parameter_count
 from cratepy.types.canonical_strings import document_text
@@ -28,6 +31,7 @@ from cratepy.types.data_types import (
     DOUBLE,
     INTEGER,
     JSON_TEXT_KINDS,
+    OBJECT,
     UNDEFINED,
     DataType,
     TypeKind,
@@ -40,6 +44,7 @@ _KINDS_OF_LISTS: Final = frozenset({TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR, T
 _KINDS_OF_OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
 #: Shorter bulk columns stay tuples, because making an array takes microseconds.
 _ARRAY_ROWS_MIN: Final = 4
+_OBJECT_START, _NULL_START = b"{n"
 
 
 def argument_types(arguments: Sequence[Any]) -> tuple[DataType | None, ...]:
@@ -84,21 +89,35 @@ def _needs_conversion(value: Any, suggestion: DataType | None) -> bool:
 class BulkArguments:
     """The rows of ``bulk_args``, stored as columns with their suggested types.
 
-    Raises SQLParseError if the rows differ in length.
+    ``body`` is the request that they come from. Raises SQLParseError if the rows differ in length.
     """
 
-    def __init__(self, rows: Sequence[Sequence[Any]]) -> None:
+    def __init__(self, rows: Sequence[Sequence[Any]], body: bytes = b"") -> None:
         if len(set(map(len, rows))) > 1:
             raise SQLParseError("mixed number of arguments inside bulk arguments")
-        self._count = len(rows)
+        self._count, self._body_bytes = len(rows), len(body)
         build = _build_column if len(rows) >= _ARRAY_ROWS_MIN else _build_generic_column
-        read = [build(values) for values in zip(*rows, strict=True)]
+        read = [
+            _build_object_column(values, body) if type(values[0]) is msgspec.Raw else build(values)
+            for values in zip(*rows, strict=True)
+        ]
         self._columns = [values for values, _ in read]
         self.types: tuple[DataType | None, ...] = tuple(data_type for _, data_type in read)
 
     @property
     def value_count(self) -> int:
         return self._count * len(self._columns)
+
+    def needs_decoding(self, compiled: CompiledStatement) -> bool:
+        """Return True if `decode_objects` must be called first, since the statement reads objects on the event loop."""
+        is_read_on_thread = isinstance(compiled.plan, InsertPlan) and compiled.plan.query is None
+        if is_read_on_thread and self._count > limits.WRITE_INLINE_ROWS:
+            return False
+        return any(type(column) is ObjectTexts for column in self._columns)
+
+    def decode_objects(self) -> None:
+        """Decode the objects that are still JSON texts. Raises SQLParseError."""
+        self._columns = [column.values if isinstance(column, ObjectTexts) else column for column in self._columns]
 
     def matches_types(self, inferred: Sequence[DataType]) -> bool:
         """Return True if the values already have the inferred types, so that :meth:`convert` has nothing to do."""
@@ -113,7 +132,7 @@ class BulkArguments:
                 columns.append(column)
             else:
                 columns.append([coerce(value, data_type) for value in values_of_column(column)])
-        return ParameterColumns(columns, self._count)
+        return ParameterColumns(columns, self._count, source_bytes=self._body_bytes)
 
 
 def _build_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | None]:
@@ -138,12 +157,23 @@ def _build_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | No
     return _build_generic_column(values)
 
 
+def _build_object_column(raw: Sequence[msgspec.Raw], body: bytes) -> tuple[ParameterColumn, DataType | None]:
+    """Return a bulk column of undecoded values and its SQL type.
+
+    It stays undecoded if it has only objects and NULLs.
+    """
+    column = ObjectTexts(list(map(bytes, raw)), partial(decode_texts, body=body))
+    if {text[0] for text in column.distinct} - {_NULL_START} == {_OBJECT_START}:
+        return column, OBJECT
+    return _build_column(column.values)
+
+
 def _build_generic_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | None]:
     """Return a bulk column as Python values, and the SQL type that they suggest or None if there is none.
 
     The values are converted only if that type is numeric (decimal).
     """
-    suggested = column_type(values)
+    suggested = value_type(values[0]) if len(values) == 1 else column_type(values)
     if suggested is not None and suggested.kind == TypeKind.NUMERIC:
         return [coerce(value, suggested) for value in values], suggested
     return values, suggested

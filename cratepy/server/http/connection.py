@@ -352,7 +352,7 @@ def state_header(services: SessionServices) -> str:
 def _parse_request(body: bytes) -> tuple[SqlRequest, BulkArguments | None]:
     """Parse a request body. Return the request and, for a bulk request, its arguments as columns. Raises CrateError."""
     request = parse_body(body)
-    return request, BulkArguments(request.bulk_rows) if request.bulk_rows else None
+    return request, BulkArguments(request.bulk_rows, body) if request.bulk_rows else None
 
 
 async def _decompress_body(request: Request, bytes_max: int) -> bytes:
@@ -427,6 +427,8 @@ class _SqlReply:
             raise UnsupportedFeature("Bulk operations for statements that return result sets is not supported")
         if not isinstance(compiled.plan, BULK_PLANS):
             raise UnsupportedFeature(f"Bulk operation not supported for {type(compiled.plan).__name__}")
+        if arguments.needs_decoding(compiled):
+            await trio.to_thread.run_sync(arguments.decode_objects)
         inferred = get_target_types(compiled, arguments.types)
         if arguments.value_count <= limits.BULK_INLINE_VALUES or arguments.matches_types(inferred):
             values = arguments.convert(inferred)

@@ -5,8 +5,10 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Any
 
+import msgspec
 import pytest
 
+from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, SQLParseError
 from cratepy.protocols.http.statements import column_type, has_query_flag, parse_body, value_type
 from cratepy.server.http.arguments import BulkArguments, coerce, convert_arguments
@@ -116,3 +118,37 @@ def test_mismatched_arguments_raise_descriptive_errors() -> None:
     with pytest.raises(SQLParseError, match=r"placeholder \$2, but there are only 1 parameter values"):
         convert_arguments((1,), (INTEGER,), (INTEGER, INTEGER))
     assert convert_arguments((1, 2), (INTEGER, INTEGER), (INTEGER,)) == (1,)
+
+
+def _read_bulk(body: bytes) -> Any:
+    """Return the statement, types and values of a bulk request, or its error."""
+    try:
+        request = parse_body(body)
+        arguments = BulkArguments(request.bulk_rows or (), body)
+        return request.text, arguments.types, repr(arguments.convert([UNDEFINED] * len(arguments.types)).rows)
+    except CrateError as error:
+        return type(error), error.message
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        b"null", b"{}", b' { "a" : [1 , {"b":-0}] , "a":1.50 }', b"[{}]", b'"{}"', b"7", b"-0", b"-0.0", b"1E2",
+        b"1e999", b'{"a":1e999}', b'{"a":1e-999}', b"9223372036854775808", b'{"a":18446744073709551616}', b"01", b"NaN",
+        b"0.123456789012345678901", rb'{"a":"\ud800"}', rb'"\udc00"', rb'{"\ud83d\ude00":"\u0000"}', rb'{"a":"\x"}',
+        b'{"a":"\xff"}', b'"\xed\xa0\x80"', '{"ü":"€"}'.encode(), b'{"a":"\n"}', b'{"a":1,}', b'{"a":1.}', b"1,2",
+        b"[" * 2_000 + b"]" * 2_000, b'{"a":' * 2_000 + b"1" + b"}" * 2_000,
+    ],
+    ids=lambda value: repr(value[:30]),
+)  # fmt: skip
+@pytest.mark.parametrize("row", [b"[1,%b]", b"[%b,{}]", b'[1,{}]],"args":[%b', b'[1,{}]],"other":[%b', b"%b"])
+def test_leaving_objects_undecoded_changes_no_value_and_no_error(
+    monkeypatch: pytest.MonkeyPatch, row: bytes, value: bytes
+) -> None:
+    start = b'{"stmt":"x","bulk_args":[' + b'[1,{"a":1}],' * 4
+    body = start + row % value + b"]}"
+    monkeypatch.setattr(limits, "HTTP_OBJECT_TEXTS_BYTES_MIN", len(body) + 1)
+    decoded = _read_bulk(body)
+    monkeypatch.setattr(limits, "HTTP_OBJECT_TEXTS_BYTES_MIN", 0)
+    assert type((parse_body(start + b"[2,{}]]}").bulk_rows or ())[0][1]) is msgspec.Raw
+    assert _read_bulk(body) == decoded

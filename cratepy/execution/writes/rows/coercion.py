@@ -10,14 +10,16 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Any
 
+import msgspec
 import pyarrow as pa
 
 from cratepy.errors import ColumnUnknown, InvalidColumnName
 from cratepy.execution.column_values import column_of_raw_values, column_of_values, to_storage_array
 from cratepy.execution.writes.rows.inferred_types import InferredTypeTracker, convert_inferred_column, raw_values
 from cratepy.execution.writes.rows.known_objects import FittedObjects, holds_objects
+from cratepy.execution.writes.rows.object_cache import EncodedObjects
 from cratepy.execution.writes.rows.objects import fit_objects, guess_type
-from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, encode_json_column
+from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, encode_json_column, make_string_array
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, too_many_columns
 from cratepy.types.arrow import from_arrow
@@ -42,6 +44,12 @@ def coerce_column(
     errors.
     """
     column = block.layout.find(name)
+    if isinstance(values, EncodedObjects):
+        if values.column is column:
+            block.columns[values.column.oid] = make_string_array(values)
+            return
+        # The column has changed since they were checked.
+        values = [None if text is None else msgspec.json.decode(text) for text in values]
     if column is not None and holds_objects(column.type):
         data_type = _coerce_objects(block, column, values, source_type)
     elif column is None or is_undetermined(column.type):

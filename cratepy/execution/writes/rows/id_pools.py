@@ -2,13 +2,15 @@
 
 The ids of a table without a primary key are arbitrary, and so are the shards of its rows. A batch that stays together
 needs one translog record, one fsync and one message to each replica, instead of that many for every shard. Rows are
-still routed by the hash of their id, so nothing else knows about this choice. See decision 0041.
+still routed by the hash of their id, so nothing else knows about this choice. Consecutive single rows stay together in
+the same way, so that concurrent clients share their fsyncs. See decision 0041.
 """
 
 from __future__ import annotations
 
 import threading
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import Any, TypeAlias
 
 import numpy as np
@@ -86,3 +88,33 @@ class IdPools:
             if pool.rows <= count * definition.shards * limits.ID_POOL_SPREAD_BATCHES:
                 return None
             return pool.take(count, definition, self._generator)
+
+
+class RowTurns:
+    """Generates the ids of single rows so that the shards of a table take turns. Use it only on the event loop."""
+
+    def __init__(self, generator: IdGenerator) -> None:
+        self._generator = generator
+        #: The number of single rows that each of the most recently written tables has received.
+        self._rows: dict[str, int] = {}
+
+    def take(self, definition: TableDefinition, shard_of: Callable[[str], int]) -> str:
+        """Return a new id, which in a busy table nearly always routes to the shard whose turn it is.
+
+        A turn is a small share of what each shard has received. Its length is a power of two, so it changes only after
+        a complete round.
+        """
+        rows = self._rows.pop(definition.uuid, 0)
+        self._rows[definition.uuid] = rows + 1
+        if len(self._rows) > limits.ID_POOLS_MAX:
+            del self._rows[next(iter(self._rows))]
+        shards = definition.shards
+        share = min(rows // (shards * limits.ID_POOL_SPREAD_BATCHES), limits.ID_TURN_ROWS_MAX)
+        (row_id,) = self._generator.take(1)
+        if share >= limits.WRITE_INLINE_ROWS and shards <= limits.ID_TURN_SHARDS_MAX:
+            wanted = (rows >> share.bit_length() - 1) % shards
+            for _ in range(limits.ID_TURN_TRIES_MAX):
+                if shard_of(row_id) == wanted:
+                    break
+                (row_id,) = self._generator.take(1)
+        return row_id

@@ -63,7 +63,7 @@ class KnownObjects:
     """The check of objects for one version of a column that holds objects or arrays of them."""
 
     def __init__(self, column: ColumnDefinition) -> None:
-        self._column = column
+        self.column = column
         self._guessed = frozenset(column.guessed_keys)
         self._declared = declared_type(column, column.type)
         #: Returns the value to store for one non-null value. Raises ValueError if that needs the general path.
@@ -104,14 +104,14 @@ class KnownObjects:
         if others:
             return list(values), others
         fitted = FittedObjects(values)
-        fitted.column = self._column
+        fitted.column = self.column
         return fitted, others
 
     def _integer_range(self, data_type: DataType, keys: Keys) -> tuple[int, int] | None:
         """Return the smallest and largest integer that a key stores unchanged, or None if it stores no integers."""
         if not (data_type.is_integer or data_type.is_timestamp):
             return None
-        if data_type.kind == TypeKind.BIGINT and keys in self._guessed and keys not in self._column.large_integers:
+        if data_type.kind == TypeKind.BIGINT and keys in self._guessed and keys not in self.column.large_integers:
             return -EXACT_INTEGER_MAX, EXACT_INTEGER_MAX - 1  # The master must first be told of a larger one.
         return INTEGER_RANGES[data_type.kind]
 
@@ -177,9 +177,9 @@ class KnownObjects:
 
         It accepts only NULLs if the column has too many keys, or a key that msgspec refuses.
         """
-        if sum(1 for _ in types_by_keys(self._column.type)) <= _VALIDATED_KEYS_MAX:
+        if sum(1 for _ in types_by_keys(self.column.type)) <= _VALIDATED_KEYS_MAX:
             with contextlib.suppress(ValueError):  # msgspec refuses keys that need escaping.
-                return Sequence[self._make_schema(self._column.type, ())]  # type: ignore[misc]
+                return Sequence[self._make_schema(self.column.type, ())]  # type: ignore[misc]
         return Sequence[None]
 
     def _make_schema(self, data_type: DataType, keys: Keys) -> Any:

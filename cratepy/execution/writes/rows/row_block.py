@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import field
+from itertools import accumulate
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -112,4 +113,12 @@ def encode_json_column(values: Sequence[Any]) -> pa.Array:
     else:
         encoded = {key: None if value is None else encode_json(value) for key, value in distinct.items()}
         texts = list(map(encoded.__getitem__, map(id, values)))
+    return make_string_array(texts)
+
+
+def make_string_array(texts: Sequence[Any]) -> pa.Array:
+    """Build a string array from UTF-8 bytes and Nones. Joining them is three times as fast as Arrow's conversion."""
+    if all(texts) and len(data := b"".join(texts)) < 2**31:
+        offsets = np.fromiter(accumulate(map(len, texts), initial=0), np.int32, len(texts) + 1)
+        return pa.StringArray.from_buffers(len(texts), pa.py_buffer(offsets), pa.py_buffer(data))
     return pa.array(texts, type=pa.binary()).view(pa.string())

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import random
 from collections import Counter
+from itertools import groupby
 
 import pytest
 
 from cratepy import limits
 from cratepy.clock import FakeClock
-from cratepy.execution.writes.rows.id_pools import IdPools
+from cratepy.execution.writes.rows.id_pools import IdPools, RowTurns
 from cratepy.model.cluster.routing import IdGenerator, routing_hash, shard_router
 from cratepy.storage.io.hashing import hash_id
 from tests.execution.writes.fakes import table
@@ -45,3 +46,17 @@ def test_tiny_and_large_batches_are_spread() -> None:
     definition, pools = table(key=(), shards=4), IdPools(IdGenerator(FakeClock()))
     for count in (limits.WRITE_INLINE_ROWS, limits.ID_POOL_IDS_MAX // 4 + 1):
         assert all(pools.take(count, definition) is None for _ in range(100))
+
+
+@pytest.mark.parametrize("shards", [2, 4, 7])
+def test_single_rows_take_turns_and_the_shards_stay_even(shards: int) -> None:
+    definition, turns = table(key=(), shards=shards), RowTurns(IdGenerator(FakeClock()))
+    shard_of = shard_router(definition)
+    ids = [turns.take(definition, shard_of) for _ in range(6_000)]
+    assert len(set(ids)) == len(ids)
+    found = list(map(shard_of, ids))
+    assert len(set(found[:40])) == shards
+    assert len(list(groupby(found[-1_000:]))) < 20
+    for end in range(2_000, len(found), 250):
+        rows = Counter(found[:end])
+        assert max(rows.values()) < 1.5 * min(rows.values())

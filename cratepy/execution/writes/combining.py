@@ -1,0 +1,169 @@
+"""Combines the small bulk inserts that clients send at the same time into one batch.
+
+Completing, routing and logging a batch costs about as much as a hundred of its rows. Requests for the same plan
+therefore join a group while the previous group is being built, or during the same turn of the event loop. A request
+never waits for others to arrive.
+
+Each request keeps its own job and gets the items of its own rows, once they are durable. If the group fails as a whole
+before anything is written, each request runs again alone, so an error reaches only the request that caused it. See
+decision 0048.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import field
+from itertools import accumulate, pairwise
+from typing import Any, TypeAlias
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import CrateError, OutcomeUnknown, StaleRouting
+from cratepy.execution.results import BulkItem
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.row_expressions import is_deterministic
+from cratepy.future import Future
+from cratepy.model.plan.parameter_columns import ParameterColumns, concat_parameters
+from cratepy.model.plan.plans import InsertPlan, StatementContext
+from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.records import dataclass
+
+#: Writes rows that have been built, and returns an item for each row of parameters.
+FinishBulk: TypeAlias = Callable[[], Awaitable[list[BulkItem]]]
+#: Builds the rows for some rows of parameters. If it raises CrateError or StaleRouting, nothing was written.
+BuildBulk: TypeAlias = Callable[[Sequence[Sequence[Any]]], Awaitable[FinishBulk]]
+#: The items of one request, or None if it has to run alone.
+_Answer: TypeAlias = Future[list[BulkItem] | None]
+
+
+def can_combine(plan: InsertPlan, _layout: TableLayout) -> bool:
+    """Return True if the rows that a plan writes depend only on their parameters, and not on their statement."""
+    if plan.rows is None or len(plan.rows) != 1 or plan.numbered or plan.new_columns:
+        return False
+    if plan.conflict is not None and plan.conflict.assignments:
+        return False
+    items = *plan.defaults, *plan.generated, *plan.checks
+    return all(map(is_deterministic, (*plan.rows[0], *(item.expression for item in items))))
+
+
+def is_small_request(rows: ParameterColumns, context: StatementContext) -> bool:
+    """Return True if a request is small enough to join others, and its session allows that."""
+    return (
+        len(rows) <= limits.COMBINED_REQUEST_ROWS_MAX
+        and 0 < rows.source_bytes <= limits.COMBINED_REQUEST_BYTES_MAX
+        and not context.calls_user_functions
+        and is_open(AccessPath.COMBINED_INSERTS, context.settings)
+    )
+
+
+@dataclass(slots=True)
+class _Group:
+    """Requests that are written together, with the context of the first."""
+
+    context: StatementContext
+    #: The rows of each request that is still waiting, in the order of arrival.
+    requests: dict[_Answer, ParameterColumns] = field(default_factory=dict)
+    #: Cancelled once no request waits for the group any more.
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+
+    def accepts(self, context: StatementContext) -> bool:
+        """Return True if the group is not full, and was started by the same user with the same settings."""
+        is_alike = context.user == self.context.user and context.settings == self.context.settings
+        return is_alike and len(self.requests) < limits.COMBINED_REQUESTS_MAX
+
+    async def wait(self, answer: _Answer) -> list[BulkItem] | None:
+        """Wait for the answer to one request.
+
+        If that is cancelled, rows that are not being written yet are left out.
+        """
+        try:
+            return await answer.wait()
+        finally:
+            del self.requests[answer]
+            if not self.requests:
+                self.scope.cancel()
+
+
+class InsertCombiner:
+    """Runs small bulk inserts, together with the concurrent ones of the same plan. Use it only on the event loop."""
+
+    def __init__(self) -> None:
+        #: For the id of each plan, the group that requests may join, and the end of the build that is in progress.
+        self._open: dict[int, _Group] = {}
+        self._building: dict[int, trio.Event] = {}
+
+    async def insert(
+        self, plan: InsertPlan, context: StatementContext, rows: ParameterColumns, build: BuildBulk
+    ) -> list[BulkItem]:
+        """Write the rows of one request, and return an item for each. The plan must pass `can_combine`."""
+        key, answer = id(plan), _Answer()
+        group = self._open.get(key)
+        if group is not None and group.accepts(context):
+            group.requests[answer] = rows
+        else:
+            group = _Group(context, {answer: rows})
+            await self._gather(key, group, answer)
+            if len(group.requests) == 1:
+                with self._holding_back(key):
+                    finish = await build(rows)
+                return await finish()
+            # The task belongs to no request, so that killing one does not stop the others.
+            trio.lowlevel.spawn_system_task(self._write_group, key, group, build)
+        items = await group.wait(answer)
+        return await (await build(rows))() if items is None else items
+
+    async def _gather(self, key: int, group: _Group, own: _Answer) -> None:
+        """Keep a group open until the previous build of its plan has ended. If cancelled, let the others run alone."""
+        self._open[key] = group
+        try:
+            if (built := self._building.get(key)) is None:
+                await trio.lowlevel.checkpoint()
+            else:
+                with trio.move_on_after(limits.COMBINED_WAIT_S):
+                    await built.wait()
+        except trio.Cancelled:
+            for answer in group.requests.keys() - {own}:
+                answer.complete(None)
+            raise
+        finally:
+            if self._open.get(key) is group:
+                del self._open[key]
+
+    @contextmanager
+    def _holding_back(self, key: int) -> Iterator[None]:
+        """Keep the plan's next group open during the ``with`` block."""
+        built = self._building[key] = trio.Event()
+        try:
+            yield
+        finally:
+            built.set()
+            if self._building.get(key) is built:
+                del self._building[key]
+
+    async def _write_group(self, key: int, group: _Group, build: BuildBulk) -> None:
+        """Write the rows of all requests as one batch, and answer each request."""
+        answers, parts = list(group.requests), list(group.requests.values())
+        items: list[BulkItem] | None = None
+        error: Exception | None = OutcomeUnknown("The node is shutting down; the write may or may not have been done")
+        try:
+            with group.scope:
+                await trio.lowlevel.checkpoint_if_cancelled()
+                items = await self._try_write(key, parts, build)
+                error = None
+        except Exception as raised:  # each request's task raises it
+            error = raised
+        finally:
+            bounds = pairwise(accumulate(map(len, parts), initial=0))
+            for answer, (start, end) in zip(answers, bounds, strict=True):
+                answer.complete(None if items is None else items[start:end], error)
+
+    async def _try_write(self, key: int, parts: list[ParameterColumns], build: BuildBulk) -> list[BulkItem] | None:
+        """Write the rows of several requests and return their items, or None if they were refused as a whole."""
+        try:
+            with self._holding_back(key):
+                finish = await build(concat_parameters(parts))
+        except (CrateError, StaleRouting):
+            return None
+        return await finish()

@@ -1,0 +1,70 @@
+"""Remembers the JSON texts that clients have sent for object columns, and the text that is stored for each.
+
+The tags of a series are the same in each of its rows, so most objects of metrics have been seen before. Such an object
+is neither decoded, checked nor encoded again. Entries belong to one version of a column, and only objects that
+:mod:`~cratepy.execution.writes.rows.known_objects` recognizes are kept. See decision 0048.
+"""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import field
+from typing import Any, Final
+
+from cratepy import limits
+from cratepy.execution.writes.rows.known_objects import KnownObjects
+from cratepy.execution.writes.rows.row_block import encode_json
+from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.model.plan.parameter_columns import ObjectTexts
+from cratepy.records import dataclass
+
+#: The memory of an entry, apart from the characters of its two texts.
+_ENTRY_BYTES: Final = 140
+
+
+class EncodedObjects(list[Any]):
+    """The texts that ``column`` stores for some objects that fit it, with None for NULL."""
+
+    column: ColumnDefinition
+
+
+@dataclass(slots=True)
+class _ColumnEntries:
+    """The stored text for each received text of one column. Entries are only added, so readers need no lock."""
+
+    stored: dict[bytes, bytes | None] = field(default_factory=lambda: {b"null": None})
+    size_bytes: int = 0
+
+
+class ObjectCache:
+    """The node's cache of stored object texts. Any thread may use it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._columns: dict[KnownObjects, _ColumnEntries] = {}
+
+    def encode(self, objects: ObjectTexts, known: KnownObjects) -> EncodedObjects | None:
+        """Return the texts that the column stores for the objects, or None if one of them needs the general path."""
+        with self._lock:
+            entries = self._columns.setdefault(known, _ColumnEntries())
+            if len(self._columns) > limits.OBJECT_CACHE_COLUMNS_MAX:
+                del self._columns[next(iter(self._columns))]
+        stored = entries.stored
+        if new := [text for text in objects.distinct if text not in stored]:
+            values, others = known.convert_parameters(objects.decode(new))
+            if others:
+                return None
+            encoded = list(map(encode_json, values))
+            stored.update(zip(new, encoded, strict=True))
+            self._add_size(entries, sum(map(len, new)) + sum(map(len, encoded)) + len(new) * _ENTRY_BYTES)
+        found = EncodedObjects(map(stored.__getitem__, objects.texts))
+        found.column = known.column
+        return found
+
+    def _add_size(self, entries: _ColumnEntries, size_bytes: int) -> None:
+        """Count new entries. While the cache is too large, drop the largest column, whose objects repeat the least."""
+        with self._lock:
+            entries.size_bytes += size_bytes
+            columns = self._columns
+            while sum(one.size_bytes for one in columns.values()) > limits.OBJECT_CACHE_BYTES_MAX:
+                del columns[max(columns, key=lambda known: columns[known].size_bytes)]
