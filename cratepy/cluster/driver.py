@@ -56,7 +56,9 @@ from cratepy.cluster.state.diff import BaseMismatch, StateDiff, diff, patch
 from cratepy.cluster.state.state_log import StateLogFull
 from cratepy.cluster.state.state_saver import Done
 from cratepy.cluster.transport.transport import Transport
+from cratepy.model.cluster.new_types import find_new_type
 from cratepy.model.cluster.state import ClusterState, NodeInfo, TableState
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 
 logger = logging.getLogger(__name__)
@@ -204,12 +206,24 @@ class Driver:
         elif isinstance(packet, Publish) and source in packet.state.nodes:
             self._learn(packet.state.nodes[source])
         if self._transport.is_connected(source):
-            self.post(arrived)
+            self._post_packet(arrived)
             return
         held = self._held.setdefault(source, [])
         if len(held) < limits.COORDINATION_HELD_MAX:
             held.append(arrived)
         self._transport.retry_now(source)
+
+    def _post_packet(self, arrived: QueuedPacket) -> None:
+        """Post a packet of a connected node, unless it is the join of a node that would misread the cluster's types."""
+        packet = arrived.packet
+        if (
+            isinstance(packet, JoinRequest)
+            and self._transport.message_version(packet.node.id) < Capability.MICROSECONDS
+            and (found := find_new_type(self._core.coordination_state.accepted)) is not None
+        ):
+            logger.warning("node %s may not join: its version does not have the type %s", packet.node.name, found.name)
+            return
+        self.post(arrived)
 
     def _is_duplicate_of_live_node(self, node: NodeInfo) -> bool:
         """Return True if a different process with the same node id is a cluster member and still connected."""
@@ -224,7 +238,7 @@ class Driver:
         """Report a new connection to the coordinator, then post the packets that were held for it."""
         self.post(Connected(node_id))
         for held in self._held.pop(node_id, ()):
-            self.post(held)
+            self._post_packet(held)
 
     def _on_disconnect(self, node_id: str) -> None:
         """Stop counting the node for the lease, drop its held packets and notify the coordinator."""

@@ -36,8 +36,9 @@ from cratepy.cluster.transport.network import Network
 from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import NO_MASTER, Condition, CrateError, NoMaster, RequestTimeout
 from cratepy.model.cluster.commands import Command
+from cratepy.model.cluster.new_types import refuse_new_types
 from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo, TableState
-from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
+from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
 from cratepy.storage.io.filesystem import FileSystem
 
 logger = logging.getLogger(__name__)
@@ -53,6 +54,13 @@ class _Waiter:
         self.predicate = predicate
         self.is_met = trio.Event()
         self.state: ClusterState | None = None
+
+
+def lowest_protocol_level(cluster: ClusterService) -> int:
+    """Return the lowest protocol level of this node and the members of the cluster that it is connected to."""
+    transport = cluster.transport
+    older = (node for node in cluster.state.nodes if transport.message_version(node) < PROTOCOL_LEVEL)
+    return min((transport.message_version(n) for n in older if transport.is_connected(n)), default=PROTOCOL_LEVEL)
 
 
 class ClusterService:
@@ -401,6 +409,8 @@ class ClusterService:
         Raise the CrateError that the command is rejected with, NoMaster if there is no master for a second (nothing was
         done), or PublicationTimeout if the outcome is unknown.
         """
+        if lowest_protocol_level(self) < Capability.MICROSECONDS:
+            refuse_new_types(command)
         with trio.move_on_after(timeout_s) as scope:
             version = await self._requests.submit(command, scope)
             return await self.wait_for(lambda state: state.version >= version, timeout_s=float("inf"))

@@ -21,13 +21,16 @@ from cratepy.errors import ConversionError, CrateError
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.types import lazy_compute as pc
 from cratepy.types import parsing
-from cratepy.types.casts import cast_json_value, convert, format_for_message
-from cratepy.types.data_types import BIGINT, NUMERIC, TEXT, DataType, TypeKind, innermost
+from cratepy.types.casts import cast_json_value, convert, format_for_message, to_json_value
+from cratepy.types.data_types import BIGINT, NUMERIC, TEXT, DataType, TypeKind, innermost, with_micros
 from cratepy.types.float_format import float_text
 from cratepy.types.temporal import (
-    FINER_THAN_TICK,
+    FLOAT_SECONDS_MAX,
+    MICROS,
+    MILLIS,
     TICKS_PER_DAY,
 )
+from cratepy.types.time_formatting import iso_timestamp_text
 from cratepy.types.values import INTEGER_RANGES, float32
 
 #: Double precision holds every integer up to this magnitude.
@@ -41,7 +44,7 @@ _NUMPY_FORMAT: Final = ".18e"
 _NUMBER: Final = re.compile(r"-?(?:(?:0|[1-9]\d{0,400})(\.\d*)?|(\.\d+))([eE][+-]?\d{1,3})?", re.ASCII)
 _NON_FINITE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
 _BOOLEANS: Final = {"true": True, "t": True, "false": False, "f": False}
-_FINER_THAN_TICK: Final = re.compile(FINER_THAN_TICK)
+_FINER_THAN_TICK: Final = {unit: re.compile(unit.finer_pattern) for unit in (MILLIS, MICROS)}
 _NAMES: Final[dict[type, str]] = {
     bool: "a boolean",
     int: "a number",
@@ -144,11 +147,19 @@ def read_string(text: str, data_type: DataType) -> Any:
     return value if written == text else text
 
 
-def raw_value(value: Any, data_type: DataType) -> Any:
-    """Parse the strings that represent NUMERIC values into Python numbers, also inside arrays.
+def has_raw_form(data_type: DataType) -> bool:
+    """Return True if the SQL values of the type differ from their raw values."""
+    return innermost(data_type).kind == TypeKind.NUMERIC or innermost(data_type).has_micros
 
-    Values of other types are returned unchanged. The result is the form that :func:`keep_value` takes.
+
+def raw_value(value: Any, data_type: DataType) -> Any:
+    """Convert a SQL value to the form that :func:`keep_value` takes, also inside arrays.
+
+    The strings that represent NUMERIC values become Python numbers, and microseconds become milliseconds with a
+    fraction. Values of other types are returned unchanged.
     """
+    if innermost(data_type).has_micros:
+        return to_json_value(value, data_type)
     if data_type.element is not None and type(value) is list and innermost(data_type).kind == TypeKind.NUMERIC:
         return [raw_value(item, data_type.element) for item in value]
     return read_text(value, data_type) if data_type.kind == TypeKind.NUMERIC and type(value) is str else value
@@ -255,18 +266,35 @@ def _keep_numeric(value: Any, data_type: DataType) -> str:
 def _keep_time(value: Any, data_type: DataType) -> int:
     """Convert a string or epoch milliseconds to a date or timestamp. Raise ValueChanged if information would be lost.
 
-    Integers are milliseconds because that is how the HTTP API returns times.
+    Numbers are milliseconds because that is how the HTTP API returns times.
     """
+    if data_type.has_micros and type(value) in (float, Decimal) and abs(value) >= FLOAT_SECONDS_MAX:
+        value = iso_timestamp_text(_whole_micros(value), MICROS)
     _require(value, int, str)
+    unit = data_type.unit
     if type(value) is str:
         if value.lstrip("+-").isdigit():
             raise ValueChanged("the value is a string of digits")
-        if _FINER_THAN_TICK.search(value):
-            raise ValueChanged("the value is more precise than milliseconds")
-        text, value = value, parsing.parse_timestamp(value, keeps_zone=True)
-        if data_type.kind != TypeKind.TIMESTAMPTZ and value != parsing.parse_timestamp(text, keeps_zone=False):
+        if _FINER_THAN_TICK[unit].search(value):
+            raise ValueChanged(f"the value is more precise than {'microseconds' if unit is MICROS else 'milliseconds'}")
+        ticks = parsing.parse_timestamp(value, keeps_zone=True, unit=unit)
+        if data_type.kind != TypeKind.TIMESTAMPTZ and ticks != parsing.parse_timestamp(
+            value, keeps_zone=False, unit=unit
+        ):
             raise ValueChanged("the value has an offset from UTC")
-    if data_type.kind == TypeKind.DATE and value % TICKS_PER_DAY:
+    else:
+        ticks = value * unit.per_millisecond
+    if data_type.kind == TypeKind.DATE and ticks % TICKS_PER_DAY:
         raise ValueChanged("the value has a time of day")
-    kept: int = convert(value, BIGINT, data_type)
+    kept: int = convert(parsing.check_int64(ticks), with_micros(data_type) if unit is MICROS else BIGINT, data_type)
+    if kept != ticks:
+        raise ValueChanged("the value has more digits than that type holds")
     return kept
+
+
+def _whole_micros(millis: float | Decimal) -> int:
+    """Convert epoch milliseconds with a fraction to microseconds. Raise ValueChanged if digits would be lost."""
+    micros = Decimal(str(millis)) * MICROS.per_millisecond
+    if micros != micros.to_integral_value():
+        raise ValueChanged("the value is more precise than microseconds")
+    return int(micros)

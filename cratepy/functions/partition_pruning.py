@@ -32,6 +32,7 @@ from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InLis
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import PartitionColumn, Scan
 from cratepy.model.plan.walk import column_ids, has_columns, subexpressions
+from cratepy.types.cast_rules import keeps_ticks
 from cratepy.types.data_types import (
     BOOLEAN,
     DATETIME_KINDS,
@@ -107,14 +108,14 @@ def partitions_before(
 
     Returns None if the partition values imply nothing about that column.
     """
-    bounds = {}
+    bounds, ticks = {}, bound_ms * time.type.unit.per_millisecond
     for index, column in enumerate(columns):
         generated = column.generated
         if column.source == f"c{time.oid}":
-            bounds[index] = bound_ms
+            bounds[index] = ticks
         elif generated is not None and _is_monotone(generated):
             if column_ids(generated) == {time.oid}:
-                bounds[index] = _partition_bound(generated, bound_ms, is_lower=True)
+                bounds[index] = _partition_bound(generated, ticks, is_lower=True)
     if not bounds:
         return None
     return [
@@ -329,8 +330,9 @@ def _partition_bound(generated: Expression, value: Any, *, is_lower: bool) -> An
     ``date_trunc`` in a time zone decreases when clocks go back over midnight or over a full hour. Near a change of the
     zone's offset the bound therefore also covers the rows within twice that change.
     """
-    margin_ms = 2 * max((offset_change_ms(zone, value) for zone in _zones(generated)), default=0)
-    points = [value, value - margin_ms if is_lower else value + margin_ms] if margin_ms else [value]
+    per_ms = next(part for part in subexpressions(generated) if isinstance(part, Column)).type.unit.per_millisecond
+    margin = 2 * per_ms * max((offset_change_ms(zone, value // per_ms) for zone in _zones(generated)), default=0)
+    points = [value, value - margin if is_lower else value + margin] if margin else [value]
     images: list[Any] = [image[0] if (image := _evaluate_generated(generated, point)) else None for point in points]
     return None if None in images else (min if is_lower else max)(images)
 
@@ -387,7 +389,7 @@ def _unwrap_column(expression: Expression) -> Column | None:
     """Return the column inside any casts that keep its numeric value, or None if the expression is something else."""
     while isinstance(expression, Cast) and not expression.is_try:
         kinds = {expression.type.kind, expression.argument.type.kind}
-        if not (kinds <= INTEGER_KINDS or kinds <= DATETIME_KINDS - {TypeKind.DATE}):
+        if not (kinds <= INTEGER_KINDS or keeps_ticks(expression.argument.type, expression.type)):
             return None
         expression = expression.argument
     return expression if isinstance(expression, Column) else None

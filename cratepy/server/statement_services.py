@@ -16,7 +16,7 @@ import msgspec
 
 from cratepy import limits, machine
 from cratepy.clock import Clock
-from cratepy.cluster.service import ClusterService
+from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, TemporaryRelationLost, UnsupportedFeature
 from cratepy.execution.distributed.query_context import QueryRegistry
 from cratepy.execution.engine.constants import compute_constants, fold
@@ -25,7 +25,6 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.service import ExecutionService
 from cratepy.execution.system.tables import SystemTables
-from cratepy.execution.writes.schema_evolution import lowest_protocol_level
 from cratepy.model.catalog.guessed_types import is_widening
 from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
 from cratepy.model.catalog.schema import ViewDefinition

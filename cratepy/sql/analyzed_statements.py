@@ -191,6 +191,7 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     parameter_types: tuple[DataType, ...]
     tag: str
     raw_parameters: frozenset[int] = frozenset()
+    key_parameters: dict[int, str] = {}
     is_cacheable: bool = True
     reads_catalog: bool = False
     calls_user_functions: bool = False

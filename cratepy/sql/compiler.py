@@ -90,6 +90,7 @@ def compile_text(
                 columns=planned.columns,
                 parameter_types=analysis.parameter_types,
                 raw_parameters=analysis.raw_parameters,
+                key_parameters=analysis.key_parameters,
                 tag=analysis.tag,
                 is_cacheable=analysis.is_cacheable,
                 state_version=state.version,

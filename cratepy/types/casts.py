@@ -47,7 +47,7 @@ from cratepy.types.registry import DEFINITIONS, definition_of
 from cratepy.types.scalar_casts import to_integer, to_numeric
 from cratepy.types.system_relations import system_relation_name, system_relation_oid
 from cratepy.types.temporal import FLOAT_SECONDS_MAX, MICROS
-from cratepy.types.time_formatting import epoch_millis_text, interval_text, iso_timestamp_text
+from cratepy.types.time_formatting import epoch_millis_text, interval_text, iso_8601_text
 from cratepy.types.value_sizes import cast_bytes
 
 _OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
@@ -341,21 +341,21 @@ def to_json_value(value: Any, data_type: DataType) -> Any:
 
     A numeric stays a decimal string, and a timestamp is epoch milliseconds in either unit.
     """
-    if value is None or not has_other_form(data_type):
+    if value is None or not _has_other_form(data_type):
         return value
     if data_type.element is not None:
         return [to_json_value(item, data_type.element) for item in value]
     if data_type.kind == TypeKind.INTERVAL:
         return interval_text(value)
     if data_type.has_micros:
-        return _micros_in_object(value)
+        return _micros_in_object(value, data_type)
     try:
         return _decode_json(value)
     except Unparsable as error:
         raise conversion_error(value, TEXT, data_type) from error
 
 
-def _micros_in_object(micros: int) -> int | float | str:
+def _micros_in_object(micros: int, data_type: DataType) -> int | float | str:
     """Return a timestamp as epoch milliseconds with a fraction if there is one, or else as ISO 8601 text.
 
     The text is for the years from 1962 to 1977, in which a float would be read back as seconds, and for those in which
@@ -366,11 +366,23 @@ def _micros_in_object(micros: int) -> int | float | str:
         return millis
     if FLOAT_SECONDS_MAX < abs(millis) < _FRACTIONAL_MILLIS_END:
         return micros / MICROS.per_millisecond
-    return iso_timestamp_text(micros, MICROS).replace(" ", "T") + "Z"
+    return iso_8601_text(micros, data_type)
+
+
+def read_epoch_millis(value: Any) -> Any:
+    """Convert the epoch milliseconds of a client or a file to microseconds, also inside lists.
+
+    A small decimal becomes a float, which a cast reads as seconds. Other values are returned unchanged.
+    """
+    if type(value) is list:
+        return list(map(read_epoch_millis, value))
+    if type(value) is decimal.Decimal and abs(value) < FLOAT_SECONDS_MAX:
+        return float(value)
+    return round(value * MICROS.per_millisecond) if type(value) in (int, decimal.Decimal) else value
 
 
 @functools.cache
-def has_other_form(data_type: DataType) -> bool:
+def _has_other_form(data_type: DataType) -> bool:
     """Return True if values of this type are represented differently inside an object."""
     leaf = innermost(data_type)
     return leaf.kind in (TypeKind.INTERVAL, TypeKind.JSON, TypeKind.JSONB) or leaf.has_micros

@@ -295,6 +295,16 @@ def with_micros(data_type: DataType) -> DataType:
     return data_type
 
 
+def with_millis(data_type: DataType) -> DataType:
+    """Return the type with every timestamp in it, also in arrays and objects, in milliseconds."""
+    if data_type.element is not None:
+        return msgspec.structs.replace(data_type, element=with_millis(data_type.element))
+    if data_type.has_micros:
+        return DataType(data_type.kind)
+    fields = tuple(Field(field.name, with_millis(field.type)) for field in data_type.fields)
+    return msgspec.structs.replace(data_type, fields=fields)
+
+
 def is_undetermined(data_type: DataType) -> bool:
     """Return True if the type, or its element type, is still undefined, as for a column that has only
     ever held ``[]``.

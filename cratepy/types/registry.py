@@ -427,7 +427,6 @@ _INTERVAL: Final = TypeDefinition(
     precedence=12,
     http_id=17,
     postgres=PostgresType("interval", 1186, 1187, 16),
-    is_storable=False,
     arrow=ArrowForm(
         pa.month_day_nano_interval(),
         lambda values: [None if v is None else _interval_to_arrow(v) for v in values],

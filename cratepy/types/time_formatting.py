@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from cratepy.types import intervals
 from cratepy.types import lazy_compute as pc
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.temporal import (
     MICROS,
     MILLIS,
@@ -79,6 +80,14 @@ def iso_date_text(midnight: int) -> str:
 def iso_timestamp_text(timestamp: int, unit: TimeUnit = MILLIS) -> str:
     """Format a timestamp for a cast to text, as ``2026-11-20 13:00:00`` or ``2026-11-20 13:00:00.25``."""
     return f"{iso_date_text(timestamp // unit.per_millisecond)} {_clock_text(timestamp % unit.per_day, unit)}"
+
+
+def iso_8601_text(value: int, data_type: DataType) -> str:
+    """Format a date or timestamp as ``2026-11-20T13:00:00.25``, with a ``Z`` if its type has a time zone."""
+    if data_type.kind == TypeKind.DATE:
+        return iso_date_text(value)
+    zone = "Z" if data_type.kind == TypeKind.TIMESTAMPTZ else ""
+    return iso_timestamp_text(value, data_type.unit).replace(" ", "T") + zone
 
 
 def iso_timestamp_texts(array: Any) -> Any:

@@ -29,7 +29,6 @@ from cratepy.types.ip_addresses import normalize_address
 from cratepy.types.parsing import check_int64, parse_timestamp
 from cratepy.types.temporal import (
     MICROS,
-    MICROS_PER_TICK,
     MILLIS,
     POSTGRES_EPOCH,
     TICKS_PER_DAY,
@@ -44,9 +43,6 @@ _TIMETZ: Final = struct.Struct(">qi").pack
 NULL_LENGTH: Final = b"\xff\xff\xff\xff"
 JSONB_VERSION: Final = b"\x01"
 NUMERIC_NAN: Final = 0xC000
-#: The range of timestamps that fit in 64 bits of microseconds since PostgreSQL's epoch.
-TIMESTAMP_MIN: Final = -(2**63 // MICROS_PER_TICK) + POSTGRES_EPOCH
-TIMESTAMP_MAX: Final = 2**63 // MICROS_PER_TICK + POSTGRES_EPOCH
 #: The values that a parameter of each integer kind may have. Oids may be sent signed or unsigned.
 PARAMETER_RANGES: Final = {
     TypeKind.BYTE: (-128, 127),

@@ -1,7 +1,7 @@
 """Registers local Parquet files as an input that the engine decodes on its own threads.
 
 The engine also skips row groups and pages by their statistics. Two kinds of column are hidden from that pruning:
-floats, whose statistics ignore NaN, and timestamps finer than milliseconds, for which the scan's own ranges are used
+floats, whose statistics ignore NaN, and timestamps finer than microseconds, for which the scan's own ranges are used
 instead.
 """
 
@@ -22,7 +22,7 @@ _SQL_TYPES: Final = {
     pa.float32(): "REAL", pa.float64(): "DOUBLE", pa.date32(): "DATE", pa.string(): "TEXT",
     pa.timestamp("ms"): "TIMESTAMP(3)", pa.timestamp("us"): "TIMESTAMP(6)", pa.timestamp("ns"): "TIMESTAMP(9)",
 }  # fmt: skip
-_TICKS_PER_MILLISECOND: Final = {pa.timestamp("us"): 1_000, pa.timestamp("ns"): 1_000_000}
+_NANOSECONDS: Final = pa.timestamp("ns")
 
 
 def decoded_type(stored: pa.DataType) -> pa.DataType | None:
@@ -56,28 +56,25 @@ def _sql_type(kind: pa.DataType) -> str:
 
 
 def _render_column(field: pa.Field) -> str:
-    """Render a Parquet column for the view, casting timestamps to milliseconds and hiding them and
-    floats from pruning.
+    """Render a Parquet column for the view, casting nanoseconds to microseconds and hiding them and floats from
+    pruning.
     """
     column = _quote(field.name)
-    if field.type in _TICKS_PER_MILLISECOND:
-        return opaque(f"CAST({column} AS TIMESTAMP(3))")
+    if field.type == _NANOSECONDS:
+        return opaque(f"CAST({column} AS TIMESTAMP(6))")
     return opaque(column) if pa.types.is_floating(field.type) else column
 
 
 def _time_bounds(files: ParquetFiles) -> Iterator[str]:
-    """Yield SQL conditions that apply the scan's ranges to sub-millisecond timestamp columns.
+    """Yield SQL conditions that apply the scan's ranges to the columns that count nanoseconds.
 
-    They are one millisecond wider than the ranges, so that the direction of rounding does not matter.
+    They are one microsecond wider than the ranges, so that the direction of rounding does not matter.
     """
     for wanted in files.ranges:
         kind = files.schema.field(wanted.source).type
         for symbol, bound, margin in ((">", wanted.minimum, -1), ("<", wanted.maximum, 1)):
-            if kind in _TICKS_PER_MILLISECOND and isinstance(bound, int):
-                ticks = (bound + margin) * _TICKS_PER_MILLISECOND[kind]
-                if abs(ticks) < 2**63:
-                    unit = "Microsecond" if kind.unit == "us" else "Nanosecond"
-                    yield f"{_quote(wanted.source)} {symbol} arrow_cast({ticks}, 'Timestamp({unit}, None)')"
+            if kind == _NANOSECONDS and isinstance(bound, int) and abs(nanos := (bound + margin) * 1000) < 2**63:
+                yield f"{_quote(wanted.source)} {symbol} arrow_cast({nanos}, 'Timestamp(Nanosecond, None)')"
 
 
 def _quote(name: str) -> str:

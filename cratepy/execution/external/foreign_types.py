@@ -22,6 +22,7 @@ from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.oids import CHAR_OID, OID_OID, PARAMETER_TYPES
 from cratepy.protocols.postgres.parameters import ARRAY_DIMENSIONS_MAX, Decoder, column_decoder, parameter_decoder
 from cratepy.types.arrow import arrow_type
+from cratepy.types.casts import convert
 from cratepy.types.data_types import (
     DATETIME_KINDS,
     JSON_TEXT_KINDS,
@@ -31,6 +32,8 @@ from cratepy.types.data_types import (
     Field,
     TypeKind,
     array_of,
+    innermost,
+    with_micros,
 )
 from cratepy.types.temporal import (
     TICKS_PER_DAY,
@@ -70,7 +73,9 @@ def adapt_sql(query: ForeignQuery, remote: Sequence[int], values: Sequence[Any],
     infinite dates and timestamps are also replaced by the years 1 and 9999 where that matters.
     """
     reaches_infinity = any(
-        parameter.type.kind in DATETIME_KINDS and value is not None and not YEAR_1 + 1 < value < _LAST_DAY
+        parameter.type.kind in DATETIME_KINDS
+        and value is not None
+        and not YEAR_1 + 1 < value // parameter.type.unit.per_millisecond < _LAST_DAY
         for parameter, value in zip(query.parameters, values, strict=True)
     )
     items = {}
@@ -102,7 +107,7 @@ def _convert_remotely(column: Field, oid: int, *, is_compared: bool) -> str:
         name = f"trunc({name})"
     if declared.kind == TypeKind.NUMERIC and declared.precision is not None:
         return f"CAST({name} AS numeric({declared.precision}, {declared.scale or 0}))"
-    return f"CAST({name} AS {declared.kind})"
+    return f"CAST({name} AS {declared.name if declared.has_micros else declared.kind})"
 
 
 def _is_exact(declared: DataType, remote: DataType) -> bool:
@@ -112,6 +117,8 @@ def _is_exact(declared: DataType, remote: DataType) -> bool:
     """
     if declared.kind == TypeKind.NUMERIC == remote.kind:
         return declared.precision is None  # The remote scale is unknown. PostgreSQL drops a no-op cast.
+    if declared.has_micros and declared != with_micros(declared):
+        return False
     return (
         declared.kind == remote.kind
         or (declared.is_integer and remote.is_integer)
@@ -132,6 +139,8 @@ def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa
     """
     values: Any
     remote = PARAMETER_TYPES.get(oid, TEXT)
+    if innermost(declared).has_micros:
+        remote = with_micros(remote)
     if not is_read_in_binary(oid):
         values = column_decoder(declared if declared.kind == TypeKind.ARRAY else TEXT, 0, is_binary=False)(cells)
     elif remote.element is not None:
@@ -147,6 +156,8 @@ def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa
         if remote.kind in DATETIME_KINDS and not (finite := _infinity_replacements(remote)).keys().isdisjoint(cells):
             cells = [cell and finite.get(cell, cell) for cell in cells]
         values = column_decoder(remote, oid, is_binary=True)(cells)
+    if innermost(declared).has_micros and is_read_in_binary(oid):
+        values = [convert(value, remote, declared) for value in values]
     errors: dict[int, CrateError] = {}
     array = column_of_raw_values(values, declared, errors)
     if errors:
@@ -168,5 +179,5 @@ def _array_decoder(element: DataType, oid: int, dimensions: int) -> Decoder:
 def _infinity_replacements(remote: DataType) -> dict[bytes, bytes]:
     """Return a map from the binary encodings of the two infinities to the finite values that replace them."""
     code, bits, last = (">i", 31, _LAST_DAY) if remote.kind == TypeKind.DATE else (">q", 63, _LAST_TIMESTAMP)
-    encode = binary_encoder(remote)
+    encode = binary_encoder(DataType(remote.kind))
     return {struct.pack(code, -(2**bits)): encode(YEAR_1), struct.pack(code, 2**bits - 1): encode(last)}

@@ -36,6 +36,7 @@ from cratepy.model.plan.walk import has_columns
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange, Scalar
+from cratepy.types.cast_rules import keeps_ticks
 from cratepy.types.data_types import DataType, TypeKind
 
 _INTEGERS: Final = (TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT)
@@ -304,7 +305,8 @@ class _ConstraintBuilder:
         compared = expression.type.kind
         kinds = [compared]
         while isinstance(expression, Cast):
-            if expression.type.length is not None or expression.type.precision is not None:
+            source, target = expression.argument.type, expression.type
+            if (target.length or target.precision or source.has_micros) and not keeps_ticks(source, target):
                 return None
             expression = expression.argument
             kinds.append(expression.type.kind)

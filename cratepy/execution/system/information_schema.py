@@ -28,6 +28,7 @@ from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.partitions import partition_ident, typed_values
 from cratepy.model.cluster.state import ClusterState
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.temporal import MILLIS
 
 #: The precision of numeric types in bits, as CrateDB reports it.
 _NUMERIC_PRECISION: Final = {
@@ -264,7 +265,7 @@ def _column_row(
         "numeric_precision": digits,
         "numeric_precision_radix": None if digits is None else (10 if data_type.kind == TypeKind.NUMERIC else 2),
         "numeric_scale": data_type.scale if data_type.kind == TypeKind.NUMERIC else None,
-        "datetime_precision": 3 if data_type.is_timestamp else None,
+        "datetime_precision": (data_type.precision or MILLIS.digits) if data_type.is_timestamp else None,
         "is_identity": identity is not None,
         "identity_generation": identity,
         "udt_catalog": CATALOG_NAME,

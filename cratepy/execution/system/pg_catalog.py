@@ -218,7 +218,7 @@ def _attribute_row(
 
 def type_modifier(data_type: DataType) -> int:
     """Return PostgreSQL's typmod: length + 4 for varchar, ``(precision << 16 | scale) + 4`` for numeric, the length for
-    bit, or -1.
+    bit, the precision of a timestamp with microseconds, or -1.
     """
     if data_type.kind in (TypeKind.TEXT, TypeKind.CHARACTER) and data_type.length is not None:
         return data_type.length + 4
@@ -226,7 +226,7 @@ def type_modifier(data_type: DataType) -> int:
         return data_type.length
     if data_type.kind == TypeKind.NUMERIC and data_type.precision is not None:
         return (data_type.precision << 16 | (data_type.scale or 0)) + 4
-    return -1
+    return (data_type.precision or -1) if data_type.is_timestamp else -1
 
 
 def _pg_attrdef(view: SystemView) -> Iterator[Row]:

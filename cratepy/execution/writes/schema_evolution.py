@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Sequence
 import trio
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService
+from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import (
     ColumnValidation,
@@ -28,7 +28,7 @@ from cratepy.model.catalog.guessed_types import find_widened
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.cluster.commands import AddColumns, CreatePartitions, NewPartition
 from cratepy.model.cluster.partitions import PartitionValues, tables_with_shards
-from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.primary.write_requests import LARGE_INTEGERS, LargeIntegers
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -41,13 +41,6 @@ def definition_of(cluster: ClusterService, table_uuid: str, name: object) -> Tab
     if table is None:
         raise RelationUnknown(f"Relation '{name}' unknown")
     return table.definition
-
-
-def lowest_protocol_level(cluster: ClusterService) -> int:
-    """Return the lowest protocol level of this node and the members of the cluster that it can reach."""
-    transport = cluster.transport
-    levels = (transport.message_version(node) for node in cluster.state.nodes if transport.is_reachable(node))
-    return min(levels, default=PROTOCOL_LEVEL)
 
 
 def has_older_nodes(cluster: ClusterService) -> bool:

@@ -18,7 +18,7 @@ from cratepy.errors import ConversionError, ScriptFailed, UnsupportedFeature, Va
 from cratepy.functions.sandbox.processes import Check, ProcessPool
 from cratepy.model.catalog.catalog_objects import UserFunction, argument_types
 from cratepy.types.arrow import arrow_type, from_arrow, stored_type, to_arrow
-from cratepy.types.casts import cast_json_value
+from cratepy.types.casts import cast_json_value, to_json_value
 from cratepy.types.data_types import NUMERIC_KINDS, TIMESTAMP_KINDS, DataType, TypeKind, innermost
 
 _PROCESSES: Final = ProcessPool()
@@ -72,6 +72,8 @@ def call_function(function: UserFunction, arrays: Sequence[pa.Array], count: int
 def _to_javascript_values(array: pa.Array, kind: DataType) -> list[Any]:
     """Convert a column to values for a JavaScript function, which gets numerics as numbers and JSON already parsed."""
     values = from_arrow(array, kind)
+    if innermost(kind).has_micros:
+        return [to_json_value(value, kind) for value in values]
     return (
         [value and msgspec.Raw(value) for value in values]
         if kind.kind in (TypeKind.NUMERIC, TypeKind.JSON, TypeKind.JSONB)

@@ -17,7 +17,7 @@ from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.stored_keys import find_stored_value, read_stored_value
 from cratepy.types.casts import cast_json_value, to_json_value
-from cratepy.types.data_types import JSON_TEXT_KINDS, DataType, TypeKind
+from cratepy.types.data_types import JSON_TEXT_KINDS, DataType, TypeKind, innermost
 
 
 def _map_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
@@ -52,9 +52,8 @@ def _subscript_row(arguments: tuple[DataType, ...], result: DataType) -> Callabl
         return element_at
     if arguments[0].kind == TypeKind.RECORD:
         places = {field.name: place for place, field in enumerate(arguments[0].fields)}
-        return lambda row, name: (
-            row[places[name]] if result.kind in JSON_TEXT_KINDS else cast_json_value(row[places[name]], result)
-        )
+        is_as_given = result.kind in JSON_TEXT_KINDS or innermost(result).has_micros
+        return lambda row, name: row[places[name]] if is_as_given else cast_json_value(row[places[name]], result)
     return lambda value, name: cast_json_value(_get_field(value, name), result)
 
 

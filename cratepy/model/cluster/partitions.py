@@ -27,6 +27,7 @@ from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
 from cratepy.model.cluster.routing import decode_document_id, shard_of, vint
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.records import dataclass
+from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import DataType, TypeKind
 
 replace = msgspec.structs.replace
@@ -297,7 +298,7 @@ def parse_key_string(text: str | None, data_type: DataType) -> Any:
 
 
 def typed_values(table: TableDefinition, own: TableDefinition) -> Iterator[tuple[str, Any]]:
-    """Yield the name and SQL value of each partition column, for the partition ``own`` of ``table``."""
+    """Yield the name of each partition column with its value as in an object, for ``own`` of ``table``."""
     assert own.partition is not None
     for column, text in zip(partition_columns(table), own.partition.values, strict=True):
-        yield column.name, parse_key_string(text, column.type)
+        yield column.name, to_json_value(parse_key_string(text, column.type), column.type)

@@ -647,6 +647,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     tag: str
     #: The parameters whose only use is to be stored under a guessed type. Their values must not be cast before that.
     raw_parameters: frozenset[int] = frozenset()
+    #: The names of the primary key columns with milliseconds to which parameters are written, by parameter.
+    key_parameters: dict[int, str] = {}
     is_cacheable: bool = True
     #: The plan is valid while the cluster state has this version, since it depends on routing and schema.
     state_version: int = 0

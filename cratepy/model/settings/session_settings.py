@@ -133,6 +133,7 @@ def _declare_rule_setting(name: str) -> Setting:
 READ_OWN_WRITES: Final = "read_own_writes"
 OPERATION_LIMIT: Final = "memory.operation_limit"
 UNENFORCED: Final = "unenforced"
+TIMESTAMP_PRECISION: Final = "default_timestamp_precision"
 CATALOG_TYPES: Final = "catalog_types"
 FORCE_OPTIMIZATIONS: Final = "force_optimizations"
 SQL_DIALECT: Final = "sql_dialect"
@@ -159,6 +160,10 @@ _SILENT: Final = (
     _declare(
         "crate_version", "text", CRATEDB_VERSION,
         "Shows the version of CrateDB that this server is compatible with.", is_read_only=True,
+    ),
+    _declare(
+        TIMESTAMP_PRECISION, ("3", "6"), "3",
+        "The digits of a second in a TIMESTAMP that has no precision, in the session's new columns and casts.",
     ),
     _declare(
         "default_transaction_read_only", "text", "off",

@@ -9,18 +9,22 @@ from __future__ import annotations
 import http
 import re
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any, Final
 
 import orjson
 import pyarrow as pa
 
 from cratepy.errors import CrateError
+from cratepy.functions.stored_keys import read_stored_value
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.casts import to_json_value
+from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind, innermost
 from cratepy.types.float_format import double_text
 from cratepy.types.registry import definition_of, http_type_id
-from cratepy.types.wire_formats import are_plain_doubles, double_to_json
+from cratepy.types.time_formatting import iso_8601_text
+from cratepy.types.wire_formats import are_plain_doubles, document_to_json, double_to_json
 
 Convert = Callable[[Any], Any]
 
@@ -162,11 +166,14 @@ def _to_surrogate_pair(match: re.Match[bytes]) -> bytes:
 
 
 class JsonRows:
-    """Encodes the rows of one result as comma-separated JSON arrays, without the enclosing brackets."""
+    """Encodes the rows of one result as comma-separated JSON arrays, without the enclosing brackets.
 
-    def __init__(self, columns: Sequence[OutputColumn]) -> None:
+    Timestamps and dates are epoch milliseconds, or with ``has_iso_times`` ISO 8601 strings.
+    """
+
+    def __init__(self, columns: Sequence[OutputColumn], *, has_iso_times: bool = False) -> None:
         self._columns = tuple(columns)
-        self._converts = [_converter(column.type) for column in columns]
+        self._converts = [_converter(column.type, has_iso_times=has_iso_times) for column in columns]
         self._is_plain = not any(self._converts)
 
     def encode(self, rows: Sequence[Sequence[Any]]) -> bytes:
@@ -209,8 +216,7 @@ class JsonLines:
     ) -> None:
         self._omitted_nulls = omitted_nulls
         self._types = [column.type for column in columns]
-        # Bit strings are written as bare digits, which a cast to bit can read back.
-        self._converts = [None if kind.kind == TypeKind.BIT else _converter(kind) for kind in self._types]
+        self._converts = list(map(_export_converter, self._types))
         self._names = names
 
     def encode(self, batch: pa.RecordBatch) -> list[bytes]:
@@ -235,7 +241,7 @@ class JsonLines:
 
 def _json_column(array: pa.Array, data_type: DataType, convert: Convert | None) -> list[Any]:
     """Convert an Arrow column to a list of values that orjson serializes correctly."""
-    if data_type.kind in (TypeKind.OBJECT, TypeKind.GEO_SHAPE):
+    if data_type.kind in (TypeKind.OBJECT, TypeKind.GEO_SHAPE) and convert is document_to_json:
         # Already JSON text, which orjson copies.
         return [None if text is None else orjson.Fragment(text) for text in array.cast(pa.string()).to_pylist()]
     values = from_arrow(array, data_type)
@@ -244,14 +250,25 @@ def _json_column(array: pa.Array, data_type: DataType, convert: Convert | None) 
     return [None if value is None else convert(value) for value in values]
 
 
-def _converter(data_type: DataType) -> Convert | None:
+def _export_converter(data_type: DataType) -> Convert | None:
+    """Return the converter for a file, whose values an import must read back: bare bits, and times as in objects."""
+    if innermost(data_type).has_micros:
+        return partial(to_json_value, data_type=data_type)
+    return None if data_type.kind == TypeKind.BIT else _converter(data_type)
+
+
+def _converter(data_type: DataType, *, has_iso_times: bool = False) -> Convert | None:
     """Return the function that prepares values of the type for orjson, or None if they need no conversion."""
+    if has_iso_times and data_type.kind in DATETIME_KINDS:
+        return partial(iso_8601_text, data_type=data_type)
+    if has_iso_times and data_type.kind == TypeKind.OBJECT and _has_times(data_type):
+        return lambda value: document_to_json(_with_iso_times(value, data_type))
     if data_type.kind == TypeKind.ARRAY:
         assert data_type.element is not None
-        convert = _converter(data_type.element)
+        convert = _converter(data_type.element, has_iso_times=has_iso_times)
         return None if convert is None else lambda value: [None if v is None else convert(v) for v in value]
     if data_type.kind == TypeKind.RECORD:
-        converts = [_converter(field.type) for field in data_type.fields]
+        converts = [_converter(field.type, has_iso_times=has_iso_times) for field in data_type.fields]
         if not any(converts):
             return None
         return lambda value: [
@@ -259,3 +276,20 @@ def _converter(data_type: DataType) -> Convert | None:
             for item, convert in zip(value, converts, strict=False)
         ]
     return definition_of(data_type).to_json
+
+
+def _has_times(data_type: DataType) -> bool:
+    """Return True if the type is a timestamp or a date, or has one in its elements or keys."""
+    leaf = innermost(data_type)
+    return leaf.kind in DATETIME_KINDS or any(_has_times(field.type) for field in leaf.fields)
+
+
+def _with_iso_times(value: Any, data_type: DataType) -> Any:
+    """Return a part of an object with the values of its timestamp and date keys as ISO 8601 strings."""
+    if isinstance(value, list) and data_type.element is not None:
+        return [_with_iso_times(item, data_type.element) for item in value]
+    if isinstance(value, dict):
+        typed = (field for field in data_type.fields if field.name in value)
+        return value | {field.name: _with_iso_times(value[field.name], field.type) for field in typed}
+    time = read_stored_value(value, data_type) if data_type.kind in DATETIME_KINDS else None
+    return value if time is None else iso_8601_text(time, data_type)

@@ -25,14 +25,10 @@ from cratepy.types.arrow import from_arrow, is_text
 from cratepy.types.data_types import ANY_JSON, INET, DataType, TypeKind
 from cratepy.types.registry import ORDERED_AS_TEXT, definition_of
 from cratepy.types.temporal import (
-    MICROS_PER_TICK,
-    POSTGRES_EPOCH,
     POSTGRES_EPOCH_DAYS,
     TICKS_PER_DAY,
-    YEAR_1,
-    YEAR_10000,
 )
-from cratepy.types.wire_formats import TIMESTAMP_MAX, TIMESTAMP_MIN, out_of_range
+from cratepy.types.wire_formats import encode_timestamp
 
 #: The kinds whose wire bytes, in both formats, are their string in Arrow.
 _PLAIN_TEXT: Final = frozenset(
@@ -116,12 +112,11 @@ def _fixed_values(array: pa.Array, data_type: DataType) -> Any:
     if data_type.kind == TypeKind.BOOLEAN:
         return pc.fill_null(array, False).to_numpy(zero_copy_only=False)
     if data_type.is_timestamp:
-        ticks = pc.fill_null(array.cast(pa.int64()), 0).to_numpy(zero_copy_only=False)
+        ticks, unit = pc.fill_null(array.cast(pa.int64()), 0).to_numpy(zero_copy_only=False), data_type.unit
         if len(ticks):
             for bound in (int(ticks.min()), int(ticks.max())):
-                if not TIMESTAMP_MIN <= bound <= TIMESTAMP_MAX:
-                    raise out_of_range(bound)
-        return (ticks - POSTGRES_EPOCH) * MICROS_PER_TICK
+                encode_timestamp(bound, unit)  # Raises if it is out of range.
+        return (ticks - unit.postgres_epoch) * unit.micros
     if data_type.kind == TypeKind.DATE:
         days = pc.fill_null(array.cast(pa.int32()), 0).to_numpy(zero_copy_only=False)
         return days - POSTGRES_EPOCH_DAYS
@@ -198,10 +193,12 @@ def _temporal_text(array: pa.Array, data_type: DataType) -> pa.Array | None:
         if data_type.is_timestamp
         else pc.multiply(array.cast(pa.int32()).cast(pa.int64()), TICKS_PER_DAY)
     )
-    bounds = pc.min_max(ticks).as_py()
-    if bounds["min"] is not None and not (bounds["min"] >= YEAR_1 and bounds["max"] < YEAR_10000):
+    bounds, unit = pc.min_max(ticks).as_py(), data_type.unit
+    if bounds["min"] is not None and not (bounds["min"] >= unit.year_1 and bounds["max"] < unit.year_10000):
         return None
     text = array.cast(pa.string())
+    if data_type.has_micros:
+        text = pc.utf8_rtrim(pc.utf8_rtrim(text, characters="0"), characters=".")
     if data_type.kind != TypeKind.TIMESTAMPTZ:
         return text
     return pc.binary_join_element_wise(text, "+00", "")

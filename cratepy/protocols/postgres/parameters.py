@@ -35,8 +35,7 @@ from cratepy.types.memory_checks import reserve_for_parsing
 from cratepy.types.parsing import strip_array_bounds
 from cratepy.types.registry import codec_of, definition_of, type_oid
 from cratepy.types.temporal import (
-    MICROS_PER_TICK,
-    POSTGRES_EPOCH,
+    MICROS,
 )
 from cratepy.types.user_type_values import EMPTY, Bounds, cast_to_user_type, format_composite, format_range
 from cratepy.types.wire_formats import (
@@ -161,7 +160,6 @@ _COLUMN_DTYPES: Final = {
     TypeKind.TIMESTAMPTZ: ">i8",
     TypeKind.TIMESTAMP: ">i8",
 }
-_INFINITIES: Final = (2**63 - 1, -(2**63))
 
 
 def _decode_distinct(column: Sequence[bytes | None], one: Decoder) -> list[Any]:
@@ -416,11 +414,11 @@ def _fixed_items(data: bytes, position: int, count: int, element: DataType) -> l
 
 
 def _sql_numbers(numbers: Any, data_type: DataType) -> Any:
-    """Convert a NumPy array of wire values to SQL values. Return None if a timestamp is infinite."""
+    """Convert a NumPy array of wire values to SQL values. Return None if a timestamp is infinite or nearly so."""
     if data_type.kind == TypeKind.BOOLEAN:
         return numbers != 0
     if not data_type.is_timestamp:
         return numbers
-    if len(numbers) and (int(numbers.min()) in _INFINITIES or int(numbers.max()) in _INFINITIES):
+    if len(numbers) and not (int(numbers.min()) > -(2**63) and int(numbers.max()) < 2**63 - MICROS.postgres_epoch):
         return None
-    return numbers // MICROS_PER_TICK + POSTGRES_EPOCH
+    return numbers // data_type.unit.micros + data_type.unit.postgres_epoch

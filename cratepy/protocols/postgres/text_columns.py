@@ -14,9 +14,7 @@ import pyarrow as pa
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.temporal import (
-    ARROW_TIMESTAMP,
-    ARROW_TIMESTAMP_UTC,
-    FRACTION_DIGITS,
+    TimeUnit,
 )
 
 Reader = Callable[[Sequence[bytes | None]], list[Any] | None]
@@ -25,7 +23,7 @@ Reader = Callable[[Sequence[bytes | None]], list[Any] | None]
 _VALUES_MIN: Final = 32
 _INTEGERS: Final = {TypeKind.BYTE: 2**7, TypeKind.SMALLINT: 2**15, TypeKind.INTEGER: 2**31, TypeKind.BIGINT: 2**63}
 _DAY: Final = r"^[0-9]{4}-[0-9]{2}-[0-9]{2}"
-_TIME: Final = _DAY + r"[ T][0-9]{2}:[0-9]{2}:[0-9]{2}" + rf"(?:\.[0-9]{{1,{FRACTION_DIGITS}}})?"
+_TIME: Final = _DAY + r"[ T][0-9]{2}:[0-9]{2}:[0-9]{2}"
 _ZONE: Final = r"(?:Z|[+-][0-9]{2}(?::?[0-9]{2})?)$"
 
 
@@ -41,7 +39,7 @@ def text_column_reader(data_type: DataType) -> Reader | None:
     if kind == TypeKind.DOUBLE:
         return _read_doubles
     if data_type.is_timestamp:
-        return lambda column: _read_timestamps(column, with_zone=kind == TypeKind.TIMESTAMPTZ)
+        return lambda column: _read_timestamps(column, data_type.unit, with_zone=kind == TypeKind.TIMESTAMPTZ)
     return None
 
 
@@ -63,21 +61,21 @@ def _read_doubles(column: Sequence[bytes | None]) -> list[Any] | None:
         return None
 
 
-def _read_timestamps(column: Sequence[bytes | None], *, with_zone: bool) -> list[Any] | None:
-    """Parse a column of timestamp texts into milliseconds since 1970, keeping NULLs.
+def _read_timestamps(column: Sequence[bytes | None], unit: TimeUnit, *, with_zone: bool) -> list[Any] | None:
+    """Parse a column of timestamp texts into ticks since 1970, keeping NULLs.
 
     Return None if the column has few values, one is invalid, or they do not share one form: all without a time zone or,
     if ``with_zone``, all with one.
     """
     if len(column) < _VALUES_MIN:
         return None
-    texts = pa.array(column, pa.binary())
+    texts, form = pa.array(column, pa.binary()), _TIME + rf"(?:\.[0-9]{{1,{unit.digits}}})?"
     try:
         texts = texts.cast(pa.string())
-        if pc.all(pc.match_substring_regex(texts, _TIME + "$")).as_py():
-            times = texts.cast(ARROW_TIMESTAMP)
-        elif with_zone and pc.all(pc.match_substring_regex(texts, _TIME + _ZONE)).as_py():
-            times = texts.cast(ARROW_TIMESTAMP_UTC)
+        if pc.all(pc.match_substring_regex(texts, form + "$")).as_py():
+            times = texts.cast(unit.arrow)
+        elif with_zone and pc.all(pc.match_substring_regex(texts, form + _ZONE)).as_py():
+            times = texts.cast(unit.arrow_utc)
         else:
             return None
     except pa.ArrowInvalid:

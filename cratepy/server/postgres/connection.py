@@ -99,6 +99,8 @@ class PostgresConnection:
         self._skips_until_sync = False
         self._is_ended = False
         #: True during COPY FROM STDIN, when the client's messages carry rows instead of statements.
+        #: The warnings that arose while parameters were decoded. They are sent before ReadyForQuery.
+        self._warnings: list[str] = []
         self._is_copying = False
         self._fast_path = ExtendedFastPath(
             client,
@@ -344,6 +346,9 @@ class PostgresConnection:
         """Send ReadyForQuery, after closing the portals unless a transaction block is open and has not failed."""
         if self._portals and self.session.transaction_status != "T":
             await self._close_portals()
+        if self._warnings:
+            write_notices(self._client, Result(warnings=tuple(dict.fromkeys(self._warnings))), self.session.settings)
+            self._warnings.clear()
         self._client.write(encoder.READY_FOR_QUERY[self.session.transaction_status])
         await self._client.flush()
 
@@ -357,7 +362,9 @@ class PostgresConnection:
         if len(pieces) > 1:
             raise SQLParseError("cannot insert multiple commands into a prepared statement")
         text = pieces[0][1] if pieces else ""
-        statement = PreparedStatement(message.name, text, message.type_oids, self.session.services.cluster.state)
+        statement = PreparedStatement(
+            message.name, text, message.type_oids, self.session.services.cluster.state, warnings=self._warnings
+        )
         if pieces:
             await statement.prepare(self.session)
         if message.name and message.name in self._statements:

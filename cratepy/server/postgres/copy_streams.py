@@ -122,9 +122,9 @@ class _CopyWriter:
         await self._write(self._reader.end)
         left_out = self._count - self._written
         if not left_out:
-            return Result(rowcount=self._written)
+            return Result(rowcount=self._written, warnings=tuple(self._insert.warnings))
         warning = f"{left_out} of {self._count} rows were left out; the first: {self._first_error}"
-        return Result(rowcount=self._written, warnings=(warning,))
+        return Result(rowcount=self._written, warnings=(warning, *self._insert.warnings))
 
     def _describe_position(self, row: int) -> str:
         """Describe the position of a row (counted from 1) in the input, for error messages."""

@@ -125,6 +125,8 @@ class ExtendedFastPath:
             parameters = decode_parameters(query.decoders, bind.parameters)
         except CrateError:
             return False  # the general path reports the error at the right message
+        if statement.warnings:
+            return False  # only the general path sends them
         head = query.get_reply_prefix(frames)
 
         def reply_later(answer: Answer | CrateError) -> None:

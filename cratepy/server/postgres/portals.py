@@ -7,7 +7,7 @@ decoders and row encoders, so that a repeated Bind/Execute does not select them 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import partial
 from typing import Any, Final
@@ -18,6 +18,7 @@ import pyarrow as pa
 from cratepy.errors import ProtocolViolation, UnsupportedFeature
 from cratepy.execution.results import Result
 from cratepy.functions.exact_values import ValueChanged, keep_value, read_text
+from cratepy.model.catalog.cut_keys import cut_key_warning
 from cratepy.model.catalog.guessed_types import is_widening
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CompiledStatement
@@ -35,6 +36,7 @@ from cratepy.protocols.postgres.parameters import (
 from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.styles import Styles
+from cratepy.server.postgres.cut_keys import has_finer_parameters
 from cratepy.server.session.session import Session
 from cratepy.types.data_types import (
     BYTEA,
@@ -46,6 +48,7 @@ from cratepy.types.data_types import (
     TypeKind,
     array_of,
     innermost,
+    with_micros,
 )
 from cratepy.types.registry import type_oid
 
@@ -85,7 +88,18 @@ def _decode_each(decode: Decoder, column: Sequence[bytes | None] | RepeatedColum
 class PreparedStatement:
     """A statement created by a Parse message. ``compiled`` is None for an empty statement."""
 
-    def __init__(self, name: str, text: str, type_oids: tuple[int, ...], state: ClusterState | None = None) -> None:
+    def __init__(
+        self,
+        name: str,
+        text: str,
+        type_oids: tuple[int, ...],
+        state: ClusterState | None = None,
+        *,
+        warnings: list[str] | None = None,
+    ) -> None:
+        #: Decoders add to this list, and its owner sends the warnings. Each is given once for the statement.
+        self.warnings = [] if warnings is None else warnings
+        self._cut_keys: set[str] = set()
         self.name = name
         self.text = text
         self.type_oids = type_oids
@@ -175,6 +189,7 @@ class PreparedStatement:
                 or parameter_decoder(data_type, self._declared_oid(i), is_binary=is_binary)
                 for i, (data_type, is_binary) in enumerate(self._wire_forms(formats))
             ]
+            self._watch_keys(found, formats)
             self._decoders[formats] = found
         return found
 
@@ -204,12 +219,32 @@ class PreparedStatement:
         """Return one decoder per parameter that converts that parameter's values from many Bind
         messages in one call.
         """
-        return [
+        found = [
             column_decoder(data_type, self._declared_oid(i), is_binary=is_binary)
             if (raw := self._raw_decoder(i, data_type, is_binary=is_binary)) is None
             else partial(_decode_each, raw)
             for i, (data_type, is_binary) in enumerate(self._wire_forms(formats))
         ]
+        self._watch_keys(found, formats)
+        return found
+
+    def _watch_keys(self, decoders: list[Any], formats: tuple[int, ...]) -> None:
+        """Wrap the decoders of the times for a key column with milliseconds, so that they warn of lost digits."""
+        assert self.compiled is not None
+        for position, name in self.compiled.key_parameters.items():
+            data_type, is_binary = self._wire_forms(formats)[position]
+            if data_type.is_timestamp or data_type.kind == TypeKind.TEXT:
+                are_numbers = is_binary and data_type.is_timestamp
+                decoders[position] = partial(self._decode_key, decoders[position], name, are_numbers)
+
+    def _decode_key(self, decode: Callable[[Any], Any], name: str, are_numbers: bool, data: Any) -> Any:
+        """Decode one parameter or a column of them, and add the warning if the key column ``name`` cuts digits."""
+        if name not in self._cut_keys and has_finer_parameters(
+            (data,) if isinstance(data, bytes) else data, are_numbers=are_numbers
+        ):
+            self._cut_keys.add(name)
+            self.warnings.append(cut_key_warning(name))
+        return decode(data)
 
     def has_vectorized_decoders(self, formats: tuple[int, ...], columns: Sequence[RepeatedColumn]) -> bool:
         """Return True if all of these parameter columns have a fast, vectorized decoder."""
@@ -244,12 +279,17 @@ class PreparedStatement:
 
     def _wire_types(self) -> tuple[DataType, ...]:
         """Return the type that each parameter is read as: the declared one, except that for JSON and bytes the
-        statement's type wins.
+        statement's type wins. A declared type also says nothing about the unit of a timestamp.
         """
         assert self.compiled is not None
         declared = self.declared_types
         return tuple(
-            known if i < len(declared) and (known := declared[i]) and known not in _READ_AS_USED else data_type
+            known
+            if i < len(declared)
+            and (known := declared[i])
+            and known not in _READ_AS_USED
+            and with_micros(known) != data_type
+            else data_type
             for i, data_type in enumerate(self.compiled.parameter_types)
         )
 

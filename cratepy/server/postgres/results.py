@@ -16,6 +16,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.results import Result
+from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.postgres.batches import encode_batch
 from cratepy.protocols.postgres.encoder import notice_response
@@ -133,8 +134,11 @@ def write_notices(client: ClientSocket, result: Result, settings: SessionSetting
         return
     for warning in result.warnings:
         client.write(notice_response(warning, severity="WARNING", sqlstate="01000"))
-    for notice in result.notices if level != "warning" else ():
-        client.write(notice_response(notice, severity="NOTICE", sqlstate="00000"))
+    for notice in result.notices:
+        if isinstance(notice, WarningText):
+            client.write(notice_response(notice, severity="WARNING", sqlstate="01000"))
+        elif level != "warning":
+            client.write(notice_response(notice, severity="NOTICE", sqlstate="00000"))
 
 
 async def copy_with_notices(

@@ -86,6 +86,7 @@ def analyze(
         statement=statement,
         parameter_types=tuple(types),
         raw_parameters=frozenset(i for i in context.guessed_parameters if context.parameter_uses.get(i) == 1),
+        key_parameters=context.key_parameters,
         tag=tag,
         is_cacheable=context.is_cacheable,
         reads_catalog=context.reads_catalog,

@@ -57,12 +57,16 @@ class Context:
         #: True if the statement stores the rows that it reads. The types of files are then inferred from all their
         #: rows.
         self.stores_rows = False
+        #: True while the query of an INSERT into a column with microseconds is analyzed.
+        self.stores_micros = False
         #: The ids of the columns of files whose types were inferred, and not given in ``types``.
         self.guessed_ids: set[int] = set()
         #: The parameters that are the value of a column or key with a guessed type, and how often each parameter is
         #: used.
         self.guessed_parameters: set[int] = set()
         self.parameter_uses: dict[int, int] = {}
+        #: See ``CompiledStatement.key_parameters``.
+        self.key_parameters: dict[int, str] = {}
         #: The ids of the floating point columns that were computed from the milliseconds of a time.
         self.millisecond_ids: set[int] = set()
         #: The tables of the statement whose objects may hold values of other types than their keys, by uuid.

@@ -51,6 +51,7 @@ from cratepy.types.data_types import (
     Field,
     TypeKind,
 )
+from cratepy.types.temporal import MICROS
 
 _COMPARISONS: Final = {
     "op_=": exp.EQ,
@@ -240,9 +241,9 @@ class _RemoteQuery:
         Raises _NotPushable if it is unsupported, which includes ``=`` and ``<>`` of timestamps, and a timestamp
         comparison with columns on its right side.
         """
-        if not left.type.is_timestamp:
+        if not left.type.is_timestamp or left.type.precision == MICROS.digits:
             return _COMPARISONS[name](
-                this=self._translate(left, _EQUAL if name in ("op_=", "op_<>") else _ORDERED),
+                this=self._translate(left, (_EQUAL if name in ("op_=", "op_<>") else _ORDERED) | TIMESTAMP_KINDS),
                 expression=self._translate(right),
             )
         if has_columns(right) or name in ("op_=", "op_<>"):

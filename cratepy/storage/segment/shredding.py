@@ -23,7 +23,8 @@ from cratepy.functions.stored_keys import find_stored_value, read_stored_value
 from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, stored_type, to_arrow
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.temporal import MICROS
 
 if TYPE_CHECKING:
     from cratepy.storage.rows.cells import CellReader
@@ -203,9 +204,8 @@ def _shred_each(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.A
 
 def _is_arrow_parsable(data_type: DataType) -> bool:
     """Return True if Arrow's JSON reader can parse this type with the same result as the subscript operator."""
-    while data_type.element is not None:
-        data_type = data_type.element
-    return data_type.kind in _PARSED and data_type.length is None
+    leaf = innermost(data_type)
+    return leaf.kind in _PARSED and leaf.length is None and (leaf is data_type or not leaf.has_micros)
 
 
 def _shred_with_arrow(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
@@ -217,10 +217,23 @@ def _shred_with_arrow(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> lis
         inner = [_within_element(subcolumn, 0) for subcolumn in subcolumns]
         return _map_elements(objects, lambda texts: _shred_with_arrow(texts, inner))
     root = _parse_objects(objects, _Shape(subcolumns).arrow_type)
-    arrays = [_extract_field(root, subcolumn).cast(stored_type(subcolumn.type)) for subcolumn in subcolumns]
+    arrays = [_to_stored(_extract_field(root, subcolumn), subcolumn.type) for subcolumn in subcolumns]
     if any(map(_has_large_doubles, arrays)) and pc.any(pc.match_substring_regex(objects, _LONG_INTEGER)).as_py():
         raise ValueError("the reader may have rounded an integer")
     return arrays
+
+
+def _to_stored(parsed: pa.Array, data_type: DataType) -> pa.Array:
+    """Convert parsed JSON values to their storage type. Raises one of ``_ARROW_ERRORS`` if that is not exact."""
+    if not data_type.has_micros:
+        return parsed.cast(stored_type(data_type))
+    millis = parsed.fill_null(0).to_numpy()
+    if np.abs(millis).max() >= EXACT_INTEGER_MAX // MICROS.per_millisecond:
+        raise ValueError("a double does not hold the microseconds")
+    whole = np.floor(millis)
+    fraction = np.rint((millis - whole) * MICROS.per_millisecond)
+    micros = whole.astype(np.int64) * MICROS.per_millisecond + fraction.astype(np.int64)
+    return pa.array(micros, MICROS.arrow, mask=parsed.is_null().to_numpy(zero_copy_only=False))
 
 
 def _has_large_doubles(array: pa.Array) -> bool:
@@ -277,7 +290,7 @@ def _parse_type(data_type: DataType) -> pa.DataType:
     """Return the Arrow type that JSON values of this SQL type are parsed as."""
     if data_type.element is not None:
         return pa.list_(_parse_type(data_type.element))
-    return _PARSED[data_type.kind]
+    return pa.float64() if data_type.has_micros else _PARSED[data_type.kind]
 
 
 def _parse_objects(texts: pa.Array, shape: pa.DataType) -> pa.Array:

@@ -24,10 +24,7 @@ from cratepy.storage.segment.decoding import chunk_reader, decode, decode_views,
 from cratepy.storage.segment.dictionary_codes import Codes, has_codes, read_codes
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.types.arrow import arrow_type, stored_type
-from cratepy.types.data_types import BIGINT, BYTE, INTEGER, SMALLINT, TEXT, TIMESTAMPTZ, DataType
-from cratepy.types.temporal import (
-    ARROW_TIMESTAMP,
-)
+from cratepy.types.data_types import BIGINT, BYTE, INTEGER, SMALLINT, TEXT, TIMESTAMPTZ, TIMESTAMPTZ_MICROS, DataType
 from cratepy.types.utf8 import escape_invalid_utf8, holds_text, is_utf8
 
 #: Level 3 saves a tenth more than level 1 and takes twice as long (2 µs per row of 31 columns). Higher levels gain
@@ -44,7 +41,7 @@ _KEY_TYPES: Final[dict[pa.DataType, DataType]] = {
     pa.int16(): SMALLINT,
     pa.int32(): INTEGER,
     pa.int64(): BIGINT,
-    ARROW_TIMESTAMP: TIMESTAMPTZ,
+    **{one.unit.arrow: one for one in (TIMESTAMPTZ, TIMESTAMPTZ_MICROS)},
     pa.string(): TEXT,
 }
 

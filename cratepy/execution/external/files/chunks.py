@@ -49,7 +49,7 @@ from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
 from cratepy.types.memory_checks import reserve_for_parsing
 from cratepy.types.temporal import (
-    ARROW_UNIT,
+    MICROS,
 )
 
 _GZIP: Final = b"\x1f\x8b"
@@ -120,7 +120,7 @@ def open_parquet(file: SourceFile, raw: IO[bytes], **options: Any) -> Any:
     # The INT96 timestamps of Spark and Hive exceed the range of nanosecond timestamps.
     return pq.ParquetFile(
         file.path or raw,
-        coerce_int96_timestamp_unit=ARROW_UNIT,
+        coerce_int96_timestamp_unit=MICROS.arrow.unit,
         arrow_extensions_enabled=True,
         pre_buffer=False,
         **options,

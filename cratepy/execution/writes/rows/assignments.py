@@ -33,6 +33,7 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
+from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import DataType, TypeKind, is_undetermined
 
 _PART: Final = re.compile(r"\['((?:[^']|'')*)'\]|\[(-?\d+)\]")
@@ -105,6 +106,8 @@ def apply_changes(
             new_values = _to_sql_values(array, item.expression, layout)
             if is_raw and not isinstance(array, list):
                 new_values = [raw_value(value, item.expression.type) for value in new_values]
+            elif not is_raw and any(isinstance(step, str) for step in target.path):
+                new_values = [to_json_value(value, item.expression.type) for value in new_values]
             parts.setdefault(target.column, []).append((target.path, new_values))
         else:
             source_type = item.expression.type if is_raw or item.expression.type.kind == TypeKind.UNDEFINED else None

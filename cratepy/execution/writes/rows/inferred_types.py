@@ -29,6 +29,7 @@ from cratepy.functions.exact_values import (
     ValueChanged,
     changed_value_error,
     has_large_integer,
+    has_raw_form,
     holds_large_integers,
     keep_value,
     raw_value,
@@ -189,9 +190,7 @@ def raw_values(values: TargetValues, source_type: DataType | None, column_type: 
             return list(values.to_pylist())
         source_type = column_type
     plain = from_arrow(values, source_type)
-    return (
-        [raw_value(value, source_type) for value in plain] if innermost(source_type).kind == TypeKind.NUMERIC else plain
-    )
+    return [raw_value(value, source_type) for value in plain] if has_raw_form(source_type) else plain
 
 
 def _convert_whole_column(values: TargetValues, data_type: DataType, source_type: DataType | None) -> pa.Array | None:
@@ -202,6 +201,8 @@ def _convert_whole_column(values: TargetValues, data_type: DataType, source_type
     wanted = stored_type(data_type)
     try:
         if isinstance(values, list):
+            if innermost(data_type).has_micros:
+                return None  # A raw integer is milliseconds.
             is_exact = data_type.kind != TypeKind.DATE and all_exact(values, data_type.kind)
             if data_type.element is not None and set(map(type, values)) <= {list, type(None)}:
                 elements = [element for value in values if value is not None for element in value]

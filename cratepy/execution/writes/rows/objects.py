@@ -33,7 +33,7 @@ from cratepy.model.catalog.schema import Keys, too_many_columns
 from cratepy.records import dataclass
 from cratepy.types.canonical_strings import spell_non_finite
 from cratepy.types.cast_rules import stored_common_type
-from cratepy.types.casts import cast_json_value, format_for_message
+from cratepy.types.casts import cast_json_value, format_for_message, to_json_value
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -357,7 +357,7 @@ class _Fitter:
             self.has_new_parts = True
         if innermost(data_type) == LONG_INTEGER:
             return _as_integers(kept)  # JSON has integers of any size.
-        return spell_non_finite(kept)
+        return spell_non_finite(to_json_value(kept, data_type) if innermost(data_type).has_micros else kept)
 
     def _fit_inferred_objects(self, value: Any, shape: _Shape, keys: Keys, path: str, *, depth: int) -> Any:
         """Fit the value of a key that was inferred to be an object or an array of objects.
@@ -407,6 +407,10 @@ class _Fitter:
                         raise _Mismatch
                     return value if type(value) is not float else spell_non_finite(value)
                 try:
+                    if innermost(shape).has_micros or innermost(shape).kind == TypeKind.INTERVAL:
+                        return to_json_value(
+                            cast_json_value(float(value) if type(value) is Decimal else value, shape), shape
+                        )
                     fitted = convert_raw(value, shape)
                     if self._keeps_conflicts and innermost(shape).length is not None:
                         cast_json_value(fitted, shape, is_implicit=True)  # No cast of the plan has checked the length.

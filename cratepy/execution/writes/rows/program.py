@@ -46,7 +46,7 @@ from cratepy.execution.writes.rows.steps import (
     run_checks,
 )
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.exact_values import raw_value
+from cratepy.functions.exact_values import has_raw_form, raw_value
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
@@ -58,7 +58,7 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.storage.rows.tuple_rows import TupleRow
-from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind, innermost
+from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind
 from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop
 
 #: The Python types of raw values, which a column of inferred type accepts without a cast.
@@ -294,7 +294,7 @@ def _convert_parameter(value: Any, data_type: DataType) -> Any:
 
 def _on_raw_value(keep: ValueConverter, data_type: DataType) -> ValueConverter:
     """Adapt ``keep``, a converter of raw values, so that it accepts SQL values of the given type."""
-    if innermost(data_type).kind != TypeKind.NUMERIC:
+    if not has_raw_form(data_type):
         return keep
     return lambda value: keep(raw_value(value, data_type))
 

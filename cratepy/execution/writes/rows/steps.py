@@ -41,7 +41,7 @@ from cratepy.model.plan.walk import subexpressions
 from cratepy.storage.text.fields import refused_rows
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow
-from cratepy.types.casts import format_for_message
+from cratepy.types.casts import format_for_message, to_json_value
 from cratepy.types.data_types import BOOLEAN, JSON, DataType, innermost
 from cratepy.types.utf8 import escape_invalid_utf8, find_invalid_utf8
 
@@ -155,7 +155,7 @@ def _add_subcolumn_defaults(block: RowBlock, items: Sequence[Item], engine: Engi
             for key in keys[:-1]:
                 document = document.setdefault(key, {}) if isinstance(document, dict) else None
             if isinstance(document, dict):
-                document.setdefault(keys[-1], value)
+                document.setdefault(keys[-1], to_json_value(value, item.expression.type))
         block.columns[column.oid] = encode_json_column(objects)
 
 

@@ -63,6 +63,7 @@ from cratepy.types.data_types import BOOLEAN, UNDEFINED, DataType, TypeKind, num
 _SHAPE_TREES: Final = frozenset({"bkdtree", "geohash", "quadtree"})
 _INVALID_KEY_KINDS: Final = frozenset(
     {TypeKind.OBJECT, TypeKind.GEO_POINT, TypeKind.GEO_SHAPE, TypeKind.JSON, TypeKind.JSONB, TypeKind.COMPOSITE}
+    | {TypeKind.INTERVAL}
 )
 
 

@@ -12,10 +12,11 @@ from cratepy.errors import (
     SQLParseError,
     UnsupportedFeature,
 )
+from cratepy.model.catalog.cut_keys import cut_key_warning, cuts_digits, has_finer_digits
 from cratepy.model.catalog.guessed_types import declared_type, takes_raw_values, widen
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.catalog.subcolumns import split_path
-from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter
+from cratepy.model.plan.expressions import Cast, Column, Expression, Literal, Parameter
 from cratepy.model.plan.plans import ConflictAction, InsertPlan
 from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation
 from cratepy.sql.analyze.context import Context
@@ -284,6 +285,8 @@ def _analyze_value(
     column = table.column(name)
     if column is None or kind.kind == TypeKind.UNDEFINED:
         return expression
+    if cuts_digits(table, name):
+        _watch_key_digits(context, name, expression)
     if takes_raw_values(column):
         return keep_raw_value(context, expression, kind)
     if (
@@ -315,6 +318,16 @@ def _analyze_value(
         raise
 
 
+def _watch_key_digits(context: Context, name: str, value: Expression) -> None:
+    """Warn if a value for a key column with milliseconds has more digits, or note the parameter that may have them."""
+    while isinstance(value, Cast) and value.type.is_timestamp and not value.argument.type.has_micros:
+        value = value.argument
+    if isinstance(value, Parameter) and not value.type.has_micros:
+        context.key_parameters[value.index] = name
+    elif has_finer_digits([value.value]) if isinstance(value, Literal) else value.type.has_micros:
+        context.notices.append(cut_key_warning(name))
+
+
 def _analyze_source_query(
     context: Context,
     table: TableDefinition,
@@ -326,7 +339,9 @@ def _analyze_source_query(
 
     For a target that is new or whose type was inferred from data, only casts that preserve the values are added.
     """
+    context.stores_micros = any(innermost(kind).has_micros for kind in types)
     result = analyze_query(context, written, parent=None, with_names=context.with_names)
+    context.stores_micros = False
     names = tuple(column.name for column in result.columns)
     if len(names) != len(targets):
         _check_width(table, targets, len(names), names)
@@ -334,6 +349,8 @@ def _analyze_source_query(
     needs_cast = False
     for column, kind, name in zip(result.columns, types, targets, strict=False):
         plain = Column(column.id, column.name, column.type)
+        if cuts_digits(table, name):
+            _watch_key_digits(context, name, plain)
         wanted = _source_cast_type(table.column(name), kind, column.type)
         if column.type == wanted:
             items.append(Item(column.id, name, plain))

@@ -10,6 +10,7 @@ from decimal import Decimal
 from typing import Any, Final
 
 from cratepy.errors import ConversionError, CrateError, NotNullViolation, SQLParseError
+from cratepy.model.catalog.cut_keys import cut_key_warning, cuts_digits, has_finer_digits
 from cratepy.model.catalog.guessed_types import declared_type, takes_raw_values
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
 from cratepy.model.catalog.schema import TableDefinition
@@ -18,6 +19,7 @@ from cratepy.sql.parse.statement_tree import LiteralRows
 from cratepy.types.casts import convert
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, NUMERIC, TEXT, DataType, TypeKind
 from cratepy.types.parsing import parse_iso_timestamp
+from cratepy.types.temporal import MICROS
 from cratepy.types.values import INTEGER_RANGES
 
 _LONG_MAX: Final = 2**63 - 1
@@ -33,13 +35,14 @@ def convert_literal_columns(
     """Convert the pre-scanned literals of a VALUES list, and return one list of values for each target column.
 
     Values are not cast for a column that is new or whose type is inferred from data. Raise ConversionError or
-    NotNullViolation in the same cases as the general path. ``context`` is not used.
+    NotNullViolation in the same cases as the general path.
     """
-    del context
     columns: list[list[Any]] = []
     for name, kind, values, kinds in zip(targets, types, rows.columns, rows.kinds, strict=True):
         if name in table.primary_key and None in values:
             raise NotNullViolation("A primary key value must not be NULL")
+        if cuts_digits(table, name) and has_finer_digits(_raw_column(values, kinds, kind)):
+            context.notices.append(cut_key_warning(name))
         column = table.column(name)
         if column is None or takes_raw_values(column):
             columns.append(_raw_column(values, kinds, kind))
@@ -70,7 +73,7 @@ def _convert_column(values: list[Any], kinds: frozenset[str], target: DataType) 
         return values
     if kinds <= {"b"} and kind == TypeKind.BOOLEAN:
         return values
-    if kinds <= {"i"} and kind in INTEGER_RANGES:
+    if kinds <= {"i"} and kind in INTEGER_RANGES and not target.has_micros:
         low, high = INTEGER_RANGES[kind]
         present = [value for value in values if value is not None] if None in values else values
         if not present or (low <= min(present) and max(present) <= high):
@@ -79,7 +82,7 @@ def _convert_column(values: list[Any], kinds: frozenset[str], target: DataType) 
         return [None if value is None else float(value) for value in values]
     if not kinds:
         return values
-    if kinds <= {"s"} and target.is_timestamp:
+    if kinds <= {"s"} and target.is_timestamp and target.precision in (None, MICROS.digits):
         return [None if value is None else _parse_timestamp(value, target) for value in values]
     return [None if value is None else _convert_value(value, kinds, target) for value in values]
 
@@ -103,8 +106,8 @@ def _convert_value(value: Any, kinds: frozenset[str], target: DataType) -> Any:
 
 
 def _parse_timestamp(text: str, target: DataType) -> int:
-    """Parse a timestamp to milliseconds since the epoch. The common format is parsed in C, others by the cast."""
-    plain = parse_iso_timestamp(text, keeps_zone=target.kind == TypeKind.TIMESTAMPTZ)
+    """Parse a timestamp to ticks since the epoch. The common format is parsed in C, others by the cast."""
+    plain = parse_iso_timestamp(text, keeps_zone=target.kind == TypeKind.TIMESTAMPTZ, unit=target.unit)
     if plain is not None:
         return plain
     result: int = _convert_value(text, frozenset("s"), target)

@@ -32,6 +32,7 @@ from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.storable import check_storable
+from cratepy.sql.analyze.expression.timestamp_precision import keep_micros
 from cratepy.sql.analyze.query.scope import Scope, TableSource
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import tree
@@ -130,8 +131,11 @@ def keep_raw_value(context: Context, expression: Expression, guessed: DataType) 
 
     The writer checks each value. An untyped parameter is described to the client as having the guessed type.
     """
+    if innermost(guessed).has_micros:
+        expression = keep_micros(context, expression)
     if isinstance(expression, Parameter):
-        context.guessed_parameters.add(expression.index)
+        if not (innermost(guessed).has_micros or innermost(expression.type).has_micros):
+            context.guessed_parameters.add(expression.index)  # A raw integer would be milliseconds.
         return cast_to(context, expression, guessed) if expression.type.kind == TypeKind.UNDEFINED else expression
     if isinstance(expression, Literal) and expression.written is not None and guessed.kind == TypeKind.NUMERIC:
         return to_exact_numeric(expression)

@@ -30,6 +30,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, negat
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_call
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.shared_operands import share_operands
+from cratepy.sql.analyze.expression.timestamp_precision import widen_for_intervals
 from cratepy.sql.analyze.expression.user_calls import analyze_user_call
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS, rewrite_size_call
 from cratepy.sql.analyzed_statements import SESSION_CALLS
@@ -352,7 +353,7 @@ def _analyze_set_returning(a: ExpressionAnalyzer, name: str, node: tree.Function
     """Analyze a set-returning function in the select list, and return the ProjectSet column that holds its result."""
     if "set" not in a.allows:
         raise SQLParseError(f"Table functions are not allowed in {a.clause}")
-    arguments = [a.analyze(argument) for argument in node.arguments]
+    arguments = widen_for_intervals(a.context, [a.analyze(argument) for argument in node.arguments])
     types = [argument.type for argument in arguments]
     try:
         chosen = registry.resolve(name, types)

@@ -19,7 +19,9 @@ from cratepy.model.plan.expressions import (
     Literal,
     Parameter,
 )
+from cratepy.model.plan.walk import has_columns
 from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name, to_exact_numeric
+from cratepy.sql.analyze.expression.timestamp_precision import cast_target
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import (
     ANY_JSON,
@@ -47,6 +49,15 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
         return a.call(_BY_NAME[node.type.name], [a.analyze(node.operand)], node)
     target = resolve_type_name(a.context, node.type)
     operand = a.analyze(node.operand)
+    target = cast_target(a.context, operand, target, has_precision=bool(node.type.arguments))
+    cast = _build_cast(a, node, operand, target)
+    is_cut = node.type.arguments and target.is_timestamp and not target.has_micros and not has_columns(operand)
+    # keep_micros looks through one cast of a constant, but a written precision must cut its digits.
+    return Cast(Cast(cast, target), target) if is_cut else cast
+
+
+def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression, target: DataType) -> Expression:
+    """Return the expression for a written cast of an analyzed operand to a resolved type."""
     if target.kind == TypeKind.UNDEFINED and not (isinstance(operand, Literal) and operand.value is None):
         # No value has this type, so the operand is unchanged. An untyped parameter is the text that the client sends.
         return cast_to(a.context, operand, TEXT) if operand.type.kind == TypeKind.UNDEFINED else operand

@@ -15,7 +15,7 @@ from cratepy.errors import ConversionError, CrateError, SQLParseError, Unsupport
 from cratepy.functions import registry
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.expression.timestamp_precision import keep_micros
+from cratepy.sql.analyze.expression.timestamp_precision import keep_micros, resolve_precision
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tree import TypeName
 from cratepy.types.cast_rules import common_type, keeps_ticks
@@ -26,6 +26,7 @@ from cratepy.types.data_types import (
     DOUBLE,
     INTEGER,
     INTEGER_KINDS,
+    INTERVAL,
     JSON_TEXT_KINDS,
     NUMERIC,
     OBJECT,
@@ -75,6 +76,8 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
     if known.kind == TypeKind.OBJECT:
         fields = tuple(Field(column.name, _subcolumn_type(context, column)) for column in written.columns or ())
         return object_of(fields, written.policy or "dynamic")
+    if known.is_timestamp:
+        return resolve_precision(context, known, arguments)
     if not arguments:
         return known
     if known.kind in _WITH_LENGTH:
@@ -95,7 +98,7 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
         if not 1 <= arguments[0] <= DOUBLE_BITS_MAX:
             raise SQLParseError(f"Precision of float must be between 1 and {DOUBLE_BITS_MAX} bits: {arguments[0]}")
         return REAL if arguments[0] <= REAL_BITS_MAX else DOUBLE
-    if known.is_timestamp or known.kind in (TypeKind.TIMETZ, TypeKind.TIME, TypeKind.INTERVAL):
+    if known.kind in (TypeKind.TIMETZ, TypeKind.TIME, TypeKind.INTERVAL):
         return known
     raise SQLParseError(f"The '{written.name}' type doesn't support type parameters.")
 
@@ -154,11 +157,17 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
         return context.override_parameter_type(expression, target)
     if isinstance(expression, Literal):
         return _cast_literal(expression, target)
-    if not registry.can_cast(source, target, explicit=False):
+    if not registry.can_cast(source, target, explicit=_is_untyped_string(expression, target)):
         raise SQLParseError(f"Cannot cast expressions from type `{source.name}` to type `{target.name}`")
     if _is_wider(source, target):
         return _relabel_column(expression, target)
     return Cast(expression, target, is_implicit=True)
+
+
+def _is_untyped_string(expression: Expression, target: DataType) -> bool:
+    """Return True for a string constant that stands for an interval, which other strings must be cast to."""
+    is_text = innermost(expression.type) == TEXT
+    return innermost(target) == INTERVAL and is_text and isinstance(expression, Literal | Parameter)
 
 
 def default_to_any_json(expression: Expression) -> Expression:
@@ -375,6 +384,8 @@ def coerce_for_comparison(context: Context, left: Expression, right: Expression)
         and left.type.is_numeric
     ):
         return cast_to(context, left, right.type), right
+    if {left.type, right.type} == {TEXT, INTERVAL} and any(_is_untyped_string(e, INTERVAL) for e in (left, right)):
+        return cast_to(context, left, INTERVAL), cast_to(context, right, INTERVAL)
     target = merge_types(left.type, right.type)
     if ANY_JSON not in (left.type, right.type) and not (
         registry.can_cast(left.type, target, explicit=False) and registry.can_cast(right.type, target, explicit=False)

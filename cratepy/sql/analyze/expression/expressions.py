@@ -72,6 +72,7 @@ from cratepy.sql.analyze.expression.subscripts import (
     build_attribute_access,
 )
 from cratepy.sql.analyze.expression.time_comparisons import align_with_time
+from cratepy.sql.analyze.expression.timestamp_precision import widen_for_intervals
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
@@ -167,6 +168,7 @@ class ExpressionAnalyzer:
 
     def call(self, name: str, arguments: list[Expression], node: Node) -> Expression:
         """Resolve the overload of a scalar function, and return a call with the arguments cast to its signature."""
+        arguments = widen_for_intervals(self.context, arguments)
         types = [argument.type for argument in arguments]
         name = registry.overload(name, types)
         try:

@@ -60,7 +60,7 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
     elif element.kind not in _FLOATS or _is_computed_from_time(context, number):
         return number
     elif not _is_constant_seconds(number):
-        if isinstance(number, Literal) and number.type.element is None:
+        if isinstance(number, Literal) and number.type.element is None and not other.has_micros:
             return number
         floats = cast_to(context, number, _with_element(number.type, DOUBLE))
         number = Call("_time_of_float", (floats,), _with_element(number.type, instant))

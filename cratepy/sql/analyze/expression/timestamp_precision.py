@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter
 from cratepy.model.plan.walk import subexpressions
+from cratepy.model.settings.session_settings import TIMESTAMP_PRECISION
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.types import intervals
@@ -20,10 +21,44 @@ from cratepy.types.data_types import (
     INTERVAL,
     TEXT,
     TIMESTAMP,
+    DataType,
     TypeKind,
     innermost,
     with_micros,
+    with_millis,
 )
+from cratepy.types.temporal import MICROS, MILLIS
+
+
+def resolve_precision(context: Context, plain: DataType, arguments: tuple[int, ...]) -> DataType:
+    """Return the timestamp type with the written precision, or with the session's default if none is written.
+
+    As in PostgreSQL, more than six digits count as six. Views and the expressions of tables ignore the session.
+    """
+    if not arguments:
+        is_default = context.session.settings.get(TIMESTAMP_PRECISION) == "6" and not _is_stored(context)
+        return with_micros(plain) if is_default else plain
+    return replace(plain, precision=min(arguments[0], MICROS.digits)) if arguments[0] > MILLIS.digits else plain
+
+
+def cast_target(context: Context, operand: Expression, target: DataType, *, has_precision: bool) -> DataType:
+    """Return the type that a written cast to ``target`` gives. Only the precision of a timestamp can differ.
+
+    While the cluster has older nodes, a cast gives milliseconds as it does there. In the query of an INSERT into a
+    column with microseconds, a cast of a string or a parameter that names no precision keeps them.
+    """
+    if not innermost(target).is_timestamp:
+        return target
+    if not context.all_nodes_have(Capability.MICROSECONDS):
+        return with_millis(target)
+    has_digits = isinstance(operand, Parameter) or innermost(operand.type).kind == TypeKind.TEXT
+    keeps_digits = context.stores_micros and has_digits and not has_precision and not _is_stored(context)
+    return with_micros(target) if keeps_digits else target
+
+
+def _is_stored(context: Context) -> bool:
+    """Return True in a view or an expression of a table, whose meaning must not depend on where it is used."""
+    return bool(context.open_views) or context.catalog.is_in_stored_expression
 
 
 def keep_micros(context: Context, expression: Expression) -> Expression:
@@ -39,6 +74,8 @@ def keep_micros(context: Context, expression: Expression) -> Expression:
             return context.override_parameter_type(expression, finer)
         case Cast(Literal() | Parameter() as constant) if innermost(constant.type).kind == TypeKind.TEXT:
             return replace(expression, type=finer)
+        case Cast(Parameter() as parameter) if innermost(parameter.type).is_timestamp:
+            return replace(expression, argument=keep_micros(context, parameter), type=finer)
         case Call("op_+" | "op_-" | "_array" | "coalesce", arguments):
             return replace(expression, arguments=tuple(_as_micros(context, one) for one in arguments), type=finer)
         case _:

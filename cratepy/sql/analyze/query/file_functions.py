@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.plan.external import FileCall, FilesWanted, FileTable
 from cratepy.model.plan.relations import ExternalScan, OutputColumn, ScanColumn, output_columns
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
@@ -16,7 +19,7 @@ from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.type_names import parse_type
 from cratepy.sql.parse.tokens import END, tokenize_statements
-from cratepy.types.data_types import Field
+from cratepy.types.data_types import TEXT, Field, with_millis
 
 #: The file format of each function. None means that the format is detected from the files.
 FILE_FUNCTIONS: Final = {"read_csv": "csv", "read_json": "json", "read_parquet": "parquet", "read_file": None}
@@ -36,12 +39,25 @@ def file_scan(context: Context, node: tree.Function) -> ExternalScan:
         wanted = FilesWanted(f"{node.name[-1]} cannot be used here")
         wanted.call = call
         raise wanted
+    if not context.all_nodes_have(Capability.MICROSECONDS):
+        table = _without_micros(table)
     context.is_cacheable = False
     context.notices += table.notices
     columns = tuple(ScanColumn(context.next_id(), c.name, c.type, c.source) for c in table.columns)
     given = {field.name for field in call.types}
     context.guessed_ids.update(column.id for column in columns if column.name not in given)
     return ExternalScan(table=RelationName("", node.name[-1]), columns=columns, origin=table)
+
+
+def _without_micros(table: FileTable) -> FileTable:
+    """Return the files with the types that older nodes give them: milliseconds in Parquet, and otherwise text."""
+    finer = {column.source for column in table.columns if with_millis(column.type) != column.type}
+    is_parquet = table.options.get("format") == "parquet"
+    columns = tuple(
+        replace(c, type=TEXT if c.type.has_micros and c.is_guessed and not is_parquet else with_millis(c.type))
+        for c in table.columns
+    )
+    return replace(table, columns=columns, converted=(*table.converted, *sorted(finer)))
 
 
 def split_hidden_columns(scan: ExternalScan) -> tuple[tuple[OutputColumn, ...], tuple[OutputColumn, ...]]:

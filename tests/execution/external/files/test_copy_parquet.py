@@ -29,12 +29,17 @@ def test_new_columns_have_the_types_of_the_file(tmp_path: Path) -> None:
         "f": (pa.array([1.5], pa.float32()), "real", 1.5),
         "price": (pa.array([decimal.Decimal("1.50")], pa.decimal128(10, 2)), "numeric(10,2)", "1.50"),
         "day": (pa.array([DAY.date()]), "date", DAY_MS - 36_000_000),
-        "ts": (pa.array([DAY], pa.timestamp("us")), "timestamp without time zone", DAY_MS),
-        "tz": (pa.array([DAY], pa.timestamp("us", tz="Europe/Vienna")), "timestamp with time zone", DAY_MS),
+        "ts": (pa.array([DAY], pa.timestamp("ms")), "timestamp without time zone", DAY_MS),
+        "us": (pa.array([DAY_MS * 1000 + 1], pa.timestamp("us")), "timestamp(6) without time zone", DAY_MS * 1000 + 1),
+        "tz": (pa.array([DAY], pa.timestamp("us", tz="Europe/Vienna")), "timestamp(6) with time zone", DAY_MS * 1000),
         "time": (pa.array([dt.time(10, 5)], pa.time64("ns")), "text", "10:05:00"),
         "bytes": (pa.array(["Zoë".encode()], pa.binary()), "text", "Zoë"),
         "word": (pa.array(["x"]).dictionary_encode(), "text", "x"),
-        "days": (pa.array([[DAY]], pa.list_(pa.timestamp("us"))), "timestamp without time zone_array", [DAY_MS]),
+        "days": (
+            pa.array([[DAY]], pa.list_(pa.timestamp("us"))),
+            "timestamp(6) without time zone_array",
+            [DAY_MS * 1000],
+        ),
         "s": (pa.array([{"a": 1, "t": DAY}], struct), "object", {"a": 1, "t": DAY_MS}),
         "m": (pa.array([[("k", 1)]], pa.map_(pa.string(), pa.int32())), "object", {"k": 1}),
         "key": (pa.array([uuid.UUID(int=5).bytes], pa.uuid()), "uuid", str(uuid.UUID(int=5))),
@@ -51,7 +56,7 @@ def test_new_columns_have_the_types_of_the_file(tmp_path: Path) -> None:
             of_parts = cluster.definition.columns[[*types].index("s")].type.fields
             assert [(part.name, part.type.name) for part in of_parts] == [
                 ("a", "integer"),
-                ("t", "timestamp without time zone"),
+                ("t", "timestamp(6) without time zone"),
             ]
             names = [name for name, of in columns.items() if of[1] is not None]
             oids = [f"c{c.oid}" for name in names for c in cluster.definition.columns if c.name == name]

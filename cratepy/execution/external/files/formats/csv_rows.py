@@ -36,7 +36,7 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TEXT, DataType, TypeKind
 from cratepy.types.temporal import (
-    ARROW_TIMESTAMP_UTC,
+    MICROS,
 )
 
 _TRUE: Final = ["true", "t", "TRUE", "True"]
@@ -126,6 +126,7 @@ def _parse_with_arrow(
         if (
             data_type.kind not in PARSED_KINDS
             or mode == "texts"
+            or data_type.precision not in (None, MICROS.digits)  # Arrow would not round.
             or (mode == "stamps" and data_type.is_timestamp)
             # Arrow would read 1.200 as a fraction.
             or (options.separator_of(name) == "," and data_type.is_numeric)
@@ -134,7 +135,7 @@ def _parse_with_arrow(
         ):
             types[str(index)] = pa.string()
         elif data_type.kind == TypeKind.TIMESTAMPTZ and mode == "zoned":
-            types[str(index)] = ARROW_TIMESTAMP_UTC
+            types[str(index)] = data_type.unit.arrow_utc
         else:
             types[str(index)] = stored_type(data_type)
     try:

@@ -1,7 +1,8 @@
 """Chooses the column types of an exported Parquet file, and converts batches to them.
 
 By default a column keeps its storage type, so objects, uuid, bytea and time are strings. With ``native_types`` they get
-Parquet's own types instead, which requires converting each value.
+Parquet's own types instead, which requires converting each value. Intervals are always strings, because Parquet's own
+have neither a sign nor microseconds.
 """
 
 from __future__ import annotations
@@ -16,12 +17,13 @@ import pyarrow as pa
 
 from cratepy.errors import ConversionError, UnsupportedFeature
 from cratepy.execution.column_values import convert_raw
+from cratepy.functions.stored_keys import read_stored_value
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.types.arrow import JSON_KINDS, from_arrow, is_text, stored_type
 from cratepy.types.canonical_strings import bytea_bytes, document_text, time_micros
-from cratepy.types.data_types import JSON_TEXT_KINDS, TIMESTAMPTZ, DataType, TypeKind, innermost
+from cratepy.types.casts import to_json_value
+from cratepy.types.data_types import JSON_TEXT_KINDS, DataType, TypeKind, innermost
 from cratepy.types.temporal import (
-    ARROW_TIMESTAMP_UTC,
     TICKS_PER_DAY,
 )
 
@@ -41,7 +43,7 @@ class ParquetColumns:
     def __init__(self, columns: Sequence[OutputColumn], *, has_native_types: bool) -> None:
         for column in columns:
             inner = innermost(column.type)
-            if inner.kind == TypeKind.INTERVAL or (inner.kind == TypeKind.NUMERIC and is_text(inner)):
+            if inner.kind == TypeKind.NUMERIC and is_text(inner):
                 raise UnsupportedFeature(
                     f"Column {column.name} has to be cast: Parquet has no {inner.name} of any size"
                 )
@@ -54,7 +56,10 @@ class ParquetColumns:
         """Convert the exported columns, which come first in the batch, to the file's schema. Raises ConversionError."""
         arrays = []
         for column, array, field in zip(self._columns, batch.columns, self.schema, strict=False):
-            if self._has_native_types and _needs_conversion(innermost(column.type)):
+            if innermost(column.type).kind == TypeKind.INTERVAL:
+                texts = [to_json_value(value, column.type) for value in from_arrow(array, column.type)]
+                arrays.append(pa.array(texts, field.type))
+            elif self._has_native_types and _needs_conversion(innermost(column.type)):
                 arrays.append(_native_array(array, column).cast(field.type))
             else:
                 arrays.append(array.cast(stored_type(column.type)).cast(field.type))
@@ -63,7 +68,9 @@ class ParquetColumns:
 
 def _default_type(data_type: DataType) -> pa.DataType:
     """Return the Arrow type that a SQL type is exported as without ``native_types``."""
-    return ARROW_TIMESTAMP_UTC if data_type == TIMESTAMPTZ else stored_type(data_type)
+    if innermost(data_type).kind == TypeKind.INTERVAL:
+        return pa.string() if data_type.element is None else pa.list_(_default_type(data_type.element))
+    return data_type.unit.arrow_utc if data_type.kind == TypeKind.TIMESTAMPTZ else stored_type(data_type)
 
 
 def _native_type(data_type: DataType, *, is_storage: bool = False) -> pa.DataType:
@@ -130,9 +137,19 @@ def _native_value(value: Any, data_type: DataType) -> Any:
         return document_text(value)
     if data_type.element is not None or data_type.kind in (TypeKind.OBJECT, TypeKind.UNDEFINED):
         raise ConversionError(f"`{document_text(value)}` is not of type `{data_type.name}`")
+    if data_type.has_micros or data_type.kind == TypeKind.INTERVAL:
+        return _native_time(value, data_type)
     converted = convert_raw(value, data_type)
     # A value that conflicts with its key's type is stored unchanged in the object. JSON writes NaN as a string.
     is_same = converted == value and isinstance(converted, bool) == isinstance(value, bool)
     if not is_same and str(value) not in ("NaN", "Infinity", "-Infinity") and data_type.kind != TypeKind.NUMERIC:
         raise ConversionError(f"`{document_text(value)}` is not of type `{data_type.name}`")
     return _CONVERTERS[data_type.kind](converted) if data_type.kind in _CONVERTERS else converted
+
+
+def _native_time(value: Any, data_type: DataType) -> Any:
+    """Convert a key of an object to microseconds, or keep the text of an interval. Raises ConversionError."""
+    converted = read_stored_value(value, data_type)
+    if converted is None:
+        raise ConversionError(f"`{document_text(value)}` is not of type `{data_type.name}`")
+    return converted if data_type.has_micros else value

@@ -2,11 +2,12 @@
 
 Where Arrow's cast agrees with CrateDB's, a whole column is cast at once. Other columns are converted value by value,
 like JSON. New columns of a dynamic table get the file's types, except that types without an equivalent (times of day,
-durations) become text.
+durations) become text. Timestamps in microseconds or nanoseconds become ``timestamp(6)``.
 """
 
 from __future__ import annotations
 
+import datetime
 import re
 import uuid
 from collections.abc import Callable, Sequence
@@ -20,12 +21,14 @@ from cratepy.execution.column_values import to_storage_array
 from cratepy.execution.external.files.formats.parquet_values import CONTROL_CHARACTER, ParquetValueStats, is_binary
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock, UnknownNames, check_new_columns
 from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.model.catalog.cut_keys import cut_key_warning, cuts_digits
 from cratepy.model.catalog.guessed_types import is_guessed_at
 from cratepy.model.catalog.names import check_key_name
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.storage.operations import ColumnRange
 from cratepy.types.arrow import TEXT_KINDS
 from cratepy.types.canonical_strings import bytea_text
+from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -50,11 +53,14 @@ from cratepy.types.data_types import (
     is_undetermined,
     numeric,
     object_of,
+    with_micros,
+    with_millis,
 )
 from cratepy.types.temporal import (
-    ARROW_TIMESTAMP,
-    ARROW_UNIT,
+    MICROS,
+    MILLIS,
     TICKS_PER_DAY,
+    unit_of_arrow,
 )
 from cratepy.types.utf8 import is_utf8
 
@@ -79,7 +85,8 @@ def column_type(arrow_type: pa.DataType, seen: ParquetValueStats | None = None) 
     if pa.types.is_dictionary(arrow_type):
         return column_type(arrow_type.value_type, seen)
     if pa.types.is_timestamp(arrow_type):
-        return TIMESTAMP if arrow_type.tz is None else TIMESTAMPTZ
+        plain = TIMESTAMP if arrow_type.tz is None else TIMESTAMPTZ
+        return with_micros(plain) if unit_of_arrow(arrow_type) is MICROS else plain
     if pa.types.is_decimal(arrow_type):
         return seen.choose_decimal_type(arrow_type.precision, arrow_type.scale)
     if _is_list(arrow_type):
@@ -106,7 +113,7 @@ def may_match(group: Any, schema: pa.Schema, ranges: Sequence[ColumnRange]) -> b
         if pa.types.is_timestamp(of) and known.physical_type == "INT64":
             least, most = (
                 pa.array([known.min_raw, known.max_raw], of)
-                .cast(ARROW_TIMESTAMP, safe=False)
+                .cast(unit_of_arrow(of).arrow, safe=False)
                 .cast(pa.int64())
                 .to_pylist()
             )
@@ -142,7 +149,19 @@ def parse_parquet(
             errors = dict.fromkeys(range(batch.num_rows), error)
     targets = tuple(name for name in names if name in wanted)
     columns = [_convert_column(batch.column(names.index(name)), layout.find(name), errors) for name in targets]
-    return ParsedBlock(batch.num_rows, targets, columns, lambda row: first_row + row, errors)
+    cut = (
+        name for name in targets if cuts_digits(layout.definition, name) and _is_finer(batch.column(names.index(name)))
+    )
+    warnings: dict[str, str] = {name: cut_key_warning(name) for name in cut}
+    return ParsedBlock(batch.num_rows, targets, columns, lambda row: first_row + row, errors, warnings=warnings)
+
+
+def _is_finer(array: pa.Array) -> bool:
+    """Return True if the array holds a timestamp that is not a whole number of milliseconds."""
+    if unit_of_arrow(array.type) is MILLIS:
+        return False
+    plain = array.cast(pa.timestamp(array.type.unit))
+    return not plain.cast(MILLIS.arrow, safe=False).cast(plain.type).equals(plain)
 
 
 def _convert_column(
@@ -156,7 +175,8 @@ def _convert_column(
     """
     data_type = UNDEFINED if column is None else column.type
     try:
-        array = array.cast(_canonical_type(array.type), safe=False)
+        keeps_micros = with_millis(data_type) != data_type or innermost(data_type).kind == TypeKind.INTERVAL
+        array = array.cast(_canonical_type(array.type, keeps_micros=keeps_micros), safe=False)
         if pa.types.is_binary(array.type) and data_type.kind not in (TypeKind.BYTEA, TypeKind.UUID):
             array = array.cast(pa.string())
         # Arrow's reader does not validate UTF-8.
@@ -243,6 +263,10 @@ def _make_converter(
         convert = "{:f}".format
     elif pa.types.is_time(arrow_type):
         convert = _format_time
+    elif arrow_type == MICROS.arrow:
+        convert = partial(to_json_value, data_type=data_type) if data_type.has_micros else _to_milliseconds
+    elif pa.types.is_duration(arrow_type) and data_type.kind == TypeKind.INTERVAL:
+        convert = _format_duration
     elif pa.types.is_duration(arrow_type) or isinstance(arrow_type, pa.BaseExtensionType):
         convert = str
     else:
@@ -252,6 +276,15 @@ def _make_converter(
 
 def _unchanged(value: Any) -> Any:
     return value
+
+
+def _to_milliseconds(micros: int) -> int:
+    return MILLIS.convert(micros, MICROS)
+
+
+def _format_duration(duration: datetime.timedelta) -> str:
+    """Format a duration as the text of an interval."""
+    return f"{duration // datetime.timedelta(microseconds=1)} microseconds"
 
 
 def _format_time(microseconds: int) -> str:
@@ -279,21 +312,22 @@ def _convert_bytes(data_type: DataType, value: bytes) -> str:
     return bytea_text(value) if data_type == UNDEFINED and re.search(CONTROL_CHARACTER, text) else text
 
 
-def _canonical_type(arrow_type: pa.DataType) -> pa.DataType:
-    """Return the canonical form of an Arrow type: no dictionaries, views or large variants, and timestamps in
-    milliseconds.
+def _canonical_type(arrow_type: pa.DataType, *, keeps_micros: bool = False) -> pa.DataType:
+    """Return the canonical form of an Arrow type: no dictionaries, views or large variants.
+
+    Timestamps and durations are in milliseconds, or with ``keeps_micros`` in microseconds if they are finer.
     """
-    return _map_types(arrow_type, _canonical_scalar_type)
+    return _map_types(arrow_type, partial(_canonical_scalar_type, keeps_micros=keeps_micros))
 
 
-def _canonical_scalar_type(arrow_type: pa.DataType) -> pa.DataType:
+def _canonical_scalar_type(arrow_type: pa.DataType, *, keeps_micros: bool) -> pa.DataType:
     """Map the variants of Arrow's timestamp, time, duration, string and binary types to one type each."""
     if pa.types.is_timestamp(arrow_type):
-        return ARROW_TIMESTAMP
+        return (unit_of_arrow(arrow_type) if keeps_micros else MILLIS).arrow
     if pa.types.is_time(arrow_type):
         return pa.time64("us")
     if pa.types.is_duration(arrow_type):
-        return pa.duration(ARROW_UNIT)
+        return pa.duration("us" if keeps_micros else "ms")
     if (
         pa.types.is_large_string(arrow_type)
         or pa.types.is_string_view(arrow_type)
@@ -305,7 +339,7 @@ def _canonical_scalar_type(arrow_type: pa.DataType) -> pa.DataType:
 
 def _time_as_timestamp(arrow_type: pa.DataType) -> pa.DataType:
     """Return the timestamp type for an Arrow date type, and any other type unchanged."""
-    return ARROW_TIMESTAMP if pa.types.is_date(arrow_type) else arrow_type
+    return MILLIS.arrow if pa.types.is_date(arrow_type) else arrow_type
 
 
 def _time_as_integer(arrow_type: pa.DataType) -> pa.DataType:
@@ -340,7 +374,9 @@ def _is_cast_by_arrow(arrow_type: pa.DataType, data_type: DataType) -> bool:
         return _is_cast_by_arrow(arrow_type.value_type, data_type.element)
     if pa.types.is_string(arrow_type):
         return data_type.kind == TypeKind.TEXT
-    return data_type.kind not in TEXT_KINDS and data_type.kind != TypeKind.UNDEFINED
+    if data_type.has_micros:
+        return bool(pa.types.is_timestamp(arrow_type)) and data_type == with_micros(data_type)
+    return data_type.kind not in TEXT_KINDS and data_type.kind not in (TypeKind.UNDEFINED, TypeKind.INTERVAL)
 
 
 def _is_list(arrow_type: pa.DataType) -> bool:

@@ -30,9 +30,11 @@ from cratepy.execution.external.files.values.guessed_columns import cast_lossles
 from cratepy.execution.external.files.values.numbers import make_number_normalizer, number_hint
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.functions.exact_values import ValueChanged, changed_value_error
+from cratepy.model.catalog.cut_keys import cut_key_warning, cuts_digits, has_finer_digits
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, stored_type
+from cratepy.types.casts import cast_to_text, read_epoch_millis
 from cratepy.types.data_types import (
     CONSTRUCTED_KINDS,
     DATETIME_KINDS,
@@ -43,6 +45,7 @@ from cratepy.types.data_types import (
     innermost,
 )
 from cratepy.types.parsing import Unparsable, parse_array
+from cratepy.types.temporal import MILLIS
 
 #: The type kinds for which files use more notations than a cast accepts.
 _NORMALIZED_KINDS: Final = (
@@ -77,15 +80,18 @@ def convert_strings(
             continue
         if column.type.is_timestamp and (numbers := _as_int64_array(values)) is not None:
             _warn_if_january_1970(parsed, name, numbers)
-            if name not in parsed.absent:
-                parsed.columns[index] = numbers.cast(stored_type(column.type))
-            continue
+            if name not in parsed.absent and (stored := _cast_epoch_millis(numbers, column.type)) is not None:
+                parsed.columns[index] = stored
+                continue
+            parsed.columns[index] = values = numbers.to_pylist()
+        if isinstance(values, list) and innermost(column.type).has_micros and not column.is_guessed:
+            parsed.columns[index] = values = read_epoch_millis(values)
         array = _as_string_array(values)
         if array is not None and _is_direct_cast_safe(array, column, options):
             stored = _cast_all(array, column)
             if stored is not None:
                 if column.type.is_timestamp and first_is_integer(array):
-                    _warn_if_january_1970(parsed, name, stored.cast(pa.int64()))
+                    _warn_if_january_1970(parsed, name, array.cast(pa.int64()))
                 # Rows that omit the column get its default later, one by one.
                 parsed.columns[index] = values if name in parsed.absent else stored
                 continue
@@ -93,6 +99,8 @@ def convert_strings(
             if array is None:
                 continue
             parsed.columns[index] = values = values.to_pylist()
+        if cuts_digits(layout.definition, name) and has_finer_digits(values):
+            parsed.warnings[name] = cut_key_warning(name)
         if column.type.kind in _NORMALIZED_KINDS:
             _convert_column(parsed, index, column, options, may_widen=may_widen)
         elif column.type.kind == TypeKind.FLOAT_VECTOR:
@@ -125,6 +133,14 @@ def _is_direct_cast_safe(texts: pa.Array, column: ColumnDefinition, options: Cop
     if column.type.is_numeric and options.separator_of(column.name) == ",":
         return pc.any(pc.match_substring(texts, ".")).as_py() is not True
     return True
+
+
+def _cast_epoch_millis(numbers: pa.Array, data_type: DataType) -> pa.Array | None:
+    """Cast epoch milliseconds to a timestamp type, or return None if one is out of its range."""
+    try:
+        return numbers.cast(MILLIS.arrow).cast(stored_type(data_type))
+    except pa.ArrowInvalid:
+        return None
 
 
 def _as_int64_array(values: list[Any] | pa.Array) -> pa.Array | None:
@@ -174,6 +190,9 @@ def _convert_column(
     if not texts:
         return
     read, errors = _convert_distinct(texts, column, options, may_widen=may_widen)
+    if column.is_guessed and column.type.has_micros:
+        # The writer would take an integer for milliseconds.
+        read = {text: cast_to_text(value, column.type) for text, value in read.items()}
     parsed.columns[index] = [read.get(value) if type(value) is str else value for value in values]
     if errors:
         _add_errors(parsed, values, errors)

@@ -36,6 +36,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX
 from cratepy.types.canonical_strings import spell_non_finite
+from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import DOUBLE, REAL, DataType, TypeKind, innermost
 
 #: Identifiers and telephone numbers that Arrow would parse as numbers: ``007``, ``0x1F``, ``+4930123``.
@@ -59,7 +60,7 @@ def cast_losslessly(texts: pa.Array, data_type: DataType) -> pa.Array | None:
     if stored is None or data_type == REAL:
         return None
     if data_type.is_timestamp:
-        # Arrow itself rejects an offset that the type would drop, and precision finer than milliseconds.
+        # Arrow itself rejects an offset that the type would drop, and precision finer than the type's.
         return None if first_is_integer(texts) else stored
     return (
         None if _has_identifier_like_numbers(texts) or (data_type == DOUBLE and loses_digits(texts, stored)) else stored
@@ -224,6 +225,7 @@ def _convert_losslessly(value: Any, data_type: DataType, name: str, keys: Keys, 
     try:
         if data_type.kind == TypeKind.OBJECT:
             raise ValueChanged("the value is no object")
-        return keep_value(value, data_type)
+        kept = keep_value(value, data_type)
+        return to_json_value(kept, data_type) if keys and data_type.has_micros else kept
     except ValueChanged as changed:
         raise changed_value_error(name, keys, value, data_type, changed.reason) from None

@@ -31,6 +31,7 @@ from cratepy.types.data_types import (
     array_of,
     innermost,
     object_of,
+    with_micros,
 )
 
 _ANY_OBJECT: Final = object_of((), "ignored")
@@ -122,7 +123,10 @@ def merge_types(left: DataType, right: DataType) -> DataType:
             tuple(Field(key, merge_types(left.field(key) or UNDEFINED, right.field(key) or UNDEFINED)) for key in keys)
         )
     times = [one for one in (left, right) if one.is_timestamp]
-    return TIMESTAMPTZ if len(times) == 2 else times[0] if times and DATE in both else TEXT
+    if len(times) < 2:
+        return times[0] if times and DATE in both else TEXT
+    merged = left if left.kind == right.kind else TIMESTAMPTZ
+    return with_micros(merged) if left.has_micros or right.has_micros else merged
 
 
 def needs_digits(kind: DataType) -> bool:

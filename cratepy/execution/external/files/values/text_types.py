@@ -2,7 +2,7 @@
 
 A column starts with every candidate, where a candidate is a type combined with a decimal separator or a date order.
 Each batch of values eliminates the candidates that do not fit, and `StringColumnInference.decide` chooses among the
-rest. No candidate may change a value, so ``007``, integers beyond 64 bits and timestamps with microseconds remain text.
+rest. No candidate may change a value, so ``007``, integers beyond 64 bits and timestamps with nanoseconds remain text.
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ from cratepy.execution.external.files.values.dates import SHORT_YEAR, WEEK, make
 from cratepy.execution.external.files.values.numbers import make_number_normalizer
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import BIGINT, BOOLEAN, DATE, DOUBLE, TEXT, TIMESTAMP, TIMESTAMPTZ, DataType
+from cratepy.types.data_types import BIGINT, BOOLEAN, DATE, DOUBLE, TEXT, TIMESTAMP, TIMESTAMPTZ, DataType, with_micros
 from cratepy.types.temporal import (
-    FINER_THAN_TICK,
+    MICROS,
+    MILLIS,
 )
 
 _MISSING: Final = frozenset({"", "na", "n/a", "#n/a", "null", "none", "nil", "\\n", "-", "?"})
@@ -146,7 +147,9 @@ class StringColumnInference:
         if any(one.type == TIMESTAMPTZ for one in self._candidates):
             unusual = odd[TIMESTAMPTZ]
             if pc.any(pc.match_substring(values, ".")).as_py() or len(unusual):
-                self._record_example("microseconds", values, FINER_THAN_TICK)
+                self._record_example("microseconds", values, MILLIS.finer_pattern)
+                if "microseconds" in self._samples:
+                    self._record_example("nanoseconds", values, MICROS.finer_pattern)
             self._record_example("short year", unusual, SHORT_YEAR)
             self._record_example("week", unusual, WEEK)
             self._is_iso &= pc.all(pc.match_substring_regex(unusual, _OTHER_ISO)).as_py() is not False
@@ -213,13 +216,14 @@ class StringColumnInference:
         order = choice if is_open else None
         if self._takes_iso_only and (self.missing_words or not self._is_iso):
             return stays_text._replace(date_order=order)
-        if "microseconds" in self._samples:
+        if "nanoseconds" in self._samples:
             warning = (
-                f"has values like `{self._samples['microseconds']}`, finer than milliseconds, and is read as text; "
-                f"name the type {'timestamp' if types[choice] == TIMESTAMP else 'timestamptz'} in types to cut them"
+                f"has values like `{self._samples['nanoseconds']}`, finer than microseconds, and is read as text; name "
+                f"the type {'timestamp' if types[choice] == TIMESTAMP else 'timestamptz'}(6) in types to round them"
             )
             return InferredType(date_order=order, warning=warning)
-        return InferredType(types[choice], date_order=order)
+        kind = with_micros(types[choice]) if "microseconds" in self._samples else types[choice]
+        return InferredType(kind, date_order=order)
 
 
 def _ambiguity_warning(example: str | None, advice: str) -> str:

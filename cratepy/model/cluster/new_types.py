@@ -1,0 +1,33 @@
+"""Finds the types that nodes without ``Capability.MICROSECONDS`` would misread, in commands and cluster states.
+
+Such a node ignores the precision of a timestamp and would take microseconds for milliseconds, and it has no columns of
+intervals.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from cratepy.errors import UnsupportedFeature
+from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.types.data_types import DataType, TypeKind
+
+
+def find_new_type(value: Any, *, is_column: bool = False) -> DataType | None:
+    """Return a timestamp type with microseconds, or the interval type of a column, anywhere in a structure."""
+    parts: Any = ()
+    if isinstance(value, DataType) and (value.has_micros or (is_column and value.kind == TypeKind.INTERVAL)):
+        return value
+    if isinstance(value, msgspec.Struct):
+        parts, is_column = msgspec.structs.astuple(value), is_column or isinstance(value, ColumnDefinition)
+    elif isinstance(value, tuple | list | dict):
+        parts = value.values() if isinstance(value, dict) else value
+    return next(filter(None, (find_new_type(part, is_column=is_column) for part in parts)), None)
+
+
+def refuse_new_types(command: Any) -> None:
+    """Raise UnsupportedFeature if a command would bring such a type into the cluster state."""
+    if (found := find_new_type(command)) is not None:
+        raise UnsupportedFeature(f"Type `{found.name}` cannot be used until all nodes of the cluster are upgraded")
