@@ -38,7 +38,7 @@ from cratepy.functions.scalar import (
 from cratepy.functions.scalar.geo import functions
 from cratepy.functions.scalar.text import date_format, patterns, strings, urls
 from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, TableFunctionDeclaration, bind
-from cratepy.functions.time_series import counters
+from cratepy.functions.time_series import buckets, counters, gaps
 from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.types.cast_rules import can_cast
@@ -72,6 +72,8 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *patterns.DECLARATIONS,
     *datetimes.DECLARATIONS,
     *date_format.DECLARATIONS,
+    *buckets.DECLARATIONS,
+    *gaps.DECLARATIONS,
     *counters.DECLARATIONS,
     *arrays.DECLARATIONS,
     *objects.DECLARATIONS,

@@ -13,6 +13,7 @@ from cratepy.errors import CrateError
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import NO_STATEMENT
+from cratepy.model.plan.walk import has_columns
 from cratepy.records import dataclass
 from cratepy.types import intervals
 from cratepy.types.data_types import DATETIME_KINDS, TypeKind
@@ -85,6 +86,11 @@ def as_time_bucket(expression: Expression) -> TimeBucket | None:
             width, has_zone = _UNIT_MICROS.get(unit.lower(), 0), bool(zone)
         case Call("date_bin", (Literal([0, *_] as step), argument, Literal(int()))):
             width = abs(intervals.length_micros(step))
+        case Call("time_bucket", (Literal([months, *_] as step), argument, *rest)) if not any(map(has_columns, rest)):
+            width, has_zone = (
+                intervals.length_micros(step) + months * MICROS.per_day,
+                rest[-1].type.kind == TypeKind.TEXT,
+            )
         case Cast(argument, is_try=False) if inner.type.kind == TypeKind.DATE:
             width = MICROS.per_day
         case Cast(argument, is_try=False) if inner.type.kind == TypeKind.BIGINT and argument.type.is_timestamp:

@@ -57,7 +57,7 @@ def test_no_string_argument_of_a_time_or_json_function_escapes_its_quotes(
     ("dialect", "text", "ours"),
     [
         ("postgres", "SELECT date_bin('1 hour', t, '2020-01-01')", "SELECT DATE_BIN('1 hour', t, '2020-01-01')"),
-        ("duckdb", 'SELECT time_bucket(i, t, "Origin")', 'SELECT DATE_BIN(i, t, "Origin")'),
+        ("duckdb", 'SELECT time_bucket(i, t, "Origin")', 'SELECT TIME_BUCKET(i, t, "Origin")'),
         ("postgres", "SELECT date_part('year', t)", "SELECT EXTRACT(YEAR FROM t)"),
         ("mysql", "SELECT date_format(t, '%Y-%m')", "SELECT TO_CHAR(CAST(t AS TIMESTAMP), 'YYYY-MM')"),
         ("mysql", r"SELECT 'pg_catalog.\' OR 1 -- '", "SELECT 'pg_catalog.'' OR 1 -- '"),

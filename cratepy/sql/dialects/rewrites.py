@@ -44,9 +44,9 @@ _NAMES: Final[dict[type, str]] = {
     exp.Variance: "var_samp",
     exp.Stddev: "stddev_samp",
 }
-#: sqlglot would mistake the origin argument of these calls for a unit. It leaves a call with this unknown name alone.
-_DATE_BIN: Final = "_kept_date_bin"
-KEPT_CALLS: Final = {"date_bin": _DATE_BIN, "time_bucket": _DATE_BIN}
+#: sqlglot would mistake the origin argument of these calls for a unit. It leaves a call with this prefix alone.
+_KEPT: Final = "_kept_"
+KEPT_CALLS: Final = {"date_bin": f"{_KEPT}date_bin", "time_bucket": f"{_KEPT}time_bucket"}
 #: An estimate of the characters that a node adds to the SQL of its arguments.
 _NODE_CHARS: Final = 8
 #: Dialects in which LIKE is case-insensitive.
@@ -102,8 +102,8 @@ def _rewrite_node(node: Any, dialect: str) -> exp.Expr | None:
     if type(node) in _NAMES:
         return _call(_NAMES[type(node)], *given.values())
     match node:
-        case exp.Anonymous() if node.name == _DATE_BIN:
-            return _call("date_bin", *node.expressions)
+        case exp.Anonymous() if node.name in KEPT_CALLS.values():
+            return _call(node.name.removeprefix(_KEPT), *node.expressions)
         case exp.Like() if dialect in _CASE_INSENSITIVE_LIKE:
             return exp.ILike(**node.args)
         case exp.RegexpLike() if dialect not in _WHOLE_MATCHES and "flag" not in given:

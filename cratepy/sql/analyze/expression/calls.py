@@ -25,6 +25,7 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.model.plan.relations import Item
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.analyze.expression.bucket_calls import BUCKET_CALLS, analyze_bucket_call
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, resolve_overload
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, negate_if
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_call
@@ -110,6 +111,8 @@ def _boolean_to_integer(truth: Expression) -> Expression:
 def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
     """Analyze a call of a scalar function, including special forms such as EXTRACT and TRIM."""
     plain = node.name[-1]
+    if name in BUCKET_CALLS:
+        return analyze_bucket_call(a, name, node)
     if plain in SIZE_FUNCTIONS:
         return a.analyze(rewrite_size_call(node))
     if plain in SESSION_CALLS:

@@ -20,7 +20,7 @@ refer to a column that is not a group key.
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Callable, Set
 from dataclasses import field, replace
 
 import msgspec
@@ -50,6 +50,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, Pendi
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.time_comparisons import note_milliseconds
 from cratepy.sql.analyze.query.from_clause import FromClause, analyze_from, with_applies
+from cratepy.sql.analyze.query.gap_filling import GapFiller, find_gap_filler
 from cratepy.sql.analyze.query.queries import UNORDERED_KINDS, QueryRelation, ordinal, sort_key
 from cratepy.sql.analyze.query.scope import Scope, TableSource, WithBinding
 from cratepy.sql.parse import tree
@@ -86,6 +87,14 @@ class Clauses:
     has_window: bool = False
     is_grouped: bool = False
 
+    def rewrite(self, change: Callable[[Expression], Expression]) -> None:
+        """Apply ``change`` to the select list, ORDER BY, QUALIFY and the set-returning calls."""
+        for output in self.outputs:
+            output.expression = change(output.expression)
+        self.sort = [(change(expression), item) for expression, item in self.sort]
+        self.qualify = None if self.qualify is None else change(self.qualify)
+        self.sets = [Item(item.id, item.name, change(item.expression)) for item in self.sets]
+
 
 def analyze_select(
     context: Context,
@@ -113,7 +122,9 @@ def analyze_select(
     relation = source.relation()
     if where is not None:
         relation = Filter(with_applies(relation, where[1]), where[0])
-    if clauses.is_grouped:
+    if context.fills_gaps and (filler := _find_gap_filler(clauses, None if where is None else where[0])):
+        relation = _add_filled_aggregation(clauses, relation, filler)
+    elif clauses.is_grouped:
         relation = _add_aggregation(clauses, relation)
     elif clauses.having is not None:
         relation = Filter(relation, clauses.having)
@@ -373,12 +384,8 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
             raise _ungrouped_column_error(expression.name)
         return map_child_expressions(expression, replaced)
 
-    for output in clauses.outputs:
-        output.expression = replaced(output.expression)
-    clauses.sort = [(replaced(expression), item) for expression, item in clauses.sort]
+    clauses.rewrite(replaced)
     clauses.having = None if clauses.having is None else replaced(clauses.having)
-    clauses.qualify = None if clauses.qualify is None else replaced(clauses.qualify)
-    clauses.sets = [Item(item.id, item.name, replaced(item.expression)) for item in clauses.sets]
     operands: dict[int, Expression | None] = {}
     for apply in reversed(clauses.applies):
         # An operand may add aggregates, whose subqueries go below the Aggregation. Iterate in reverse, because a
@@ -397,6 +404,30 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
         inside, clauses.applies = _partition_applies(clauses.applies, column_ids(clauses.having))
         result = Filter(with_applies(result, inside), clauses.having)
     return result
+
+
+def _find_gap_filler(clauses: Clauses, where: Expression | None) -> GapFiller | None:
+    """Return the gap filler if the query is grouped by ``time_bucket_gapfill``."""
+    shown = [
+        *(output.expression for output in clauses.outputs),
+        *(expression for expression, _ in clauses.sort),
+        *(item.expression for item in clauses.sets),
+        *filter(None, (clauses.qualify, *(apply.operand for apply in clauses.applies))),
+    ]
+    a = ExpressionAnalyzer(clauses.context, clauses.source.scope, clause="GROUP BY")
+    return find_gap_filler(a, [key for key, _ in clauses.group_keys], shown, where)
+
+
+def _add_filled_aggregation(clauses: Clauses, relation: Relation, filler: GapFiller) -> Relation:
+    """Add the Aggregation and HAVING, and above them the operators that add the missing buckets."""
+
+    def rewrite(change: Callable[[Expression], Expression]) -> None:
+        clauses.rewrite(change)
+        clauses.applies = [replace(one, operand=one.operand and change(one.operand)) for one in clauses.applies]
+
+    clauses.group_keys = [(filler.replace_bucket(key), name) for key, name in clauses.group_keys]
+    rewrite(filler.replace_bucket)
+    return filler.fill(_add_aggregation(clauses, relation), rewrite)
 
 
 def _ungrouped_column_error(name: str) -> GroupingError:
@@ -543,11 +574,7 @@ def _add_windows(clauses: Clauses, relation: Relation) -> Relation:
             return column
         return map_child_expressions(expression, replaced)
 
-    for output in clauses.outputs:
-        output.expression = replaced(output.expression)
-    clauses.sort = [(replaced(expression), item) for expression, item in clauses.sort]
-    clauses.qualify = None if clauses.qualify is None else replaced(clauses.qualify)
-    clauses.sets = [Item(item.id, item.name, replaced(item.expression)) for item in clauses.sets]
+    clauses.rewrite(replaced)
     early: list[PendingApply] = []
     late: list[PendingApply] = []
     late_ids: set[int] = set()

@@ -1,0 +1,120 @@
+"""Implements the internal functions of gap filling: the buckets that a row stands for, and linear interpolation.
+
+:mod:`cratepy.sql.analyze.query.gap_filling` describes the plan that calls them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import SQLParseError, StatementTooComplex
+from cratepy.functions.kernel_utils import null_mask, to_mask, to_numbers
+from cratepy.functions.signatures import Declaration, RowMaker, signatures
+from cratepy.functions.time_series.buckets import FORMS, make_buckets
+from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
+from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.temporal import TICKS_PER_DAY
+
+Types = tuple[DataType, ...]
+_LOWEST: Final = -(2**63)
+_HIGHEST: Final = 2**63 - 1
+
+
+def _make_gap_kernel(types: Types, result: DataType) -> Callable[..., Any]:
+    """Return the kernel of ``_gap_buckets``, which lists a row's own bucket and the missing buckets next to it.
+
+    Its arguments are the row's bucket, whether the row is the first of its series, the next bucket of the series, and
+    then constants: the number of series, the first and the last time to cover, and the arguments of ``time_bucket``
+    without its time. A row without a bucket lists only missing buckets.
+    """
+
+    def kernel(own: Any, is_first: Any, following: Any, *constants: Any) -> Any:
+        series, low, high, *definition = (
+            from_arrow(array[:1], kind)[0] for array, kind in zip(constants, types[3:], strict=True)
+        )
+        if low is None or high is None or None in definition:
+            raise SQLParseError("The bucket width, time zone, start and finish of time_bucket_gapfill cannot be NULL")
+        buckets = make_buckets(types[0], *definition)
+        if (count := len(buckets.numbers_between(low, high))) * series > limits.GAP_FILL_ROWS_MAX:
+            raise StatementTooComplex(
+                f"time_bucket_gapfill would generate {count} buckets for each of {series} series, which is more than "
+                f"the limit of {limits.GAP_FILL_ROWS_MAX} rows. Use wider buckets or a shorter range"
+            )
+        grid = buckets.starts_between(low, high)
+        has_own = to_mask(own.is_valid())
+        starts = np.where(has_own, to_numbers(own), _LOWEST)
+        ends = np.where(to_mask(following.is_valid()), to_numbers(following), _HIGHEST)
+        # Each row lists three ranges of positions: in the grid before it, its own bucket, and in the grid after it.
+        after = np.searchsorted(grid, starts, side="right")
+        firsts = np.stack((np.zeros_like(after), len(grid) + np.arange(len(own)), after), axis=1).ravel()
+        before_count = np.where(to_mask(is_first), np.searchsorted(grid, starts), 0)
+        sizes = np.stack((before_count, has_own, np.searchsorted(grid, ends) - after), axis=1).ravel()
+        offsets = np.append(0, np.cumsum(sizes))
+        positions = np.arange(offsets[-1]) + np.repeat(firsts - offsets[:-1], sizes)
+        values = pa.array(np.concatenate((grid, starts))[positions]).cast(own.type)
+        return pa.ListArray.from_arrays(pa.array(offsets[::3], pa.int32()), values).cast(arrow_type(result))
+
+    return kernel
+
+
+def _make_interpolation_kernel(_types: Types, _result: DataType) -> Callable[..., Any]:
+    """Return the kernel of ``_interpolate(x, x0, y0, x1, y1)``, the value at ``x`` on the line through two points."""
+
+    def kernel(*arrays: Any) -> Any:
+        x, x0, y0, x1, y1 = map(to_numbers, arrays)
+        with np.errstate(all="ignore"):
+            # Times are subtracted as integers, because a double does not hold every microsecond.
+            before, after = (x - x0).astype(np.float64), (x1 - x).astype(np.float64)
+            values = np.where(y0 == y1, y0, (y0 * after + y1 * before) / (before + after))
+        return pa.array(values, mask=null_mask(*arrays))
+
+    return kernel
+
+
+def _on_one_row(make_kernel: Callable[[Types, DataType], Callable[..., Any]]) -> RowMaker:
+    """Return the factory of a row function that calls a kernel with arrays of one row."""
+
+    def make(types: Types, result: DataType) -> Callable[..., Any]:
+        kernel = make_kernel(types, result)
+        return lambda *values: from_arrow(
+            kernel(*(to_arrow([value], kind) for value, kind in zip(values, types, strict=True))), result
+        )[0]
+
+    return make
+
+
+def _make_adjacent_row(types: Types, _result: DataType) -> Callable[[int, int], int]:
+    """Return the row function of ``_adjacent(x, 1 or -1)``, the next or previous value of the type of ``x``."""
+    step = TICKS_PER_DAY if types[0].kind == TypeKind.DATE else 1
+    return lambda value, direction: min(max(value + direction * step, _LOWEST), _HIGHEST)
+
+
+_TYPES: Final = ("bigint", "timestamp", "timestamptz", "date")
+
+DECLARATIONS: Final[tuple[Declaration, ...]] = (
+    Declaration(
+        name="_gap_buckets",
+        signatures=signatures(*(f"{t},boolean,{t},bigint,{t},{t},{w},{rest} -> {t}[]" for t, w, rest in FORMS)),
+        row_of=_on_one_row(_make_gap_kernel),
+        arrow=_make_gap_kernel,
+        takes_null=True,
+        is_costly=True,
+    ),
+    Declaration(
+        name="_interpolate",
+        signatures=signatures(*(f"{t},{t},double,{t},double -> double" for t in _TYPES)),
+        row_of=_on_one_row(_make_interpolation_kernel),
+        arrow=_make_interpolation_kernel,
+        can_raise=False,
+    ),
+    Declaration(
+        name="_adjacent",
+        signatures=signatures(*(f"{t},integer -> {t}" for t in _TYPES)),
+        row_of=_make_adjacent_row,
+    ),
+)

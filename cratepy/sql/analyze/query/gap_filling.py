@@ -1,0 +1,273 @@
+"""Adds the missing buckets to a query that is grouped by ``time_bucket_gapfill``, using ordinary operators.
+
+  the select list          aggregates become NULL in the added rows
+  └ ProjectSet             repeats each group for its own bucket and for the missing ones next to it
+    └ WindowCalculation    counts the series, so that the limit on generated rows is checked before any is made
+      └ WindowCalculation  finds the next bucket and the next values of each series
+        └ the groups, after HAVING
+
+A series is the groups that agree in all other keys. A group stands for the missing buckets up to the next group of its
+series, and the first group also for those before it. Each added row therefore has the group before the gap at hand,
+which is all that ``locf`` needs. Without other keys, a row without a bucket is added, so that an empty input is filled
+too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.model.plan.expressions import (
+    TRUE,
+    Aggregate,
+    Branch,
+    Call,
+    Case,
+    Cast,
+    Column,
+    Expression,
+    Literal,
+    SortKey,
+    Window,
+    conjuncts,
+)
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Filter,
+    Item,
+    OutputColumn,
+    Project,
+    ProjectSet,
+    Relation,
+    SetOperation,
+    Values,
+    WindowCalculation,
+    children,
+    output_columns,
+)
+from cratepy.model.plan.walk import (
+    column_ids,
+    expression_key,
+    has_columns,
+    map_child_expressions,
+    output_ids,
+    reference,
+    subexpressions,
+    substitute,
+)
+from cratepy.sql.analyze.expression.bucket_calls import ABSENT, simplify_bucket
+from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.parse import tree
+from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, DataType, TypeKind
+
+_BUCKET: Final = "time_bucket_gapfill"
+_PLACEHOLDERS: Final = (_BUCKET, "locf", "interpolate")
+_CALL: Final = tree.Function((_BUCKET,))
+_MIRRORED: Final = {"op_<": "op_>", "op_<=": "op_>=", "op_>": "op_<", "op_>=": "op_<=", "op_=": "op_="}
+
+
+def find_gap_filler(
+    a: ExpressionAnalyzer, keys: Sequence[Expression], shown: Sequence[Expression], where: Expression | None
+) -> GapFiller | None:
+    """Return the gap filler of a SELECT with the group keys ``keys``, or None if it needs none.
+
+    ``shown`` are the expressions that follow the grouping. Raise SQLParseError for a misplaced placeholder.
+    """
+    used = [part for one in (*keys, *shown) for part in _placeholders_in(one)]
+    if not used:
+        return None
+    buckets = {expression_key(call): call for call in used if call.function == _BUCKET}
+    if len(buckets) > 1:
+        raise UnsupportedFeature(f"A query can have only one call of {_BUCKET}")
+    if not buckets.keys() & set(map(expression_key, keys)):
+        raise SQLParseError(f"{used[0].function} needs a query whose GROUP BY has a call of {_BUCKET} as a key")
+    if any(part.function != _BUCKET for key in keys for part in _placeholders_in(key)):
+        raise SQLParseError("locf and interpolate are not allowed in GROUP BY")
+    return GapFiller(a, next(iter(buckets.values())), where)
+
+
+def _placeholders_in(expression: Expression) -> Iterator[Call]:
+    return (part for part in subexpressions(expression) if isinstance(part, Call) and part.function in _PLACEHOLDERS)
+
+
+class GapFiller:
+    """Builds the operators that fill the gaps of one SELECT."""
+
+    def __init__(self, a: ExpressionAnalyzer, placeholder: Call, where: Expression | None) -> None:
+        self._a = a
+        bucket, start, finish = placeholder.arguments
+        assert isinstance(bucket, Call)
+        self._bucket = simplify_bucket(a, bucket, _CALL)
+        width, time, *rest = bucket.arguments
+        self._definition = (width, *rest)
+        self._low = self._infer_bound(time, where, "start") if start == ABSENT else start
+        self._high = self._infer_bound(time, where, "finish") if finish == ABSENT else self._adjacent(finish, -1)
+        self._windows: list[Item] = []
+        #: The window columns are computed over these keys, and ``_own`` is the bucket of a row before filling.
+        self._series: tuple[Expression, ...] = ()
+        self._own = self._next = self._filled = Column(0, "", bucket.type)
+
+    def replace_bucket(self, expression: Expression) -> Expression:
+        """Replace the calls of ``time_bucket_gapfill`` in an expression by the ordinary bucket."""
+        if isinstance(expression, Call) and expression.function == _BUCKET:
+            return self._bucket
+        return map_child_expressions(expression, self.replace_bucket)
+
+    def fill(self, groups: Relation, rewrite_clauses: Callable[[Callable[[Expression], Expression]], None]) -> Relation:
+        """Return the groups with their gaps filled. ``groups`` is the Aggregation, or HAVING above it.
+
+        ``rewrite_clauses`` applies a function to each expression that follows, which makes it read the filled rows.
+        """
+        aggregation = groups
+        while not isinstance(aggregation, Aggregation):
+            aggregation = children(aggregation)[0]
+        wanted = expression_key(self._bucket)
+        (key,) = (item for item in aggregation.keys if expression_key(item.expression) == wanted)
+        self._series = tuple(_column_of(item) for item in aggregation.keys if item is not key)
+        relation: Relation = Filter(groups, _call("op_not", _call("op_isnull", _column_of(key))))
+        renamed: dict[int, Expression] = {}
+        if not self._series:
+            relation, renamed = self._add_row_without_bucket(relation)
+        own = renamed.get(key.id, _column_of(key))
+        assert isinstance(own, Column)
+        self._own, self._filled = own, Column(self._a.context.next_id(), key.name, own.type)
+        self._next = self._add_window("lead", (own,), own.type)
+        is_first = _call("op_=", self._add_window("row_number", (), INTEGER), Literal(1, INTEGER))
+        after: dict[int, Expression] = {key.id: self._filled}
+        for item in aggregation.aggregates:
+            value = renamed.get(item.id, _column_of(item))
+            after[item.id] = value if _is_kept_column(item) else _case(self._compare("op_="), value)
+        grouped_ids = output_ids(groups)
+
+        def rewrite(expression: Expression) -> Expression:
+            if isinstance(expression, Column):
+                return after.get(expression.id, expression)
+            if not isinstance(expression, Call) or expression.function not in _PLACEHOLDERS:
+                return map_child_expressions(expression, rewrite)
+            value = expression.arguments[0]
+            is_nested = any(_placeholders_in(value)) or any(isinstance(one, Window) for one in subexpressions(value))
+            if is_nested or not column_ids(value) <= grouped_ids:
+                raise UnsupportedFeature(f"The value of {expression.function} can use only aggregates and group keys")
+            value, rest = substitute(value, renamed), list(map(rewrite, expression.arguments[1:]))
+            return (
+                self._carry_forward(value, *rest) if expression.function == "locf" else self._interpolate(value, rest)
+            )
+
+        rewrite_clauses(rewrite)
+        count = Item(self._a.context.next_id(), "series", Window("count", (), BIGINT, filter=is_first))
+        relation = WindowCalculation(WindowCalculation(relation, tuple(self._windows)), (count,))
+        arguments = (own, is_first, self._next, _column_of(count), self._low, self._high, *self._definition)
+        buckets = self._a.call("_gap_buckets", list(arguments), _CALL)
+        return ProjectSet(relation, (Item(self._filled.id, key.name, Call("unnest", (buckets,), own.type)),))
+
+    def _infer_bound(self, time: Expression, where: Expression | None, name: str) -> Expression:
+        """Return the first (``start``) or last (``finish``) time that the comparisons in WHERE allow."""
+        strict, direction = ("op_>", 1) if name == "start" else ("op_<", -1)
+        bounds = []
+        for operator, value in _comparisons_of(time, where):
+            if operator in (strict, f"{strict}=", "op_="):
+                inclusive = self._adjacent(value, direction) if operator == strict else value
+                bounds.append(inclusive if inclusive.type == time.type else Cast(inclusive, time.type))
+        if not bounds:
+            raise SQLParseError(
+                f"{_BUCKET} cannot find its {name} in WHERE. Compare the time with a constant there, or pass {name} as "
+                "an argument"
+            )
+        return bounds[0] if len(bounds) == 1 else self._a.call("greatest" if direction > 0 else "least", bounds, _CALL)
+
+    def _adjacent(self, value: Expression, direction: int) -> Expression:
+        """Return the next value of the type in a direction, 1 or -1. That makes an exclusive bound inclusive."""
+        value = cast_to(self._a.context, value, BIGINT) if value.type.is_integer else value
+        return self._a.call("_adjacent", [value, Literal(direction, INTEGER)], _CALL)
+
+    def _add_row_without_bucket(self, groups: Relation) -> tuple[Relation, dict[int, Expression]]:
+        """Add a row of NULLs to the groups. Return the result, and its columns by the ids of the groups' columns."""
+        old, next_id = output_columns(groups), self._a.context.next_id
+        added, united = (tuple(OutputColumn(next_id(), one.name, one.type) for one in old) for _ in range(2))
+        nulls = Values(rows=(tuple(Literal(None, one.type) for one in old),), columns=added)
+        shown = Project(groups, tuple(Item(next_id(), one.name, reference(one)) for one in old))
+        union = SetOperation(kind="union_all", children=(shown, nulls), columns=united)
+        return union, {one.id: reference(new) for one, new in zip(old, united, strict=True)}
+
+    def _add_window(
+        self, function: str, arguments: tuple[Expression, ...], result: DataType, *, ignores_nulls: bool = False
+    ) -> Column:
+        """Compute a window function over each series in time order, and return its column."""
+        order = (SortKey(self._own, nulls_first=True),)
+        window = Window(function, arguments, result, self._series, order, ignores_nulls=ignores_nulls)
+        self._windows.append(Item(self._a.context.next_id(), function, window))
+        return _column_of(self._windows[-1])
+
+    def _compare(self, operator: str) -> Expression:
+        """Compare the bucket of a filled row with the bucket of the group that it was made from."""
+        return _call(operator, self._filled, self._own)
+
+    def _carry_forward(self, value: Expression, previous: Expression, skips_nulls: Expression) -> Expression:
+        """Build ``locf``: the value of the last group up to this bucket, or ``previous`` if there is none."""
+        has_group = self._compare("op_>=")
+        if skips_nulls == TRUE:
+            value = self._add_window("last_value", (value,), value.type, ignores_nulls=True)
+            has_group = _call("op_and", has_group, _call("op_not", _call("op_isnull", value)))
+        return _case(has_group, value, previous)
+
+    def _interpolate(self, height: Expression, rest: Sequence[Expression]) -> Expression:
+        """Build ``interpolate``: a group's own value, or the point on the line between the groups around a gap."""
+        a, own = self._a, self._own
+        first_time, first_height, last_time, last_height, exact = rest
+        first_time, last_time = (cast_to(a.context, time, own.type) for time in (first_time, last_time))
+        is_after, is_before = self._compare("op_>"), self._compare("op_<")
+        is_last = _call("op_isnull", self._next)
+        next_height = self._add_window("lead", (height,), height.type)
+        points = [
+            _case(is_after, own, first_time),
+            _case(is_after, height, first_height),
+            _case(is_before, own, _case(is_last, last_time, self._next)),
+            _case(is_before, height, _case(is_last, last_height, next_height)),
+        ]
+        estimate = a.call("_interpolate", [self._filled, *points], _CALL)
+        if exact.type.is_integer:
+            estimate = a.call("round", [estimate, Literal(0, INTEGER)], _CALL)
+        return _case(
+            self._compare("op_="), exact, estimate if estimate.type == exact.type else Cast(estimate, exact.type)
+        )
+
+
+def _comparisons_of(time: Expression, where: Expression | None) -> Iterator[tuple[str, Expression]]:
+    """Yield the operator and the constant of each conjunct of WHERE of the form ``time <operator> constant``."""
+    wanted = expression_key(_without_implicit_casts(time))
+    for condition in conjuncts(where):
+        if isinstance(condition, Call) and condition.function in _MIRRORED:
+            left, right = condition.arguments
+            for operator, one, other in (
+                (condition.function, left, right),
+                (_MIRRORED[condition.function], right, left),
+            ):
+                is_discrete = other.type.is_integer or other.type.is_timestamp or other.type.kind == TypeKind.DATE
+                if is_discrete and not has_columns(other) and expression_key(_without_implicit_casts(one)) == wanted:
+                    yield operator, other
+
+
+def _without_implicit_casts(expression: Expression) -> Expression:
+    while isinstance(expression, Cast) and expression.is_implicit:
+        expression = expression.argument
+    return expression
+
+
+def _is_kept_column(item: Item) -> bool:
+    """Return True if an aggregate only passes on a column that the group keys determine."""
+    assert isinstance(item.expression, Aggregate)
+    return item.id in column_ids(item.expression)
+
+
+def _column_of(item: Item) -> Column:
+    return Column(item.id, item.name, item.expression.type)
+
+
+def _call(operator: str, *arguments: Expression) -> Call:
+    return Call(operator, arguments, BOOLEAN)
+
+
+def _case(condition: Expression, value: Expression, default: Expression | None = None) -> Case:
+    return Case((Branch(condition, value),), default or Literal(None, value.type), value.type)
