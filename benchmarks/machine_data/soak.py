@@ -22,6 +22,8 @@ from harness.processes import Node
 
 WRITERS: Final = 2
 DASHBOARDS: Final = 4
+#: The mean pause of a dashboard between two queries. Without it, latency would measure only the length of the queue.
+PAUSE_S: Final = 0.4
 REQUEST_ROWS: Final = 1000
 #: Dashboards ask about this many of the newest hours.
 RECENT_HOURS: Final = 13
@@ -105,6 +107,7 @@ def _ask(node: Node, stored: int, rows_per_s: float, seconds: float, spent: list
             client.rows(_recent_query(chance, stored + int((sent - began) * rows_per_s)))
             spent.append(time.perf_counter() - sent)
             count += 1
+            time.sleep(chance.uniform(0, 2 * PAUSE_S))
     return count
 
 
