@@ -1,4 +1,4 @@
-"""Chromium drives every view of the console. Screenshots go to .demo/screenshots."""
+"""Chromium drives every view of the console. The long form saves screenshots in .demo/screenshots."""
 
 import csv
 import hashlib
@@ -8,32 +8,44 @@ import shutil
 from pathlib import Path
 
 import pytest
-from axe_playwright_python.sync_playwright import Axe
+from axe_playwright_python.base import AXE_SCRIPT, AxeResults
 from playwright.sync_api import expect, sync_playwright
 
 from harness.processes import Cluster
+from tests import effort
 from tests.processes.web import request
 
 CONSOLE = Path(__file__).parents[2] / "cratepy/server/console"
 ENDLESS = "SELECT pg_sleep(200)"
 DESKTOP, PHONE = {"width": 1280, "height": 720}, {"width": 390, "height": 720}
+#: The checks that passed are left out, because they are expensive to describe and to transfer.
+FIND_VIOLATIONS = "axe.run({reporter: 'no-passes', resultTypes: ['violations']})"
 expect.set_options(timeout=30_000)
 
 
 @pytest.fixture(scope="module")
-def browser():
+def tab():
+    """One browser tab for all tests, because opening one costs seconds."""
     program = shutil.which("chromium") or pytest.skip("needs apt-get install -y chromium")
     with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=program)
+        yield playwright.chromium.launch(executable_path=program).new_page()
 
 
 @pytest.fixture
-def page(browser):
-    with browser.new_context() as context:
-        page, errors = context.new_page(), []
-        page.on("pageerror", lambda error: errors.append(error))
-        yield page
-        assert not errors
+def page(tab):
+    """The tab, without anything that an earlier test has left in it."""
+    errors = []
+
+    def note_error(error):
+        errors.append(error)
+
+    tab.on("pageerror", note_error)
+    yield tab
+    tab.remove_listener("pageerror", note_error)
+    tab.evaluate("if (location.host) { localStorage.clear(); sessionStorage.clear() }")
+    tab.goto("about:blank")
+    tab.set_viewport_size(DESKTOP)
+    assert not errors
 
 
 @pytest.fixture(scope="module")
@@ -50,10 +62,13 @@ def sees(page, text, picture=None):
         for name, checked in {"desktop": DESKTOP, "phone": PHONE}.items():
             page.set_viewport_size(checked)
             # Loading the library costs more than its checks, so each page loads it once.
-            found = (Axe(axe_script="null") if page.evaluate("'axe' in window") else Axe()).run(page)
+            if not page.evaluate("'axe' in window"):
+                page.evaluate(AXE_SCRIPT)
+            found = AxeResults(page.evaluate(FIND_VIOLATIONS))
             assert not found.violations_count, found.generate_report()
             assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
-            page.screenshot(path=f".demo/screenshots/{picture}-{name}.png", full_page=True)
+            if effort.is_long:
+                page.screenshot(path=f".demo/screenshots/{picture}-{name}.png", full_page=True)
         page.set_viewport_size(size)
 
 
@@ -246,7 +261,7 @@ def test_a_statement_can_be_cancelled_or_killed(page, node):
     run(page, ENDLESS)
     press(page, "Statements", "link")
     sees(page, "Kill", "running")
-    page.on("dialog", lambda dialog: dialog.accept())
+    page.once("dialog", lambda dialog: dialog.accept())
     press(page, "Kill")
     press(page, "SQL", "link")
     sees(page, "Job killed")
@@ -307,7 +322,7 @@ def test_the_console_reports_a_killed_node(page, tmp_path):
         sees(page, "The cluster can lose 1 node")
         last.kill()
         sees(page, "1 node is missing. All rows can be read. The cluster cannot lose another node")
-        expect(page.get_by_role("row", name="node-3")).to_contain_text(re.compile(r"Missing since 2\d{3}-"))
+        expect(page.get_by_role("row", name=re.compile(r"node-3 Missing since 2\d{3}-"))).to_be_visible()
         sees(page, "CPU in % of one core", "lost-overview")
         for view, text in {
             "Shards": "Reason",
