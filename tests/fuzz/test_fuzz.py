@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests import effort
 from tests.fuzz.checking import Checker
 from tests.fuzz.servers import open_checker, postgres_dsn
 
@@ -18,7 +19,10 @@ def checker() -> Iterator[Checker]:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize(("grammar", "count"), [("expressions", 40), ("nested", 200)])
+@pytest.mark.parametrize(
+    ("grammar", "count"),
+    [("expressions", effort.choose(short=20, long=40)), ("nested", effort.choose(short=80, long=200))],
+)
 def test_random_queries_give_the_same_answer_everywhere(checker: Checker, grammar: str, count: int) -> None:
     checker.counts.clear()
     failures = [str(failure) for seed in range(count) if (failure := checker.check(seed, grammar)) is not None]

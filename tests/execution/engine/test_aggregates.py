@@ -56,6 +56,7 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.ordering import order_key
 from cratepy.types.values import numeric_text
+from tests import effort
 from tests.execution.engine.tables import TABLES, Table, rows
 from tests.functions.edge_values import MONEY, values_of
 
@@ -187,7 +188,9 @@ def table_of(kind: DataType, given: list[Row]) -> Table:
 
 
 RELAXED = settings(
-    max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow]
+    max_examples=effort.choose(short=10, long=25),
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 
 
