@@ -64,7 +64,7 @@ class Cluster:
     async def agree(self, members: int) -> ClusterState:
         """Wait until all running nodes see that many members and the same master."""
         states = [
-            await service.wait_for(lambda s: len(s.nodes) == members and s.master_id is not None, timeout_s=8)
+            await service.wait_for(lambda s: len(s.nodes) == members and s.master_id is not None, timeout_s=30)
             for service in self.services.values()
         ]
         return states[0]

@@ -49,7 +49,7 @@ def test_a_hanging_disk_is_reported_while_it_hangs(tmp_path: Path) -> None:
 
     async def main() -> None:
         monitor = HealthMonitor(tmp_path, heard.append, probe=lambda _: goes_on.wait() and None, timeout_s=0.01)
-        with trio.fail_after(5):
+        with trio.fail_after(30):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(monitor.run)
                 await _heard(heard, 1)

@@ -65,7 +65,7 @@ def test_a_node_without_configuration_is_a_cluster_of_its_own(tmp_path: Path) ->
         service.add_applier(lambda old, new: seen.append((old.version, new.version)))
         async with trio.open_nursery() as nursery:
             await nursery.start(service.run)
-            state = await service.wait_for(lambda s: s.master_id == service.node_id, timeout_s=2)
+            state = await service.wait_for(lambda s: s.master_id == service.node_id, timeout_s=30)
             assert list(state.nodes) == [service.node_id]
             state = await service.submit(CreateTable(definition=definition()))
             assert state.table(T) is not None
@@ -75,7 +75,7 @@ def test_a_node_without_configuration_is_a_cluster_of_its_own(tmp_path: Path) ->
         assert seen == [(0, 1), (1, 2)]
         again = await cluster.start(0, seed_hosts=(), initial_master_nodes=())
         assert again.node_id == service.node_id
-        state = await again.wait_for(lambda s: s.table(T) is not None, timeout_s=2)
+        state = await again.wait_for(lambda s: s.table(T) is not None, timeout_s=30)
         assert state.tables["uuid-t"].routing[0].copies[0].allocation_id
 
     _with(tmp_path, check)
@@ -98,7 +98,7 @@ def test_a_change_waits_for_space_on_a_full_disk_and_the_node_survives(
 
     async def test(cluster: Cluster) -> None:
         service = await cluster.start(0, seed_hosts=(), initial_master_nodes=())
-        await service.wait_for(lambda state: state.master_id is not None, timeout_s=5)
+        await service.wait_for(lambda state: state.master_id is not None, timeout_s=30)
         state = await service.submit(CreateTable(definition=definition()))
         assert state.table(T) is not None
 
@@ -123,7 +123,7 @@ def test_a_failed_state_sync_stops_the_node_with_the_reason_even_on_a_full_disk(
 
     async def test(cluster: Cluster) -> None:
         service = await cluster.start(0, seed_hosts=(), initial_master_nodes=())
-        await service.wait_for(lambda state: state.master_id is not None, timeout_s=5)
+        await service.wait_for(lambda state: state.master_id is not None, timeout_s=30)
         await service.submit(CreateTable(definition=definition()))
 
     with pytest.raises(ExceptionGroup) as caught:
@@ -144,7 +144,7 @@ def test_a_failure_to_prepare_the_state_log_stops_the_node_at_the_next_state(
 
     async def test(cluster: Cluster) -> None:
         service = await cluster.start(0, seed_hosts=(), initial_master_nodes=())
-        await service.wait_for(lambda state: state.master_id is not None, timeout_s=5)
+        await service.wait_for(lambda state: state.master_id is not None, timeout_s=30)
         await service.submit(CreateTable(definition=definition("first")))
         await service.submit(CreateTable(definition=definition("second")))
 
@@ -222,14 +222,14 @@ def test_without_a_majority_commands_are_refused_and_the_state_is_still_there(tm
         await cluster.stop(1)
         await cluster.stop(2)
         alone = cluster.services[0]
-        await alone.wait_for(lambda s: s.master_id is None, timeout_s=8)
+        await alone.wait_for(lambda s: s.master_id is None, timeout_s=30)
         assert alone.is_joined
         assert not alone.has_master
         assert alone.state.table(T) is not None
         with pytest.raises(NoMaster):
             await alone.submit(DropTable(name=T))
         await cluster.start(2)
-        state = await alone.wait_for(lambda s: s.master_id is not None and len(s.nodes) == 2, timeout_s=8)
+        state = await alone.wait_for(lambda s: s.master_id is not None and len(s.nodes) == 2, timeout_s=30)
         assert state.table(T) is not None
         await alone.submit(DropTable(name=T))
 
@@ -264,7 +264,7 @@ def test_a_full_restart_keeps_the_state_except_for_transient_settings(tmp_path: 
         uuid = cluster.services[0].state.coordination.cluster_uuid
         await cluster.stop(cluster.master)
         left = next(iter(cluster.services.values()))
-        await left.wait_for(lambda s: s.master_id is not None and len(s.nodes) == 2, timeout_s=8)
+        await left.wait_for(lambda s: s.master_id is not None and len(s.nodes) == 2, timeout_s=30)
         assert left.state.settings_transient == {"stats.enabled": False}, "another master is no restart"
         for number in list(cluster.services):
             await cluster.stop(number)

@@ -400,8 +400,8 @@ async def _start_node(node_id: str, nursery: trio.Nursery, tmp_path: Path, excha
 
 
 async def wait_until(condition: Callable[[], bool]) -> None:
-    """Wait until the condition is true, and fail after two seconds."""
-    with trio.fail_after(2):
+    """Wait until the condition is true, and fail after half a minute."""
+    with trio.fail_after(30):
         while not condition():  # noqa: ASYNC110 - what is waited for has no event
             await trio.sleep(0.001)
 

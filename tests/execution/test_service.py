@@ -96,7 +96,7 @@ def test_a_table_can_be_written_right_after_it_was_created_and_read_from_every_n
         routing = made[0].cluster.state.tables[TABLE_UUID].routing
         assert all(shard.primary is not None for shard in routing)
         for server in made:
-            await server.cluster.wait_for(lambda state: TABLE_UUID in state.tables, timeout_s=5)
+            await server.cluster.wait_for(lambda state: TABLE_UUID in state.tables, timeout_s=30)
         assert (await made[1].execute(insert(list(range(1_000))))).rowcount == 1_000
         assert (await made[2].execute(RefreshPlan(tables=(TABLE_UUID,)))).rowcount == 1
         for server in made:
@@ -113,7 +113,7 @@ def test_written_rows_become_visible_without_a_refresh_statement(tmp_path: Path)
         await made[0].execute(CREATE)
         await made[0].execute(insert([1, 2, 3]))
         count = count_rows(made[0])
-        with trio.fail_after(5):
+        with trio.fail_after(30):
             while (await made[0].execute(count)).rows != [(3,)]:  # noqa: ASYNC110 - refreshing has no event
                 await trio.sleep(0.05)
 

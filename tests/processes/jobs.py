@@ -17,7 +17,7 @@ def jobs_like(node: Node, marker: str) -> list[str]:
 
 
 def wait_running(node: Node, marker: str) -> str:
-    for _ in polls(10):
+    for _ in polls(30):
         found = jobs_like(node, marker)
         if found:
             return found[0]

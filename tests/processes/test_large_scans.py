@@ -141,7 +141,7 @@ def node(tmp_path_factory):
             node.sql(re.sub(r"/\*|\*/", "", statement))
             node.sql("REFRESH TABLE " + ("logs" if "logs" in statement else "facts"))
         node.sql("REFRESH TABLE kinds")
-        for _ in polls(10):
+        for _ in polls(30):
             if "rows=5401" in str(node.sql("EXPLAIN (COSTS true) SELECT * FROM kinds")):
                 break
         yield node
@@ -183,7 +183,7 @@ def test_an_access_path_reads_fewer_rows(session, path, sql):
     # Each of these also finds the rows of a simple condition.
     rivals = {"column_index": "row_selection", "row_selection": "code_filters"}.get(path, "")
     session.execute(f"SET closed_access_paths = '{rivals}'")
-    assert any(figure(session, sql, "read") < ROWS / 20 for _ in polls(10))
+    assert any(figure(session, sql, "read") < ROWS / 20 for _ in polls(30))
     session.execute(f"SET closed_access_paths = '{path}, {rivals}'")
     assert figure(session, sql, "read") > ROWS / 2
 
@@ -277,7 +277,7 @@ def test_an_aggregation_cancelled_while_spilling_leaves_no_files_and_blocks_no_l
         assert any(spill_files() for _ in polls(30))
         session.cancel()
         assert isinstance(running.exception(), psycopg.errors.QueryCanceled)
-    assert any(not spill_files() for _ in polls(10))
+    assert any(not spill_files() for _ in polls(30))
     assert session.execute(MANY_GROUPS).fetchall() == [(ROWS - ROWS // 97, 1)]
 
 

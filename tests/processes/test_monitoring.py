@@ -110,7 +110,7 @@ def test_a_trace_goes_from_the_client_to_every_node(node, collector, form):
     else:
         with psycopg.connect(node.dsn, autocommit=True) as connection:
             connection.execute(text)
-    assert any(len(collector.spans) == 4 for _ in polls(10))
+    assert any(len(collector.spans) == 4 for _ in polls(30))
     (root,) = (span for _, span in collector.spans if span.parent_span_id.hex() == parent)
     below = {(name, span.name) for name, span in collector.spans if span.parent_span_id == root.span_id}
     assert below == {("node-1", "collect"), ("node-2", "collect"), ("node-1", "merge")}

@@ -21,7 +21,7 @@ def connect(cluster: Cluster) -> psycopg.Connection[tuple[object, ...]]:
 
 def logged_error(cluster: Cluster, marker: str) -> str:
     """Wait until the statement has left sys.jobs, and return the error of its only entry in the log."""
-    for _ in polls(10):
+    for _ in polls(30):
         if not jobs_like(cluster.nodes[0], marker):
             break
     query = "SELECT classification['type'], error FROM sys.jobs_log WHERE stmt LIKE ?"

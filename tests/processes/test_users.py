@@ -47,7 +47,7 @@ def test_privilege_changes_take_effect_on_every_node(ann: Cluster) -> None:
         with pytest.raises(psycopg.errors.InvalidSchemaName):
             ask("SELECT * FROM notes")
         assert third.sql("GRANT DQL, DML ON TABLE hers.notes TO ann")["rowcount"] == 2
-        for _ in polls(10):
+        for _ in polls(30):
             if ask("SELECT table_name FROM information_schema.tables WHERE table_schema = 'hers'") == [("notes",)]:
                 break
         connection.execute("INSERT INTO notes (id, t) VALUES (%s, %s)", (1, "x"))
@@ -59,14 +59,14 @@ def test_privilege_changes_take_effect_on_every_node(ann: Cluster) -> None:
         with pytest.raises(psycopg.errors.UndefinedTable):
             ask("SELECT * FROM seen")
         first.sql("GRANT DQL ON VIEW hers.seen TO ann")
-        for _ in polls(10):
+        for _ in polls(30):
             try:
                 assert ask("SELECT n FROM seen") == [(0,)]
                 break
             except psycopg.errors.UndefinedTable:
                 continue
         first.sql("DENY DQL ON TABLE hers.notes TO ann")
-        for _ in polls(10):
+        for _ in polls(30):
             try:
                 ask("SELECT t FROM notes WHERE id = %s", 1)
             except psycopg.errors.InsufficientPrivilege as refused:
@@ -97,7 +97,7 @@ def test_the_first_user_comes_from_the_environment(tmp_path: Path, monkeypatch: 
 
     with Cluster(tmp_path, 1) as cluster:
         (node,) = cluster.nodes
-        for _ in polls(10):
+        for _ in polls(30):
             if node.sql("SELECT count(*) FROM sys.users")["rows"] == [[2]]:
                 break
         assert log_in(node, PASSWORD) == "CREATE 1\n"

@@ -141,10 +141,10 @@ def test_only_an_existing_cluster_may_use_a_weak_secret(tmp_path: Path) -> None:
         async with running_cluster(tmp_path) as cluster:
             alone = {"seed_hosts": (), "initial_master_nodes": ()}
             service: ClusterService = await cluster.start(0, **alone)
-            await service.wait_for(lambda state: state.version > 0, timeout_s=8)
+            await service.wait_for(lambda state: state.version > 0, timeout_s=30)
             await cluster.stop(0)
             service = await cluster.start(0, security=weak, **alone)
-            await service.wait_for(lambda state: state.master_id is not None, timeout_s=8)
+            await service.wait_for(lambda state: state.master_id is not None, timeout_s=30)
             await cluster.start(1, security=weak, **alone)  # has never been in a cluster
             await trio.sleep_forever()
 

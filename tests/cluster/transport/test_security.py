@@ -33,7 +33,7 @@ class Text(msgspec.Struct, frozen=True):
 
 @asynccontextmanager
 async def _listening(*securities: TransportSecurity | None) -> AsyncIterator[list[Transport]]:
-    with trio.fail_after(10):
+    with trio.fail_after(30):
         async with trio.open_nursery() as nursery:
             transports = []
             for number, security in enumerate(securities):

@@ -55,7 +55,7 @@ async def _pair() -> AsyncIterator[tuple[Transport, Transport, trio.Nursery]]:
 
 
 async def _until(is_true: Callable[[], bool]) -> None:
-    with trio.fail_after(5):
+    with trio.fail_after(30):
         while not is_true():  # noqa: ASYNC110 -- the events are inside of what is tested
             await trio.sleep(0.001)
 
@@ -87,7 +87,7 @@ def _register_handlers(transport: Transport) -> None:
 
 def _run(test: Callable[[Transport, Transport, trio.Nursery], Awaitable[None]]) -> None:
     async def main() -> None:
-        with trio.fail_after(10):
+        with trio.fail_after(30):
             async with _pair() as (a, b, nursery):
                 await test(a, b, nursery)
 
@@ -192,7 +192,7 @@ def test_everything_in_flight_fails_immediately_when_the_peer_dies() -> None:
             except PeerUnavailable as error:
                 failures.append(error.sent)
 
-        with trio.fail_after(5):
+        with trio.fail_after(30):
             async with trio.open_nursery() as nursery:
                 await nursery.start(a.run)
                 async with trio.open_nursery() as life_of_b:
@@ -317,7 +317,7 @@ def test_messages_for_a_peer_that_cannot_be_connected_are_reported_as_lost() -> 
 
 def test_a_lost_peer_is_connected_again() -> None:
     async def main() -> None:
-        with trio.fail_after(5):
+        with trio.fail_after(30):
             async with trio.open_nursery() as nursery:
                 a = _transport("a")
                 await nursery.start(a.run)

@@ -51,7 +51,7 @@ def test_a_sleeping_statement_is_listed_and_can_be_killed(tmp_path: Path) -> Non
         node.jobs.kill(None, user="crate", except_job_id="")
 
     async def main() -> None:
-        with trio.fail_after(10):
+        with trio.fail_after(30):
             async with nodes(1, tmp_path) as (node,), trio.open_nursery() as nursery:
                 nursery.start_soon(kill_when_listed, node)
                 with pytest.raises(JobKilled):

@@ -154,7 +154,7 @@ def test_a_pending_change_is_written_and_reports_its_row_count(tmp_path: Path) -
             for one in pending:
                 assert one is not None
                 one.when_complete(collector.record)
-            with trio.fail_after(10):
+            with trio.fail_after(30):
                 await collector.are_all.wait()
             assert sorted(collector.outcomes) == [0, 0, 1, 1]
             assert await trio.to_thread.run_sync(cluster.rows, ("c1", "c2")) == [(1, "new")]

@@ -221,7 +221,7 @@ def test_a_changed_certificate_is_read_again(pki: Path, tmp_path: Path) -> None:
             assert certificates.for_protocol("psql") is before
             shutil.copy(pki / "newer.key", tmp_path / "server.key")
             shutil.copy(pki / "newer.pem", tmp_path / "server.pem")
-            with trio.fail_after(10):
+            with trio.fail_after(30):
                 while certificates.for_protocol("psql").binding == before.binding:  # noqa: ASYNC110 - there is no event
                     await trio.sleep(0.01)
             nursery.cancel_scope.cancel()

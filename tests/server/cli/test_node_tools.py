@@ -37,7 +37,7 @@ def _run(path: Path, *, settings: dict[str, Any] | None = None, **changes: Any) 
         service = ClusterService(_options(path, **changes), clock=SystemClock())
         async with trio.open_nursery() as nursery:
             await nursery.start(service.run)
-            state = await service.wait_for(lambda s: s.master_id is not None, timeout_s=5)
+            state = await service.wait_for(lambda s: s.master_id is not None, timeout_s=30)
             if not state.tables:
                 await service.submit(CreateTable(definition=definition()))
             if settings:

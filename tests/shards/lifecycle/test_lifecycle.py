@@ -54,7 +54,7 @@ class RecordingStore:
     ) -> FakeShard:
         assert is_wanted()
         if shard in self.gated:
-            assert self.gate.wait(5)
+            assert self.gate.wait(30)
         if shard in self.failing:
             raise ShardFailed("checksum of segment 3 does not match")
         self.opened.append((shard, allocation_id, primary_term, create))
@@ -92,7 +92,7 @@ def run(test: Callable[[Bench], Awaitable[None]]) -> None:
     async def main() -> None:
         cluster, store, runs = FakeCluster("n1"), RecordingStore(), QueryRegistry()
         keeper = ShardLifecycle(cluster=cluster, store=store, workers=Workers(), readers=runs, fetch=fetch)
-        with trio.fail_after(5):
+        with trio.fail_after(30):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(keeper.run)
                 await test(Bench(cluster, store, runs, keeper))

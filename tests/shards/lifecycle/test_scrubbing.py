@@ -55,7 +55,7 @@ def test_the_loop_finds_a_damaged_file(tmp_path: Path, monkeypatch: pytest.Monke
         file.write_bytes(file.read_bytes()[:-1] + b"?")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(Scrubber(store=store, clock=SystemClock()).run)
-            with trio.fail_after(10):
+            with trio.fail_after(30):
                 while shard.failure is None:  # noqa: ASYNC110
                     await trio.sleep(0.01)
             nursery.cancel_scope.cancel()

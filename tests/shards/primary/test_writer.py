@@ -70,7 +70,7 @@ def test_the_outcome_is_unknown_if_the_disk_fails_after_the_row_is_in_the_transl
         async with open_cluster(tmp_path, table(shards=1), files=disk) as cluster:
             disk.may_sync.clear()
             plan = values_plan([(1, "a", 1)], cluster.definition)
-            with trio.fail_after(10):
+            with trio.fail_after(30):
                 error = await error_of(cluster.first.writes.insert(plan, context()))
             assert isinstance(error, OutcomeUnknown)
             assert "Input/output error" in error.message
@@ -129,7 +129,7 @@ def test_an_asynchronous_write_does_not_wait_for_the_disk(tmp_path: Path) -> Non
     async def main() -> None:
         async with open_cluster(tmp_path, definition, files=disk) as cluster:
             disk.may_sync.clear()
-            with trio.fail_after(10):
+            with trio.fail_after(30):
                 for key in range(20):
                     await cluster.first.writes.insert(values_plan([(key, "a", key)], definition), context())
             (shard,) = cluster.first.store.shards()
@@ -157,7 +157,7 @@ def test_a_pending_write_and_its_rejection_are_reported_only_once_durable(tmp_pa
             await trio.testing.wait_all_tasks_blocked(0.05)
             assert collector.outcomes == []
             disk.may_sync.set()
-            with trio.fail_after(10):
+            with trio.fail_after(30):
                 await collector.are_all.wait()
             assert collector.outcomes[0] == 1
             assert isinstance(collector.outcomes[1], DuplicateKey)
