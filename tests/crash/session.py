@@ -49,6 +49,8 @@ class Setup:
     codec: str = "default"
     #: Translog records start at sector boundaries, so that a complete stale record can reappear after a new one.
     is_aligned: bool = False
+    #: The copy becomes idle after every flush.
+    goes_idle: bool = False
 
     @property
     def columns(self) -> tuple[tuple[str, DataType], ...]:
@@ -103,7 +105,7 @@ class Write:
     is_plain: bool
 
 
-Maintenance = Literal["sync", "refresh", "flush", "merge", "optimize", "expunge", "reopen", "term", "get", "idle"]
+Maintenance = Literal["sync", "refresh", "flush", "merge", "optimize", "expunge", "reopen", "term", "get"]
 Step = Write | Maintenance
 
 _MAINTENANCE: Final[tuple[Maintenance, ...]] = (
@@ -116,18 +118,19 @@ _MAINTENANCE: Final[tuple[Maintenance, ...]] = (
     "reopen",
     "term",
     "get",
-    *("idle",) * 2,
 )
 
 
 def draw_setup(seed: int, *, text_share: float) -> Setup:
     chance = random.Random(f"setup {seed}")
+    goes_idle = seed % 7 in (0, 6)  # This leaves the histories that tests replay as they were found.
     if chance.random() < 0.2:
-        return Setup(is_aligned=True)
+        return Setup(is_aligned=True, goes_idle=goes_idle)
     return Setup(
         has_object=chance.random() < 0.3,
         has_text_index=chance.random() < text_share,
         codec=chance.choice(("default", "best_compression")),
+        goes_idle=goes_idle,
     )
 
 
@@ -196,6 +199,8 @@ class Session:
             case "flush":
                 shard.flush()
                 ledger.acknowledge()
+                if self.setup.goes_idle:
+                    shard.make_idle()
             case "merge":
                 shard.merge(pause=self._run_steps_during_merge)
             case "optimize":
@@ -210,10 +215,6 @@ class Session:
                 ledger.acknowledge()
                 self.open(create=False)
                 self.check_after_opening()
-            case "idle":
-                shard.flush()
-                ledger.acknowledge()
-                shard.make_idle()
             case "term":
                 ledger.primary_term += 1
             case "get":
