@@ -52,6 +52,14 @@ from cratepy.cluster.coordination.messages import (
     TimerFired,
 )
 from cratepy.cluster.lease import Lease
+from cratepy.cluster.packets import (
+    CompressedPublish,
+    FullStateRequest,
+    Packet,
+    PublishDiff,
+    compress_publication,
+    decompress_publication,
+)
 from cratepy.cluster.state.diff import BaseMismatch, StateDiff, diff, patch
 from cratepy.cluster.state.state_log import StateLogFull
 from cratepy.cluster.state.state_saver import Done
@@ -66,24 +74,8 @@ ACTION: Final = "cluster/coordination"
 LEAVE_ACTION: Final = "cluster/leave"
 
 
-class PublishDiff(msgspec.Struct, frozen=True, tag_field="$", tag="publish_diff"):
-    """A :class:`Publish` sent as a diff, for a node that has the previous state."""
-
-    diff: StateDiff
-
-
-class FullStateRequest(msgspec.Struct, frozen=True, tag_field="$", tag="send_whole"):
-    """A request for the full state, from a node that cannot apply the published diff."""
-
-    term: int
-    version: int
-
-
 class Goodbye(msgspec.Struct, frozen=True):
     """Notifies the master that the sending node is shutting down."""
-
-
-Packet = Message | PublishDiff | FullStateRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,6 +159,8 @@ class Driver:
         self._held: dict[str, list[QueuedPacket]] = {}
         # A publication goes to many nodes, so its diff is computed once and cached.
         self._packed: tuple[Publish, PublishDiff] | None = None
+        #: The last compressed diff and the last compressed full state, each with what it was made from.
+        self._compressed: dict[type, tuple[object, Packet]] = {}
         packet_type: Any = Packet
         transport.register(ACTION, packet_type, self._on_packet)
         transport.register(LEAVE_ACTION, Goodbye, self._on_goodbye)
@@ -191,6 +185,10 @@ class Driver:
         The node that a join or a publication describes as its sender is passed to discovery. The packet is dropped if
         too many are held already, or if it is a join of a node whose id another live process has.
         """
+        if isinstance(packet, CompressedPublish) and not self._transport.is_connected(source):
+            # A full state may be how this node learns the sender's address. A diff has to wait for its turn.
+            plain = decompress_publication(packet, self._core.coordination_state.accepted)
+            packet = plain if isinstance(plain, Publish) else packet
         arrived = QueuedPacket(source, packet)
         if isinstance(packet, Join | JoinRequest):
             if self._is_duplicate_of_live_node(packet.node):
@@ -419,6 +417,8 @@ class Driver:
         packet: Packet = message
         if isinstance(message, Publish) and target in self._saver.state.nodes:
             packet = self._pack(message)
+        if isinstance(packet, Publish | PublishDiff):
+            packet = self._compress(packet, target)
         is_sent = self._transport.notify(target, ACTION, packet)
         if not is_sent and isinstance(message, Publish | Commit | FollowerCheck | LeaderCheck):
             self.post(Disconnected(target))
@@ -436,6 +436,16 @@ class Driver:
             self._packed, self._change = (message, PublishDiff(change)), (message.state, change)
         return self._packed[1]
 
+    def _compress(self, packet: Publish | PublishDiff, target: str) -> Packet:
+        """Return a publication in the smallest form that the target can read. It is compressed once for all nodes."""
+        if self._transport.message_version(target) < Capability.COMPRESSED_PUBLICATIONS:
+            return packet
+        content = packet.state if isinstance(packet, Publish) else packet.diff
+        known = self._compressed.get(type(packet))
+        if known is None or known[0] is not content:
+            known = self._compressed[type(packet)] = content, compress_publication(packet, self._saver.state)
+        return known[1]
+
     def _unpack(self, arrived: QueuedPacket) -> Received | None:
         """Convert a packet to a coordinator event, expanding a diff into the full state.
 
@@ -443,6 +453,9 @@ class Driver:
         here.
         """
         match arrived.packet:
+            case CompressedPublish() as compressed:
+                plain = decompress_publication(compressed, self._core.coordination_state.accepted)
+                return self._unpack(QueuedPacket(arrived.source, plain))
             case PublishDiff(change):
                 try:
                     state = patch(self._core.coordination_state.accepted, change)
@@ -455,7 +468,9 @@ class Driver:
             case FullStateRequest(term, version):
                 accepted = self._core.coordination_state.accepted
                 if (term, version) == self._core.coordination_state.accepted_at:
-                    self._transport.notify(arrived.source, ACTION, Publish(accepted, (0, 0)))
+                    self._transport.notify(
+                        arrived.source, ACTION, self._compress(Publish(accepted, (0, 0)), arrived.source)
+                    )
                 return None
             case message:
                 self._update_lease_from_reply(arrived.source, message)

@@ -37,6 +37,7 @@ from cratepy.cluster.state.state_saver import Done
 from cratepy.cluster.transport.transport import Transport
 from cratepy.model.cluster.commands import SetClusterSettings
 from cratepy.model.cluster.state import ClusterState, NodeInfo
+from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from tests.simulation.checker import Checker, Violation, at
 from tests.simulation.history import History
 from tests.simulation.loop import RandomStreams
@@ -121,6 +122,9 @@ class _Transport:
 
     def peer_ephemeral_id(self, node_id: str) -> str | None:
         return None
+
+    def message_version(self, node_id: str) -> int:
+        return PROTOCOL_LEVEL
 
     def retry_now(self, node_id: str) -> None:
         """Do nothing: simulated connections need no retries."""

@@ -13,7 +13,7 @@ nodes may hold a copy, and :mod:`cratepy.cluster.allocation.balance` says which 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Final
 
@@ -27,6 +27,7 @@ from cratepy.cluster.allocation.shard_copies import (
     Placement,
     allocate_copies,
     fail_copy,
+    is_waiting_for_node,
     mark_copy_stale,
     start_copy,
     stop_waiting_for_nodes,
@@ -38,6 +39,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import CopiesFound, CopyStale, StartedCopy
 from cratepy.model.cluster.machines import count_data_machines
 from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
+from cratepy.model.cluster.table_changes import compare_tables
 from cratepy.model.cluster.table_health import wanted_replicas
 
 replace = msgspec.structs.replace
@@ -101,14 +103,11 @@ def _count_copies_per_node(tables: dict[str, TableState]) -> dict[str, int]:
     if known is tables:
         return counts
     counts = counts.copy()
-    for uuid, table in known.items():
-        if tables.get(uuid) is not table:
-            for node_id in nodes_of(table):
-                counts[node_id] -= 1
-    for uuid, table in tables.items():
-        if known.get(uuid) is not table:
-            for node_id in nodes_of(table):
-                counts[node_id] = counts.get(node_id, 0) + 1
+    changes = compare_tables(known, tables)
+    for uuid in (*changes.changed, *changes.removed):
+        for source, step in ((known, -1), (tables, 1)):
+            for node_id in nodes_of(source[uuid]) if uuid in source else ():
+                counts[node_id] = counts.get(node_id, 0) + step
     counts = {node_id: copies for node_id, copies in counts.items() if copies}
     _LAST_COUNTS[:] = [(tables, counts)]
     return counts
@@ -189,7 +188,7 @@ def reroute(
     """
     machines = count_data_machines(state)
     asked = state.tables if table_uuids is None else table_uuids
-    unsettled = [uuid for uuid in asked if _table_needs_allocation(state.tables[uuid], machines)]
+    unsettled = [uuid for uuid in asked if _table_needs_allocation(state.tables[uuid], machines, state.nodes)]
     if not unsettled:
         return state
     counts = shard_counts(state)
@@ -213,8 +212,8 @@ def reroute_after_change(before: ClusterState, after: ClusterState, avoided: Col
         return reroute(after, avoided)  # A copy of any table that leaves a node frees capacity for the others.
     redefined = [
         uuid
-        for uuid, table in after.tables.items()
-        if (known := before.tables.get(uuid)) is not None and known.definition is not table.definition
+        for uuid in compare_tables(before.tables, after.tables).changed
+        if (known := before.tables.get(uuid)) is not None and known.definition is not after.tables[uuid].definition
     ]
     return reroute(after, avoided, table_uuids=redefined)
 
@@ -224,15 +223,21 @@ def _read_cluster_rules(state: ClusterState) -> tuple[object, ...]:
     return state.settings_persistent, state.settings_transient, state.full_disks, state.coordination.retired
 
 
-def _table_needs_allocation(table: TableState, machines: int) -> bool:
-    """Return True if a shard of the table has an unassigned or relocating copy, or the wrong number of copies."""
+def _table_needs_allocation(table: TableState, machines: int, nodes: Collection[str]) -> bool:
+    """Return True if a shard of the table needs allocation."""
     copies = 1 + wanted_replicas(table.definition, machines)
-    return any(_shard_needs_allocation(routing, copies) for routing in table.routing)
+    return any(_shard_needs_allocation(routing, copies, nodes) for routing in table.routing)
 
 
-def _shard_needs_allocation(routing: ShardRouting, copies: int) -> bool:
-    """Return True if the shard has an unassigned or relocating copy, or does not have exactly ``copies`` copies."""
-    return len(routing.copies) != copies or any(copy.node_id is None or copy.is_extra for copy in routing.copies)
+def _shard_needs_allocation(routing: ShardRouting, copies: int, nodes: Collection[str]) -> bool:
+    """Return True if the shard does not have exactly ``copies`` copies, or has one that is relocating or unassigned.
+
+    A replica that waits for its node to return to ``nodes`` does not count.
+    """
+    for copy in routing.copies:
+        if copy.is_extra or (copy.node_id is None and not is_waiting_for_node(copy, nodes)):
+            return True
+    return len(routing.copies) != copies
 
 
 def build_placement(
@@ -249,12 +254,27 @@ def build_placement(
     """
     counts, settings = deciders.counts, table.definition.settings
     in_table = Counter(nodes_of(table)) if in_table is None else in_table
+
+    def rank(node_id: str) -> tuple[bool, int, int, str]:
+        return node_id in avoided, in_table[node_id], counts[node_id], node_id
+
+    def sort_nodes(node_ids: Sequence[str]) -> Iterator[str]:
+        # This is the order of ``rank``, without calling it for every node when one of the first is taken.
+        last = []
+        for node_id in sorted(node_ids, key=counts.__getitem__):
+            if in_table.get(node_id) or node_id in avoided:
+                last.append(node_id)
+            else:
+                yield node_id
+        yield from sorted(last, key=rank)
+
     return Placement(
         table_uuid=table.definition.uuid,
         version=state.version,
         nodes=state.nodes,
-        rank=lambda node_id: (node_id in avoided, in_table[node_id], counts[node_id], node_id),
-        data_nodes=[node_id for node_id in sorted(counts) if node_id in state.nodes],
+        rank=rank,
+        sort_nodes=sort_nodes,
+        data_nodes=deciders.data_nodes,
         deciders=deciders.for_table(table.definition, in_table),
         retries_max=int(settings.get("allocation.max_retries", limits.ALLOCATION_RETRIES_MAX) or 0),
         has_replica_range="-" in table.definition.replicas,
@@ -274,7 +294,9 @@ def _reroute_table(
     result = []
     for routing in table.routing:
         settled = (
-            allocate_copies(routing, replicas, place) if _shard_needs_allocation(routing, 1 + replicas) else routing
+            allocate_copies(routing, replicas, place)
+            if _shard_needs_allocation(routing, 1 + replicas, state.nodes)
+            else routing
         )
         if settled is not routing:
             before = {copy.node_id for copy in routing.copies}

@@ -12,8 +12,9 @@ oscillate.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -192,31 +193,35 @@ class _MovePlanner:
         moves: list[CopyMove] = []
         in_tables = {uuid: Counter(nodes_of(table)) for uuid, table in self._state.tables.items()}
         while len(moves) < capacity:
-            best: tuple[float, str] | None = None
-            for uuid, in_table in in_tables.items():
-                spread = self._weight_spread(in_table, by_shard / total, by_table / total)
-                if spread > least and (best is None or spread > best[0]):
-                    best = spread, uuid
-            if best is None:
-                return moves
-            uuid = best[1]
-            found = self._plan_balancing_move(
-                self._state.tables[uuid], in_tables[uuid], by_shard / total, by_table / total, least
-            )
-            if found is None:
+            by_count = sorted(self._counts, key=self._counts.__getitem__)
+            spreads = {
+                uuid: self._weight_spread(in_table, by_count, by_shard / total, by_table / total)
+                for uuid, in_table in in_tables.items()
+            }
+            for uuid in sorted((uuid for uuid in spreads if spreads[uuid] > least), key=lambda uuid: -spreads[uuid]):
+                found = self._plan_balancing_move(
+                    self._state.tables[uuid], in_tables[uuid], by_shard / total, by_table / total, least
+                )
+                if found is not None:
+                    in_tables[uuid].subtract([found.source])
+                    in_tables[uuid].update([found.move.node_id])
+                    moves.append(found.move)
+                    break
                 del in_tables[uuid]  # The deciders allow no move that would balance this table.
-                continue
-            in_tables[uuid].subtract([found.source])
-            in_tables[uuid].update([found.move.node_id])
-            moves.append(found.move)
+            else:
+                break
         return moves
 
-    def _weight_spread(self, in_table: Counter[str], by_shard: float, by_table: float) -> float:
-        """Return the weight difference between the heaviest node that holds a copy of the table and the
-        lightest node.
+    def _weight_spread(
+        self, in_table: Counter[str], by_count: Sequence[str], by_shard: float, by_table: float
+    ) -> float:
+        """Return the weight difference between the heaviest node that holds a copy of the table and the lightest node.
+
+        ``by_count`` has all nodes, those with the fewest shards first.
         """
-        heavy = max((by_shard * self._counts[n] + by_table * c for n, c in in_table.items() if c > 0), default=0.0)
-        return heavy - min(by_shard * self._counts[n] + by_table * in_table[n] for n in self._counts)
+        weights = [by_shard * self._counts[n] + by_table * copies for n, copies in in_table.items() if copies > 0]
+        without = next((by_shard * self._counts[n] for n in by_count if not in_table.get(n)), math.inf)
+        return max(weights, default=0.0) - min(without, min(weights, default=math.inf))
 
     def _plan_balancing_move(
         self, table: TableState, in_table: Counter[str], by_shard: float, by_table: float, least: float
@@ -232,7 +237,7 @@ class _MovePlanner:
         nodes = sorted(self._counts, key=lambda node_id: (weight(node_id), node_id))
         place = self._build_placement(table)
         enabled = self._state.setting("cluster.routing.rebalance.enable") or "all"
-        for source in reversed(nodes):
+        for source in filter(in_table.get, reversed(nodes)):
             targets = [node_id for node_id in nodes if weight(source) - weight(node_id) > least]
             if not targets:
                 return None
@@ -247,7 +252,7 @@ class _MovePlanner:
                 and (enabled == "all" or copy.is_primary == (enabled == "primaries"))
             ]
             for _, _, routing, copy in sorted(there, key=lambda one: one[:2]):
-                for target in targets:
+                for target in filter(set(place.deciders.find_candidates(routing.copies, copy)).__contains__, targets):
                     if place.deciders.allows(target, routing.copies, copy):
                         moves = self._plan_move(table, routing, copy, target)
                         if moves:

@@ -75,6 +75,8 @@ class Deciders:
         """
         self.nodes = state.nodes
         self.counts = counts
+        self.data_nodes = [node_id for node_id in sorted(counts) if node_id in state.nodes]
+        self._nodes_outside: dict[frozenset[tuple[str, str]], list[str]] = {}
         settings = {**state.settings_persistent, **state.settings_transient}
         self.filters = _parse_filters(settings.items(), _PREFIX, "cluster")
         self.enable = str(settings.get("cluster.routing.allocation.enable") or "all")
@@ -98,6 +100,14 @@ class Deciders:
         node.
         """
         return not (self.filters or self.awareness or self.full_disks or self.retired or self.shards_max is not None)
+
+    def find_nodes_outside(self, attributes: frozenset[tuple[str, str]]) -> list[str]:
+        """Return the sorted ids of the data nodes that have none of these (name, value) attributes."""
+        if attributes not in self._nodes_outside:
+            self._nodes_outside[attributes] = [
+                node_id for node_id in self.data_nodes if attributes.isdisjoint(self.nodes[node_id].attributes.items())
+            ]
+        return self._nodes_outside[attributes]
 
     def for_table(self, definition: TableDefinition, in_table: Mapping[str, int]) -> TableDeciders:
         """Return the deciders for one table. ``in_table`` is the number of the table's copies on each node."""
@@ -171,6 +181,17 @@ class TableDeciders:
         allowed = ("all", "primaries") if copy.is_primary else ("all",)
         return self._enable in allowed or copy.node_id in self._cluster.retired
 
+    def find_candidates(self, copies: Sequence[ShardCopy], moving: ShardCopy | None) -> list[str]:
+        """Return the sorted ids of the data nodes, except those in zones that have their share of the shard's copies.
+
+        :meth:`allows` would refuse those one by one.
+        """
+        full = []
+        for name in self._cluster.awareness:
+            taken, most = self._spread_over(name, copies, moving)
+            full += [(name, value) for value in taken if value is not None and taken.count(value) >= most]
+        return self._cluster.find_nodes_outside(frozenset(full))
+
     def allows(self, node_id: str, copies: Sequence[ShardCopy], moving: ShardCopy | None = None) -> bool:
         """Return True if the node may get a copy of the shard whose current copies are ``copies``.
 
@@ -225,24 +246,31 @@ class TableDeciders:
 
         No value of an awareness attribute may hold more than its even share of the copies, rounded up.
         """
-        nodes = self._cluster.nodes
-        wanted = sum(1 for copy in copies if not copy.is_extra)
         for name, values in self._cluster.awareness.items():
             mine = node.attributes.get(name)
             if mine is None:
                 yield f"the node has no attribute [{name}], over which copies are spread"
                 continue
-            there = 1 + sum(
-                copy.node_id in nodes and nodes[copy.node_id].attributes.get(name) == mine
-                for copy in copies
-                if copy.node_id is not None and copy is not moving
-            )
-            most = -(-wanted // len(values))
+            taken, most = self._spread_over(name, copies, moving)
+            there = 1 + taken.count(mine)
             if there > most:
                 yield (
                     f"[{name}={mine}] would have [{there}] copies of the shard; spread over [{len(values)}] values it "
                     f"gets [{most}]"
                 )
+
+    def _spread_over(
+        self, name: str, copies: Sequence[ShardCopy], moving: ShardCopy | None
+    ) -> tuple[list[str | None], int]:
+        """Return the awareness attribute's value for each assigned copy but ``moving``, and the most
+        copies per value.
+        """
+        nodes, taken, wanted = self._cluster.nodes, [], 0
+        for copy in copies:
+            wanted += not copy.is_extra
+            if copy is not moving and copy.node_id is not None and copy.node_id in nodes:
+                taken.append(nodes[copy.node_id].attributes.get(name))
+        return taken, -(-wanted // max(1, len(self._cluster.awareness[name])))
 
     def reasons_to_relocate(self, copy: ShardCopy, copies: Sequence[ShardCopy]) -> Iterator[str]:
         """Yield every reason why an assigned copy has to move off its node."""

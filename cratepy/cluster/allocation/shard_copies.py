@@ -21,7 +21,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import operator
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -50,7 +50,7 @@ _SAME_NODE_ATTEMPTS: Final = 2
 class Placement:
     """The nodes and rules for placing the shard copies of one table.
 
-    ``rank`` is a sort key that puts the best node first.
+    ``rank`` is a sort key that puts the best node first. ``sort_nodes`` lazily puts sorted node ids in that order.
     """
 
     table_uuid: str
@@ -59,6 +59,7 @@ class Placement:
     nodes: Mapping[str, NodeInfo]
     data_nodes: Sequence[str]
     rank: Callable[[str], Any]
+    sort_nodes: Callable[[Sequence[str]], Iterable[str]]
     deciders: TableDeciders
     #: The maximum number of attempts to use a copy on the node that has its data.
     retries_max: int = limits.ALLOCATION_RETRIES_MAX
@@ -79,13 +80,14 @@ class Placement:
         deciders, moving = self.deciders, copy if is_moving else None
         if not is_moving and deciders.reason_allocation_disabled(is_primary=copy.is_primary) is not None:
             return None
-        free = [node_id for node_id in self.data_nodes if deciders.allows(node_id, copies, moving)]
-        last = copy.last_node_id
-        return min(
-            free,
-            key=lambda node_id: (node_id == last, deciders.shares_host(node_id, copies), self.rank(node_id)),
-            default=None,
-        )
+        second_best: dict[tuple[bool, bool], str] = {}
+        for node_id in self.sort_nodes(deciders.find_candidates(copies, moving)):
+            if deciders.allows(node_id, copies, moving):
+                drawbacks = node_id == copy.last_node_id, deciders.shares_host(node_id, copies)
+                if not any(drawbacks):
+                    return node_id
+                second_best.setdefault(drawbacks, node_id)
+        return second_best[min(second_best)] if second_best else None
 
     def new_allocation_id(self, routing: ShardRouting) -> str:
         """Return an unused allocation id for a new copy of the shard. Any master that computes this state gets the same
@@ -102,6 +104,14 @@ class Placement:
 def unassigned_copy(reason: str, *, is_primary: bool = False) -> ShardCopy:
     """Return a placeholder for a required shard copy that has no allocation id, node or data yet."""
     return ShardCopy(allocation_id="", node_id=None, is_primary=is_primary, state="unassigned", reason=reason)
+
+
+def is_waiting_for_node(copy: ShardCopy, nodes: Collection[str]) -> bool:
+    """Return True if the copy is a replica that is unassigned because its node left, and that node is
+    not in ``nodes``.
+    """
+    last = copy.last_node_id
+    return copy.reason == NODE_LEFT and last is not None and last not in nodes and not copy.is_primary
 
 
 def allocate_copies(routing: ShardRouting, replicas: int, place: Placement) -> ShardRouting:

@@ -43,7 +43,7 @@ def is_quorum(votes: Collection[str], config: Iterable[str]) -> bool:
     An empty configuration has no quorum.
     """
     members = list(config)
-    return 2 * sum(1 for member in members if member in votes) > len(members)
+    return 2 * sum(map(votes.__contains__, members)) > len(members)
 
 
 class CoordinationState:

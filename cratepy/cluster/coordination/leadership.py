@@ -17,15 +17,16 @@ removed after the lag timeout.
 
 from __future__ import annotations
 
+import itertools
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import field
 from typing import TypeAlias, assert_never
 
 import msgspec
 
 from cratepy import limits
-from cratepy.cluster.allocation.allocation import change_nodes
+from cratepy.cluster.allocation.allocation import change_nodes, shard_counts
 from cratepy.cluster.coordination.coordination_state import CoordinationState, Rejected, choose_voting_config
 from cratepy.cluster.coordination.deduplication import ChangeDeduplicator
 from cratepy.cluster.coordination.messages import (
@@ -62,7 +63,7 @@ class BecomeLeader:
     It is published even if nothing changed, to prove the majority.
     """
 
-    #: The connected nodes. Members of the old state that are among them stay, even if they have not voted.
+    #: The reachable nodes. Members of the old state that are among them stay, even if they have not voted.
     reachable: frozenset[str]
     voters: tuple[NodeInfo, ...]
 
@@ -247,19 +248,22 @@ class Leadership:
                     assert_never(task)
         nodes[self._me.id] = self._me
         silent = self._unresponsive_nodes()
+        if not has_restarted and (postponed := self._postpone_removals(base, nodes)):
+            nodes.update(postponed)
+            silent = silent.union(postponed)
         state = base if nodes == base.nodes else change_nodes(base, nodes, silent)
         if has_restarted and state.settings_transient:
             state = replace(state, settings_transient={})
         answers: list[tuple[int, CrateError | None]] = []
         self._deduplicator.begin(base)
-        for task in commands:
+        for change, tickets in _merge_started_reports(commands):
             try:
                 state = self._deduplicator.apply_once(
-                    state, task.change, lambda before, command: apply(before, command, silent)
+                    state, change, lambda before, command: apply(before, command, silent)
                 )
-                answers.append((task.ticket, None))
+                answers += [(ticket, None) for ticket in tickets]
             except CrateError as error:
-                answers.append((task.ticket, error))
+                answers += [(ticket, error) for ticket in tickets]
         state = self._deduplicator.record_applied(state)
         coordination = base.coordination
         if coordination.committed_config == coordination.accepted_config:
@@ -267,6 +271,22 @@ class Leadership:
             if config != coordination.accepted_config:
                 state = replace(state, coordination=replace(state.coordination, accepted_config=config))
         return state, answers, is_forced
+
+    def _postpone_removals(self, base: ClusterState, staying: Collection[str]) -> dict[str, NodeInfo]:
+        """Queue again, and return, the leaving members whose shard copies exceed what one state may reassign.
+
+        Reassigning the shards of a whole zone at once would keep the master from answering its followers' checks.
+        """
+        leaving = [node_id for node_id in base.nodes if node_id not in staying]
+        if len(leaving) < 2:
+            return {}
+        counts = shard_counts(base)
+        totals = itertools.accumulate(counts[node_id] for node_id in leaving)
+        postponed = [n for n, total in zip(leaving, totals, strict=True) if total > limits.REMOVED_COPIES_MAX]
+        postponed = [node_id for node_id in postponed if node_id != leaving[0]]
+        self._queue.extendleft(NodeLeave(node_id, "postponed") for node_id in postponed)
+        self._leaving.update(postponed)
+        return {node_id: base.nodes[node_id] for node_id in postponed}
 
     def _unresponsive_nodes(self) -> frozenset[str]:
         """Return the followers that may be gone, because they lag behind in applying states or have failed a check."""
@@ -410,7 +430,7 @@ class Leadership:
         assert publication is not None
         nodes = publication.state.nodes
         if not publication.is_committed:
-            possible = {node_id for node_id in nodes if node_id not in publication.failed}
+            possible = nodes.keys() - publication.failed
             if not self._kernel.is_publish_quorum(possible):
                 self._fail_publication("too many nodes refused it or are gone")
         elif all(n in publication.applied or n in publication.failed or n in self._lagging for n in nodes):
@@ -529,6 +549,22 @@ class Leadership:
         if self.publication is not None and node_id not in self.publication.applied:
             self.publication.failed.add(node_id)
             self._check_progress()
+
+
+def _merge_started_reports(tasks: Iterable[CommandTask]) -> Iterator[tuple[Change, list[int]]]:
+    """Yield the changes to apply, each with the tickets that it answers. Consecutive ``ShardsStarted`` become one.
+
+    Every command copies the mapping of all tables, and a recovery has all nodes reporting at once. Such a report is
+    never rejected and may be applied twice, so it needs no id.
+    """
+    for are_reports, group in itertools.groupby(tasks, lambda task: isinstance(task.change.command, ShardsStarted)):
+        run = list(group)
+        if are_reports and len(run) > 1:
+            reports = [task.change.command for task in run if isinstance(task.change.command, ShardsStarted)]
+            merged = ShardsStarted(tuple(copy for report in reports for copy in report.copies))
+            yield Change(merged), [task.ticket for task in run]
+        else:
+            yield from ((task.change, [task.ticket]) for task in run)
 
 
 def _is_same_process(node: NodeInfo, known: NodeInfo | None) -> bool:

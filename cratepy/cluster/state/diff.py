@@ -23,6 +23,7 @@ from cratepy.model.cluster.publications import Publication, Subscription
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.cluster.state import AppliedChange, ClusterState, Coordination, NodeInfo, ShardRouting, TableState
+from cratepy.model.cluster.table_changes import compare_tables
 
 replace = msgspec.structs.replace
 T = TypeVar("T")
@@ -91,13 +92,13 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
     """Return the diff that turns the state ``old`` into ``new``."""
     new_tables: dict[str, TableState] = {}
     changed_tables: dict[str, TableDiff] = {}
-    if new.tables is not old.tables:
-        for uuid, table in new.tables.items():
-            known = old.tables.get(uuid)
-            if known is None or len(known.routing) != len(table.routing):
-                new_tables[uuid] = table
-            elif known is not table:
-                changed_tables[uuid] = _table_diff(known, table)
+    tables = compare_tables(old.tables, new.tables)
+    for uuid in tables.changed:
+        known, table = old.tables.get(uuid), new.tables[uuid]
+        if known is None or len(known.routing) != len(table.routing):
+            new_tables[uuid] = table
+        else:
+            changed_tables[uuid] = _table_diff(known, table)
     dropped_kept, done_kept = _overlap_length(old.dropped, new.dropped), _overlap_length(old.done, new.done)
     return StateDiff(
         base=(old.coordination.term, old.version),
@@ -110,7 +111,7 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
         removed_nodes=_removed_keys(old.nodes, new.nodes),
         new_tables=new_tables,
         changed_tables=changed_tables,
-        removed_tables=_removed_keys(old.tables, new.tables),
+        removed_tables=tables.removed,
         views=_changed_entries(old.views, new.views),
         removed_views=_removed_keys(old.views, new.views),
         schemas=_if_changed(old.schemas, new.schemas),
@@ -237,5 +238,8 @@ def _patch_dict(old: dict[str, T], changed: dict[str, T], removed: tuple[str, ..
     """Return ``old`` with entries removed and changed, without modifying it."""
     if not changed and not removed:
         return old
-    gone = set(removed)
-    return {**{key: value for key, value in old.items() if key not in gone}, **changed}
+    new = old.copy()
+    for key in removed:
+        new.pop(key, None)
+    new.update(changed)
+    return new

@@ -26,6 +26,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
 from cratepy.model.cluster.routing import decode_document_id, shard_of, vint
 from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.cluster.table_changes import compare_tables
 from cratepy.records import dataclass
 from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import DataType, TypeKind
@@ -71,7 +72,7 @@ def _all_partitions(tables: _Tables) -> dict[str, Partitions]:
         if known is tables:
             return found
     known, found = last[0] if last else ({}, {})
-    changed = _tables_with_other_partitions(known, tables) | _tables_with_other_partitions(tables, known)
+    changed = _tables_with_other_partitions(known, tables)
     if changed:
         found = {uuid: partitions for uuid, partitions in found.items() if uuid not in changed}
         found.update(_index_partitions(tables, changed))
@@ -79,17 +80,17 @@ def _all_partitions(tables: _Tables) -> dict[str, Partitions]:
     return found
 
 
-def _tables_with_other_partitions(tables: _Tables, others: _Tables) -> set[str]:
-    """Return the uuids of the tables that have a partition in ``tables`` which is missing or different
-    in ``others``.
-    """
-    changed = set()
-    for uuid, table in tables.items():
-        other = others.get(uuid)
-        if other is not table and (partition := table.definition.partition) is not None:
-            if other is None or other.definition.partition != partition or other.definition.oid != table.definition.oid:
-                changed.add(partition.table_uuid)
-    return changed
+def _tables_with_other_partitions(old: _Tables, new: _Tables) -> set[str]:
+    """Return the uuids of the tables that have gained or lost a partition, or whose partition has another identity."""
+    changes, found = compare_tables(old, new), set[str]()
+    for uuid in (*changes.changed, *changes.removed):
+        before, after = (
+            (table.definition.partition, table.definition.oid) if (table := tables.get(uuid)) else (None, 0)
+            for tables in (old, new)
+        )
+        if before != after:
+            found.update(partition.table_uuid for partition, _ in (before, after) if partition is not None)
+    return found
 
 
 def _index_partitions(tables: _Tables, table_uuids: set[str]) -> dict[str, Partitions]:

@@ -29,6 +29,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import Command, ShardFailed, ShardsStarted, StartedCopy
 from cratepy.model.cluster.partitions import full_definition, tables_with_shards
 from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.cluster.table_changes import compare_tables
 from cratepy.shards.lifecycle.early_copies import Assignment, EarlyCopies, OpenResult, find_assigned_primaries
 from cratepy.shards.lifecycle.open_queue import OpenQueue
 from cratepy.shards.lifecycle.workers import Workers
@@ -91,17 +92,16 @@ class ShardLifecycle:
         """Apply a committed cluster state: pass new definitions to the store and wake the main task. Never blocks."""
         if new.tables is old.tables and self._is_swept:
             return
-        for uuid, table in new.tables.items():
-            known = old.tables.get(uuid)
-            if known is table:
-                continue
+        changes = compare_tables(old.tables, new.tables)
+        for uuid in changes.changed:
+            known, table = old.tables.get(uuid), new.tables[uuid]
             self._touched[uuid] = None
             if known is not None and known.definition is not table.definition and known.definition != table.definition:
                 for entry in tables_with_shards(new, uuid):
                     self._store.update_definition(full_definition(new, new.tables[entry]))
                     if (resize := new.tables[entry].definition.running_resize) is not None:
                         self._store.update_definition(full_definition(new, new.tables[resize.mirror_uuid]))
-        self._gone.update(uuid for uuid in old.tables if uuid not in new.tables)
+        self._gone.update(changes.removed)
         self._changed.set()
 
     def on_new_tables(self, tables: Iterable[TableState], version: int) -> None:

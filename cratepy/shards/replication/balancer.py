@@ -38,6 +38,8 @@ class Balancer:
         self._attempts: Counter[tuple[str, int, str]] = Counter()
         self._nodes: Mapping[str, NodeInfo] = {}
         self._full_disks: Mapping[str, str] = {}
+        #: How long the last search for moves took.
+        self._search_s = 0.0
 
     async def run(self) -> None:
         """While this node is the master, start the shard relocations that each new cluster state calls for.
@@ -46,7 +48,8 @@ class Balancer:
         """
         state = self._cluster.state
         while True:
-            await trio.sleep(limits.BALANCE_PAUSE_S)
+            # The search for moves reads every shard, so a large cluster searches less often.
+            await trio.sleep(max(limits.BALANCE_PAUSE_S, self._search_s / limits.BALANCE_TIME_SHARE))
             state = await self._cluster.wait_for(newer_than(state), timeout_s=float("inf"))
             if self._cluster.is_master:
                 await self._balance(state)
@@ -58,7 +61,9 @@ class Balancer:
             self._nodes, self._full_disks = state.nodes, state.full_disks
         for key in [key for key in self._attempts if _is_relocation_finished(state, *key)]:
             del self._attempts[key]
+        started = trio.current_time()
         moves = await self._workers.compute(next_moves, state, self._has_exhausted_retries)
+        self._search_s = trio.current_time() - started
         if not moves:
             return
         for move in moves:

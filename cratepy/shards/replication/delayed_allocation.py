@@ -9,17 +9,17 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.cluster.allocation.shard_copies import NODE_LEFT
+from cratepy.cluster.allocation.shard_copies import is_waiting_for_node
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import AllocateDelayed
-from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.shards.lifecycle.refresh import duration_ms
 
 if TYPE_CHECKING:
@@ -43,21 +43,27 @@ class DelayedAllocator:
 
         Runs until cancelled.
         """
-        since: dict[_Missing, float] = {}
+        # For each absent replica, since when it is waited for, and for how long.
+        waits: dict[_Missing, tuple[float, float]] = {}
         known: object = None
+        findings = TableFindings(find_awaited_nodes)
         while True:
             await trio.sleep(limits.DELAYED_COPIES_WATCH_S)
             state, gateway = self._cluster.state, self._cluster.gateway
             now = self._clock.monotonic()
             if not self._cluster.is_master or not gateway.is_open(state.nodes.values(), now):
-                since, known = {}, None
+                waits, known = {}, None
                 if state.master_id not in (None, self._cluster.node_id):
                     # Another node is master, so the cluster is already running when this node takes over.
                     gateway.open()
                 continue
             if known is not state:
-                since, known = {missing: since.get(missing, now) for missing in _find_missing_replicas(state)}, state
-            await self._allocate([missing for missing, at in since.items() if now - at >= _delay_s(state, missing[0])])
+                before, waits, known = waits, {}, state
+                for uuid, node_ids in findings.update(state.tables).items():
+                    delay_s = _delay_s(state, uuid)
+                    for missing in ((uuid, node_id) for node_id in node_ids if node_id not in state.nodes):
+                        waits[missing] = before.get(missing, (now,))[0], delay_s
+            await self._allocate([missing for missing, (since, delay_s) in waits.items() if now - since >= delay_s])
 
     async def _allocate(self, due: list[_Missing]) -> None:
         """Ask the master to reallocate the replicas whose node did not return in time."""
@@ -72,14 +78,10 @@ class DelayedAllocator:
                 logger.warning("could not reallocate replicas, will retry: %s", error.message)
 
 
-def _find_missing_replicas(state: ClusterState) -> Iterator[_Missing]:
-    """Yield (table uuid, node id) for each replica that is unassigned because its node left and is still absent."""
-    for uuid, table in state.tables.items():
-        for routing in table.routing:
-            for copy in routing.copies:
-                last = copy.last_node_id
-                if copy.reason == NODE_LEFT and last is not None and last not in state.nodes and not copy.is_primary:
-                    yield uuid, last
+def find_awaited_nodes(table: TableState) -> list[str]:
+    """Return the sorted ids of the nodes whose leaving has left a replica of the table unassigned."""
+    copies = (copy for routing in table.routing for copy in routing.copies if is_waiting_for_node(copy, ()))
+    return sorted({copy.last_node_id or "" for copy in copies})
 
 
 def _delay_s(state: ClusterState, table_uuid: str) -> float:

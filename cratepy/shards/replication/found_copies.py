@@ -17,7 +17,8 @@ from cratepy import limits
 from cratepy.cluster.allocation.shard_copies import lacks_primary
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import CopiesFound, FoundCopy
-from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
+from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX
@@ -47,13 +48,14 @@ class FoundCopyReporter:
         """Tell the master which copies on this node's disk belong to shards without a primary, until cancelled."""
         reported: set[_LostPrimary] = set()
         known: object = None
+        findings = TableFindings(_find_lost_primaries)
 
         def has_changed(state: ClusterState) -> bool:
             return state.tables is not known and state.master_id is not None
 
         while True:
             state = await self._cluster.wait_for(has_changed, timeout_s=float("inf"))
-            lost = _find_lost_primaries(state)
+            lost = {key: routing for found in findings.update(state.tables).values() for key, routing in found.items()}
             new = {key: routing for key, routing in lost.items() if key not in reported}
             if not new or await self._report(state, new):
                 reported, known = set(lost), state.tables
@@ -116,11 +118,7 @@ class FoundCopyReporter:
         return max(last_seq_nos, key=last_seq_nos.__getitem__, default=None)
 
 
-def _find_lost_primaries(state: ClusterState) -> dict[_LostPrimary, ShardRouting]:
-    """Return the routing of each shard without a primary, by table uuid, shard and primary term."""
-    return {
-        (uuid, routing.shard, routing.primary_term): routing
-        for uuid, table in state.tables.items()
-        for routing in table.routing
-        if lacks_primary(routing)
-    }
+def _find_lost_primaries(table: TableState) -> dict[_LostPrimary, ShardRouting]:
+    """Return the routing of each of the table's shards without a primary, by table uuid, shard and primary term."""
+    uuid = table.definition.uuid
+    return {(uuid, routing.shard, routing.primary_term): routing for routing in table.routing if lacks_primary(routing)}

@@ -24,6 +24,7 @@ from cratepy.cluster.allocation.shard_copies import MOVED
 from cratepy.errors import CopiesBehind, CrateError, StaleRouting
 from cratepy.model.cluster.commands import CopyStale, StartedCopy
 from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, TableState
+from cratepy.model.cluster.table_changes import compare_tables
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability, primary_changed_error
@@ -147,14 +148,10 @@ class Replicator:
 
     def on_state(self, old: ClusterState, new: ClusterState) -> None:
         """Apply a committed cluster state: promote, demote and link the local copies of the tables that changed."""
-        if new.tables is old.tables:
-            return
-        for uuid, table in new.tables.items():
-            if old.tables.get(uuid) is not table:
-                self._apply_routing(table)
-        dropped = [
-            (uuid, r.shard) for uuid, table in old.tables.items() if uuid not in new.tables for r in table.routing
-        ]
+        changes = compare_tables(old.tables, new.tables)
+        for uuid in changes.changed:
+            self._apply_routing(new.tables[uuid])
+        dropped = [(uuid, routing.shard) for uuid in changes.removed for routing in old.tables[uuid].routing]
         for key in filter(self._primaries.__contains__, dropped):
             # Its rows may live on in the shards of a resize, built from another copy. If it stayed primary, it would
             # acknowledge writes that only it has.
