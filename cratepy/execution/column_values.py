@@ -47,8 +47,8 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.registry import ORDERED_AS_TEXT
 from cratepy.types.temporal import (
-    ARROW_TIMESTAMP,
-    ARROW_TIMESTAMP_UTC,
+    MICROS,
+    MILLIS,
     TICKS_PER_DAY,
 )
 from cratepy.types.values import INTEGER_RANGES, checked_date
@@ -154,8 +154,8 @@ def convert_raw(value: Any, data_type: DataType) -> Any:
         return [convert_raw(item, element) for item in value]
     source = raw_type(value)
     target = DataType(data_type.kind) if data_type.kind in (TypeKind.TEXT, TypeKind.CHARACTER) else data_type
-    if source == target:
-        return value
+    if source == target or (innermost(target).has_micros and innermost(source).is_integer):
+        return value  # An integer is a SQL value here. A source of epoch milliseconds has to cast them itself.
     try:
         return convert(value, source, target, is_implicit=True)
     except ValueConversionError as error:
@@ -389,7 +389,7 @@ def cast_string_array(array: pa.Array, data_type: DataType) -> pa.Array | None:
     try:
         if kind == TypeKind.TEXT:
             return array
-        if data_type.is_timestamp:
+        if data_type.is_timestamp and data_type.precision in (None, MICROS.digits):
             return _parse_timestamps(array, data_type)
         if data_type.is_integer or kind in (TypeKind.REAL, TypeKind.DOUBLE):
             # Arrow rejects spaces, signs and unknown words. The values are then converted individually.
@@ -414,19 +414,20 @@ _NO_TIMESTAMP: Final = r"[T ](?:\d{1,2}(?:[Zz+-].*)?|.*[+-](?:18:?(?:0[1-9]|[1-5
 
 def _parse_timestamps(array: pa.Array, data_type: DataType) -> pa.Array:
     """Parse strings as timestamps with Arrow. Raises ArrowInvalid if they must be converted individually."""
+    unit = data_type.unit
     if pc.any(pc.match_substring_regex(array, _NO_TIMESTAMP)).as_py():
         raise pa.ArrowInvalid("a timestamp string needs individual conversion")
     try:
-        return _cast(array, ARROW_TIMESTAMP)
+        return _cast(array, unit.arrow)
     except pa.ArrowInvalid:
         some = array.drop_null()
         if len(some) and some[0].as_py().lstrip("-").isdigit():
             # Milliseconds, which Arrow does not parse as timestamps.
-            return _cast(array, pa.int64()).view(ARROW_TIMESTAMP)
+            return _cast(array, pa.int64()).view(MILLIS.arrow).cast(unit.arrow)
         if data_type.kind != TypeKind.TIMESTAMPTZ:
             # Without a time zone an offset is dropped rather than applied, so convert individually.
             raise
-        return _cast(array, ARROW_TIMESTAMP_UTC).cast(ARROW_TIMESTAMP)
+        return _cast(array, unit.arrow_utc).cast(unit.arrow)
 
 
 def _build_isolating_errors(values: list[Any], data_type: DataType, errors: dict[int, CrateError]) -> pa.Array:

@@ -321,10 +321,11 @@ def _keep_lengths(
 def _is_same_kind(parameter: DataType, argument: DataType) -> bool:
     """Return True if the types differ at most in length or precision.
 
-    Among arrays this applies only to numeric ones.
+    Among arrays this applies only to those of numerics and timestamps.
     """
     if parameter.element is not None and argument.element is not None:
-        return _is_same_kind(parameter.element, argument.element) and innermost(argument).kind == TypeKind.NUMERIC
+        has_precision = innermost(argument).kind == TypeKind.NUMERIC or innermost(argument).has_micros
+        return has_precision and _is_same_kind(parameter.element, argument.element)
     return parameter.kind == argument.kind and parameter.kind != TypeKind.ARRAY and parameter.named == argument.named
 
 

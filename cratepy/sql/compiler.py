@@ -19,11 +19,13 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.compile_budget import leave_event_loop
+from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.plan.relations import PartitionColumn
 from cratepy.model.plan.statistics import Statistics, no_statistics
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.model.settings.session_settings import CATALOG_TYPES
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.analyzer import analyze
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
@@ -34,7 +36,8 @@ from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.planner import PlannerContext, plan_statement
 from cratepy.sql.plan.rules.constants import Fold
 from cratepy.sql.session_view import SessionView
-from cratepy.types.data_types import DataType
+from cratepy.types import intervals
+from cratepy.types.data_types import INTERVAL, DataType
 
 
 def compile_text(
@@ -60,6 +63,9 @@ def compile_text(
     A simple statement takes a few milliseconds. If ``is_cacheable``, callers cache the result by (text, parameter
     types, session view, state version).
     """
+    lacks_micros = session.protocol_level < Capability.MICROSECONDS
+    if lacks_micros:
+        fold = functools.partial(_fold_to_milliseconds, fold)
     planner_context = PlannerContext(
         state=state,
         handler_id=handler_id,
@@ -109,6 +115,16 @@ def compile_partition_columns(
     """Return the table's PARTITIONED BY columns, with the analyzed expressions of those that are generated."""
     session = SessionView()
     return partition_columns(Context(CatalogView(state, session.search_path), session, fold, new_id, ()), table)
+
+
+def _fold_to_milliseconds(fold: Fold, expressions: Sequence[Expression]) -> list[Expression]:
+    """Fold constants for a cluster with older nodes, which cannot read an interval with microseconds."""
+    return [
+        Literal(intervals.without_micros(one.value), INTERVAL)
+        if isinstance(one, Literal) and one.type == INTERVAL and one.value is not None
+        else one
+        for one in fold(expressions)
+    ]
 
 
 def _memoize_statistics(statistics: Statistics) -> Statistics:

@@ -42,6 +42,11 @@ def has_micros(interval: Interval) -> bool:
     return len(interval) > 3
 
 
+def without_micros(interval: Interval) -> Interval:
+    """Return the interval in whole milliseconds, which is all that nodes of earlier versions can read."""
+    return interval[:3]
+
+
 def make_interval(months: int, days: int, micros: int) -> Interval:
     """Build an interval, carrying whole days out of the microseconds.
 

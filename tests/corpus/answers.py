@@ -13,6 +13,9 @@ from cratepy.errors import CLIENT_ERRORS
 from tests.corpus.records import Record
 
 _TOLERANCE = Decimal("1e-9")
+#: Numbers in this range are seconds or milliseconds since 1970, in which a billionth would hide the fraction.
+_TIMES = (10**9, 10**13)
+_TIME_TOLERANCE = Decimal("2e-16")
 _QUOTED = re.compile(r"'(?:[^']|'')*'|\"(?:[^\"]|\"\")*\"|--[^\n]*|/\*.*?\*/", re.DOTALL)
 _INNERMOST = re.compile(r"\([^()]*\)")
 
@@ -59,13 +62,14 @@ def is_ordered(sql: str) -> bool:
 
 
 def same(got: Any, wanted: Any) -> bool:
-    """Return True if two JSON values are equal: integers exactly, and other numbers within 1e-9."""
+    """Return True if two JSON values are equal: integers and times exactly, and other numbers within 1e-9."""
     if isinstance(got, bool) or isinstance(wanted, bool):
         return got is wanted
     if isinstance(got, int) and isinstance(wanted, int):
         return got == wanted
     if isinstance(got, int | Decimal) and isinstance(wanted, int | Decimal):
-        return abs(Decimal(got) - Decimal(wanted)) <= _TOLERANCE * max(1, abs(Decimal(wanted)))
+        tolerance = _TIME_TOLERANCE if _TIMES[0] <= abs(wanted) < _TIMES[1] else _TOLERANCE
+        return abs(Decimal(got) - Decimal(wanted)) <= tolerance * max(1, abs(Decimal(wanted)))
     if isinstance(got, list) and isinstance(wanted, list):
         return len(got) == len(wanted) and all(map(same, got, wanted))
     if isinstance(got, dict) and isinstance(wanted, dict):

@@ -177,7 +177,9 @@ def _timestamp(text: str) -> Any:
     cycles, year = divmod(year - 1, 400)
     days = date(year + 1, int(match[2]), int(match[3])).toordinal() + cycles * _DAYS_OF_400_YEARS
     seconds = (int(match[4] or 0) * 60 + int(match[5] or 0)) * 60 + int(match[6] or 0)
-    return ((days - date(1970, 1, 1).toordinal()) * 86_400 + seconds) * 1000 + int((match[7] or "0").ljust(3, "0")[:3])
+    whole = ((days - date(1970, 1, 1).toordinal()) * 86_400 + seconds) * 1000
+    millis, micros = divmod(int((match[7] or "0").ljust(6, "0")), 1000)
+    return whole + millis + (Decimal(micros) / 1000 if micros else 0)
 
 
 def _time(text: str) -> Any:

@@ -28,7 +28,7 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.execution.writes.rows.row_block import TargetValues
 from cratepy.execution.writes.rows.row_expressions import evaluate, parameter_column_id, with_columns_for_parameters
-from cratepy.functions.exact_values import raw_value
+from cratepy.functions.exact_values import has_raw_form, raw_value
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.guessed_types import takes_raw_values
 from cratepy.model.plan.expressions import Cast, Expression, Literal, Parameter
@@ -39,7 +39,7 @@ from cratepy.model.plan.walk import subexpressions
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import UNDEFINED, DataType, TypeKind, innermost
+from cratepy.types.data_types import UNDEFINED, DataType, TypeKind
 
 
 def bulk_columns(
@@ -222,8 +222,7 @@ class _BulkEvaluator:
                 values = list(values_of_column(given))
             case _:
                 values = from_arrow(self._evaluate(expression), expression.type)
-        is_numeric = innermost(expression.type).kind == TypeKind.NUMERIC
-        return [raw_value(value, expression.type) for value in values] if is_numeric else values
+        return [raw_value(value, expression.type) for value in values] if has_raw_form(expression.type) else values
 
     def _cast_is_conversion(self, parameter: Parameter, data_type: DataType) -> bool:
         """Return True if casting the parameter to the type is the same as converting its raw values, which needs no
@@ -233,6 +232,8 @@ class _BulkEvaluator:
         """
         if parameter.type.kind == TypeKind.TEXT and data_type.is_timestamp:
             return all_exact(values_of_column(self.given[parameter.index]), TypeKind.TEXT)
+        if parameter.type.has_micros or data_type.has_micros:
+            return False
         return _is_number_or_timestamp(parameter.type) and _is_number_or_timestamp(data_type)
 
     def _evaluate(self, expression: Expression) -> pa.Array:

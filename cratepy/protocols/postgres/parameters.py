@@ -362,6 +362,10 @@ def _binary_array(data: bytes, leaf: DataType | None, depth: int) -> list[Any]:
         (TypeKind.BYTEA, TypeKind.TEXT),
     ):
         element = leaf
+    if leaf is not None and leaf.has_micros:
+        if not element.is_timestamp:
+            raise ValueError("element type")
+        element = leaf
     decode = _binary_decoder(element, element_oid)
     if leaf is not None and leaf.kind in PARAMETER_RANGES and leaf.kind != element.kind:
         decode = _with_integer_check(decode, leaf.kind)

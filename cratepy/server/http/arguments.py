@@ -18,13 +18,14 @@ import numpy as np
 
 from cratepy import limits
 from cratepy.errors import ConversionError, SQLParseError
+from cratepy.model.catalog.cut_keys import cut_key_warning, has_finer_digits
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn, ParameterColumns, values_of_column
 from cratepy.model.plan.plans import CompiledStatement, InsertPlan
 from cratepy.protocols.http.statements import column_type, decode_texts, value_type
 from cratepy.protocols.postgres.parameters import parameter_decoder
 from cratepy.server.session.session import check_parameter_count
 from cratepy.types.canonical_strings import document_text
-from cratepy.types.casts import format_for_message
+from cratepy.types.casts import convert, format_for_message
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -81,6 +82,17 @@ def convert_arguments(
     )
 
 
+def find_cut_keys(compiled: CompiledStatement, columns: Sequence[ParameterColumn]) -> tuple[str, ...]:
+    """Return a warning for each key column with milliseconds that cuts digits off the arguments, given by column."""
+    warnings = []
+    for index, name in compiled.key_parameters.items():
+        column = columns[index]
+        is_whole = isinstance(column, np.ndarray) and not (column % 1).any()
+        if not is_whole and has_finer_digits(values_of_column(column)):
+            warnings.append(cut_key_warning(name))
+    return tuple(dict.fromkeys(warnings))
+
+
 def _needs_conversion(value: Any, suggestion: DataType | None) -> bool:
     """Return True if a JSON argument is a list, or the type that it suggests is unknown or numeric (decimal)."""
     return suggestion is None or suggestion.kind == TypeKind.NUMERIC or isinstance(value, list)
@@ -101,23 +113,23 @@ class BulkArguments:
             _build_object_column(values, body) if type(values[0]) is msgspec.Raw else build(values)
             for values in zip(*rows, strict=True)
         ]
-        self._columns = [values for values, _ in read]
+        self.columns = [values for values, _ in read]
         self.types: tuple[DataType | None, ...] = tuple(data_type for _, data_type in read)
 
     @property
     def value_count(self) -> int:
-        return self._count * len(self._columns)
+        return self._count * len(self.columns)
 
     def needs_decoding(self, compiled: CompiledStatement) -> bool:
         """Return True if `decode_objects` must be called first, since the statement reads objects on the event loop."""
         is_read_on_thread = isinstance(compiled.plan, InsertPlan) and compiled.plan.query is None
         if is_read_on_thread and self._count > limits.WRITE_INLINE_ROWS:
             return False
-        return any(type(column) is ObjectTexts for column in self._columns)
+        return any(type(column) is ObjectTexts for column in self.columns)
 
     def decode_objects(self) -> None:
         """Decode the objects that are still JSON texts. Raises SQLParseError."""
-        self._columns = [column.values if isinstance(column, ObjectTexts) else column for column in self._columns]
+        self.columns = [column.values if isinstance(column, ObjectTexts) else column for column in self.columns]
 
     def matches_types(self, inferred: Sequence[DataType]) -> bool:
         """Return True if the values already have the inferred types, so that :meth:`convert` has nothing to do."""
@@ -127,7 +139,7 @@ class BulkArguments:
         """Return the columns with every value converted to the type of its parameter."""
         check_parameter_count(len(self.types), len(inferred))
         columns: list[ParameterColumn] = []
-        for column, suggested, data_type in zip(self._columns, self.types, inferred, strict=False):
+        for column, suggested, data_type in zip(self.columns, self.types, inferred, strict=False):
             if _matches_type(suggested, data_type):
                 columns.append(column)
             else:
@@ -216,6 +228,8 @@ def coerce(value: Any, data_type: DataType) -> Any:
     if isinstance(value, Decimal):
         return coerce(format(value, "f"), data_type)
     if isinstance(value, int | float) and kind not in (TypeKind.REAL, TypeKind.DOUBLE):
+        if data_type.has_micros:
+            return convert(value, BIGINT if isinstance(value, int) else DOUBLE, data_type)
         if isinstance(value, int) and data_type.is_timestamp:
             return value
         is_whole = isinstance(value, float) and value.is_integer() and data_type.is_integer

@@ -38,7 +38,13 @@ from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.host_based import is_local
 from cratepy.server.console.serving import console_reply, is_for_console
-from cratepy.server.http.arguments import BulkArguments, argument_types, convert_arguments, get_target_types
+from cratepy.server.http.arguments import (
+    BulkArguments,
+    argument_types,
+    convert_arguments,
+    find_cut_keys,
+    get_target_types,
+)
 from cratepy.server.http.blobs import BLOB_PATH, handle_blob_request
 from cratepy.server.http.login import HttpLogin
 from cratepy.server.http.readiness import LEVELS, unready_reason
@@ -294,6 +300,7 @@ class HttpConnection:
             session=session,
             extra=extra,
             with_types=has_query_flag(request.query, "types"),
+            has_iso_times=has_query_flag(request.query, "iso_timestamps"),
             with_early_warnings=has_query_flag(request.query, "early_warnings"),
             is_refreshed=has_query_flag(request.query, "refresh"),
             is_head=request.method == "HEAD",
@@ -373,6 +380,7 @@ class _SqlReply:
     session: Session
     extra: str
     with_types: bool
+    has_iso_times: bool
     with_early_warnings: bool
     is_refreshed: bool
     is_head: bool
@@ -404,6 +412,8 @@ class _SqlReply:
             convert_arguments(request.arguments, types, get_target_types(compiled, types)),
             is_refreshed=self.is_refreshed,
         )
+        if compiled.key_parameters:
+            result.warnings += find_cut_keys(compiled, [(value,) for value in request.arguments])
         try:
             is_kept = await self.write_result(result)
         finally:
@@ -434,9 +444,10 @@ class _SqlReply:
             values = arguments.convert(inferred)
         else:
             values = await trio.to_thread.run_sync(arguments.convert, inferred)
+        cut_keys = find_cut_keys(compiled, arguments.columns)
         items: list[BulkItem] = await session.execute_bulk(compiled, values)
         runs = ((item.rowcount, item.error, times) for item, times in run_length_encode(items))
-        self._reply(replies.bulk_body(runs, self._duration_ms(), compiled.notices))
+        self._reply(replies.bulk_body(runs, self._duration_ms(), compiled.notices + cut_keys))
 
     def _duration_ms(self) -> float:
         """Return the milliseconds since the request started."""
@@ -457,7 +468,7 @@ class _SqlReply:
             count, warnings = result.rowcount, _collect_warnings(result)
             self._reply(replies.count_body(count, self._duration_ms(), with_types=self.with_types, warnings=warnings))
             return True
-        encoder = replies.JsonRows(columns)
+        encoder = replies.JsonRows(columns, has_iso_times=self.has_iso_times)
         early_warnings = _collect_warnings(result) if self.with_early_warnings else ()
         parts = [replies.rows_head(columns, with_types=self.with_types, early_warnings=early_warnings)]
         if result.rows is not None:

@@ -73,7 +73,13 @@ from cratepy.model.plan.plans import (
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.plan.scanned_tables import find_scanned_tables, is_by_key
 from cratepy.model.settings.access_paths import CLOSED_PATHS, close_inline_paths
-from cratepy.model.settings.session_settings import CATALOG_TYPES, READ_OWN_WRITES, SQL_DIALECT, UNENFORCED
+from cratepy.model.settings.session_settings import (
+    CATALOG_TYPES,
+    READ_OWN_WRITES,
+    SQL_DIALECT,
+    TIMESTAMP_PRECISION,
+    UNENFORCED,
+)
 from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.session.compiling import ClusterView, Compiler
@@ -119,6 +125,7 @@ _PLANNING_SETTINGS: Final = frozenset(
         CLOSED_PATHS,
         UNENFORCED,
         CATALOG_TYPES,
+        TIMESTAMP_PRECISION,
     }
 )
 

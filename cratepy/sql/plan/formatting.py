@@ -30,6 +30,7 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.model.plan.relations import Item
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.time_formatting import epoch_millis_text
 
 _WORDS: Final = {
     "op_and": "AND",
@@ -84,7 +85,7 @@ def literal_text(value: Any, data_type: DataType) -> str:
     """Format a SQL value as a literal, with a cast if its spelling does not imply the type."""
     if value is None:
         return "NULL"
-    text = _value_text(value)
+    text = epoch_millis_text(value) if data_type.has_micros else _value_text(value)
     return (
         text
         if data_type.kind in _PLAIN_KINDS or data_type.kind in (TypeKind.ARRAY, TypeKind.OBJECT)

@@ -23,6 +23,7 @@ from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, enco
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, too_many_columns
 from cratepy.types.arrow import from_arrow
+from cratepy.types.casts import read_epoch_millis
 from cratepy.types.data_types import UNDEFINED, DataType, TypeKind, innermost, is_undetermined
 
 
@@ -102,6 +103,8 @@ def _cast_column(
         values = [
             str(value) if type(value) is Decimal else value for value in raw_values(values, source_type, data_type)
         ]
+        if innermost(data_type).has_micros:
+            values = [read_epoch_millis(value) for value in values]
     elif not isinstance(values, list):
         return to_storage_array(values, data_type)
     elif not is_raw:

@@ -23,6 +23,7 @@ from cratepy.functions.exact_values import EXACT_INTEGER_MAX
 from cratepy.model.catalog.guessed_types import declared_type, types_by_keys
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.model.plan.expressions import Cast, Expression, Parameter
+from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import DataType, TypeKind, innermost
 from cratepy.types.values import INTEGER_RANGES
 
@@ -113,7 +114,8 @@ class KnownObjects:
             return None
         if data_type.kind == TypeKind.BIGINT and keys in self._guessed and keys not in self.column.large_integers:
             return -EXACT_INTEGER_MAX, EXACT_INTEGER_MAX - 1  # The master must first be told of a larger one.
-        return INTEGER_RANGES[data_type.kind]
+        low, high = INTEGER_RANGES[data_type.kind]
+        return -(-low // data_type.unit.per_millisecond), high // data_type.unit.per_millisecond
 
     # --- one object, in Python ---
 
@@ -226,7 +228,7 @@ def _cast_scalar(data_type: DataType, value: Any) -> Any:
     if type(value) not in ((int, float) if data_type.kind == TypeKind.REAL else (str,)):
         raise ValueError
     try:
-        return _check_untyped(0, convert_raw(value, data_type))
+        return _check_untyped(0, to_json_value(convert_raw(value, data_type), data_type))
     except CrateError:
         raise ValueError from None
 

@@ -16,6 +16,7 @@ from collections.abc import Callable
 import msgspec
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import (
@@ -40,7 +41,7 @@ from cratepy.sql.analyze.expression.stored_expressions import (
 )
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import statement_tree
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import DataType, TypeKind, with_millis
 
 replace = msgspec.structs.replace
 
@@ -66,9 +67,8 @@ def change_table(context: Context, node: statement_tree.AlterTableNode, table: T
             changed = with_column(table, replace(column, is_nullable=True))
         case "set_type":
             assert node.type is not None
-            changed = with_column(
-                table, _widen_column(column_at(table, node.paths[0]), resolve_type_name(context, node.type))
-            )
+            column = column_at(table, node.paths[0])
+            changed = with_column(table, _widen_column(context, column, resolve_type_name(context, node.type)))
         case "set_default" | "drop_default":
             changed = _with_default(context, node, table)
         case action:
@@ -269,9 +269,13 @@ def with_column(table: TableDefinition, changed: ColumnDefinition) -> TableDefin
     return replace(table, columns=tuple(changed if known.oid == changed.oid else known for known in table.columns))
 
 
-def _widen_column(column: ColumnDefinition, new: DataType) -> ColumnDefinition:
+def _widen_column(context: Context, column: ColumnDefinition, new: DataType) -> ColumnDefinition:
     """Return the column with the new type. Raise UnsupportedFeature for any change but a longer varchar."""
     old = column.type
+    if old != new and old == with_millis(new):
+        # Migration tools restate the types that earlier versions accepted, in which TIMESTAMP(6) had milliseconds.
+        context.notices.append(WarningText(f"Column {column.name} stays in milliseconds. Add a column and UPDATE it"))
+        return column
     is_longer = new.length is None or (old.length is not None and old.length <= new.length)
     if old != new and not (old.kind == new.kind == TypeKind.TEXT and is_longer):
         raise UnsupportedFeature(

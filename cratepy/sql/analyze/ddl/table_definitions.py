@@ -313,7 +313,8 @@ def _clustered_by(
     name = _column_path(node.clustered_by)
     if name == "_id":
         return None
-    _key_type(definition, name)
+    if _key_type(definition, name).kind == TypeKind.INTERVAL:
+        raise UnsupportedFeature(f"Column {name} cannot route rows: equal intervals can be written differently")
     if key and name not in key:
         raise SQLParseError(f"Clustered by column `{name}` must be part of primary keys: [{', '.join(key)}]")
     return name

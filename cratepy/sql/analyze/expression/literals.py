@@ -20,6 +20,7 @@ from cratepy.model.plan.expressions import (
     Expression,
     Literal,
 )
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.parse import tree
 from cratepy.types import intervals
 from cratepy.types.casts import convert
@@ -94,7 +95,7 @@ def analyze_bit_string(_a: ExpressionAnalyzer, node: tree.BitStringLiteral) -> E
 _INTERVAL_FIELD_ORDER: Final = {"year": 0, "month": 1, "day": 2, "hour": 3, "minute": 4, "second": 5}
 
 
-def analyze_interval(_a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expression:
+def analyze_interval(a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expression:
     """Analyze an INTERVAL literal, applying its unit, its last field and its sign."""
     text = node.text
     if node.end is not None and _INTERVAL_FIELD_ORDER.get(node.unit or "", -1) > _INTERVAL_FIELD_ORDER.get(
@@ -109,7 +110,8 @@ def analyze_interval(_a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expr
         value = _truncate_interval(value, last)
     if node.is_negative:
         value = [-part for part in value]
-    return Literal(value, INTERVAL)
+    is_exact = a.context.all_nodes_have(Capability.MICROSECONDS)
+    return Literal(value if is_exact else intervals.without_micros(value), INTERVAL)
 
 
 def _parse_interval(text: str) -> list[int]:

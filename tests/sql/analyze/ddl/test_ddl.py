@@ -143,7 +143,10 @@ def test_show_create_table_prints_a_statement_that_recreates_the_table() -> None
                 "column `c`]"
             ),
         ),
-        ("create table x (a interval)", "UnsupportedFeatureException[Type `interval` does not support storage]"),
+        (
+            "create table x (a timetz)",
+            "UnsupportedFeatureException[Type `time with time zone` does not support storage]",
+        ),
         (
             "create table x (a numeric)",
             ("UnsupportedFeatureException[NUMERIC storage is only supported if precision and scale are specified]"),
