@@ -44,6 +44,10 @@ RENDERED_NESTING_MAX: Final = 500
 #: a base plus an allowance for each original operator.
 DECORRELATED_OPERATORS_BASE: Final = 600
 DECORRELATED_OPERATORS_FACTOR: Final = 10
+#: The grouping sets of one GROUP BY, as in PostgreSQL.
+GROUPING_SETS_MAX: Final = 4_096
+#: The values in the index of an ASOF join. Arrow's string views address less than 2 GiB of one buffer.
+ASOF_INDEX_BYTES_MAX: Final = 2**31 - 1
 #: The length to which a piece of a statement may grow when it is translated from another dialect: a base plus an
 #: allowance for each character of the statement.
 TRANSLATED_CHARS_BASE: Final = 8_192

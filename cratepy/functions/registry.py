@@ -20,6 +20,7 @@ from cratepy.functions import table_functions
 from cratepy.functions.aggregate import aggregates, windows
 from cratepy.functions.catalog import function_descriptions, pg_functions, privileges, system_info
 from cratepy.functions.scalar import (
+    analytics,
     arithmetic,
     arrays,
     bitwise,
@@ -66,6 +67,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *conditional.DECLARATIONS,
     *bitwise.DECLARATIONS,
     *mathematics.DECLARATIONS,
+    *analytics.DECLARATIONS,
     *strings.DECLARATIONS,
     *ip_addresses.DECLARATIONS,
     *urls.DECLARATIONS,

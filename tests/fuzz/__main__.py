@@ -35,7 +35,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz", description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help="of the first statement; each has its own")
     parser.add_argument("--queries", type=int, default=10_000)
-    parser.add_argument("--grammar", choices=GRAMMARS, default="both")
+    parser.add_argument("--grammar", choices=GRAMMARS, default="all")
     parser.add_argument("--workers", type=int, default=os.cpu_count(), help="processes, each with nodes of its own")
     parser.add_argument("--nodes", type=int, default=1, help="the size of each cluster")
     parser.add_argument("--shrink", type=int, default=30, help="how many differences each worker makes smaller")

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from cratepy.model.settings.access_paths import AccessPath
 from tests.corpus.configurations import READ_STEPS
+from tests.fuzz.analytical import AnalyticalQueries
 from tests.fuzz.databases import Database, Refused, Rows, fill
 from tests.fuzz.differences import is_intended_refusal
 from tests.fuzz.marks import plain, smaller
@@ -20,8 +21,9 @@ from tests.fuzz.tables import NAMES, random_rows
 
 #: The number of statements that share one set of tables. Filling the tables costs as much as several queries.
 SEEDS_PER_TABLES = 200
-#: "expressions" is the grammar of ``queries``, "nested" that of ``nesting``; "both" alternates between them.
-GRAMMARS = ("both", "nested", "expressions")
+#: The generator of each grammar. The grammar "all" rotates through them.
+GENERATORS = {"expressions": Queries, "nested": NestedQueries, "analytical": AnalyticalQueries}
+GRAMMARS = ("all", *GENERATORS)
 _SMALLER_TRIES_MAX = 400
 _WRITE_SHARE = 0.04
 _ERROR = " fails: "
@@ -29,7 +31,7 @@ _WRITE = re.compile(r"\b(INSERT|UPDATE|DELETE) ")
 #: Wrong answers count as one kind of failure if their shrunk statements contain the same keywords from this list.
 _FEATURES = re.compile(
     r"\b(?:INSERT|UPDATE|DELETE|WITH|DISTINCT|GROUP BY|JOIN|UNION|INTERSECT|EXCEPT|OVER|RANGE|GROUPS|LIMIT|"
-    r"OFFSET|dbl)\b"
+    r"OFFSET|LATERAL|ASOF|ROLLUP|CUBE|SETS|dbl)\b"
 )
 
 
@@ -102,32 +104,33 @@ class Failure:
 
 class Checker:
     """Checks random statements. The databases in ``ours`` differ in storage; ``postgres`` is the
-    reference if present.
+    reference if present, and ``duckdb`` is the reference for ASOF JOIN.
     """
 
-    def __init__(self, ours: Sequence[Database], postgres: Database | None) -> None:
+    def __init__(self, ours: Sequence[Database], postgres: Database | None, duckdb: Database) -> None:
         self.ours = ours
         self.postgres = postgres
-        self.databases = [*ours, *([postgres] if postgres else [])]
+        self.duckdb = duckdb
+        self.databases = [*ours, duckdb, *([postgres] if postgres else [])]
         #: The number of statements, and the outcomes of their comparisons.
         self.counts: Counter[str] = Counter()
         self._tables = -1
         self._kinds_seen: set[str] = set()
 
-    def check(self, seed: int, grammar: str = "both", *, shrinks: bool = True) -> Failure | None:
+    def check(self, seed: int, grammar: str = "all", *, shrinks: bool = True) -> Failure | None:
         """Generate the statement for this seed and compare its answers. Return the failure, if any."""
         self.counts["statements"] += 1
         if self._tables != seed // SEEDS_PER_TABLES:
             self._fill(seed // SEEDS_PER_TABLES)
         chance = random.Random(seed)
-        is_nested = grammar == "nested" or (grammar == "both" and seed % 2 == 1)
-        queries = NestedQueries(chance) if is_nested else Queries(chance)
+        queries = GENERATORS[[*GENERATORS][seed % len(GENERATORS)] if grammar == "all" else grammar](chance)
+        is_nested = isinstance(queries, NestedQueries)
         if chance.random() < _WRITE_SHARE:
             text, templates = queries.write("written"), []
         else:
             text, kinds = queries.statement()
             templates = [] if self.postgres and (is_nested or seed % 5) else [forms(chance, kinds)]
-        for comparison in self._comparisons(seed, templates):
+        for comparison in self._comparisons(seed, self.duckdb if " ASOF " in text else self.postgres, templates):
             if (difference := comparison.difference(text, self.counts)) is not None:
                 if shrinks:
                     return self._smallest(seed, comparison, text, difference)
@@ -146,10 +149,10 @@ class Checker:
             closed = {AccessPath.FEW_ROWS, *chance.choice(READ_STEPS)}
             database.do(f"SET closed_access_paths = '{', '.join(sorted(closed))}'")
 
-    def _comparisons(self, seed: int, templates: Sequence[str]) -> Iterator[Comparison]:
-        ours = self.ours[seed // 2 % len(self.ours)]
-        if self.postgres:
-            yield Comparison(self.postgres, ours)
+    def _comparisons(self, seed: int, reference: Database | None, templates: Sequence[str]) -> Iterator[Comparison]:
+        ours = self.ours[seed // len(GENERATORS) % len(self.ours)]
+        if reference:
+            yield Comparison(reference, ours)
         else:
             yield Comparison(self.ours[0], self.ours[-1 if ours is self.ours[0] else self.ours.index(ours)])
         for template in templates:

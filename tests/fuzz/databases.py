@@ -1,4 +1,4 @@
-"""Connects to the compared databases: cratepy with one and four shards, and PostgreSQL if it is installed."""
+"""Connects to the compared databases: cratepy with one and four shards, DuckDB, and PostgreSQL if it is installed."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any, Final
 
+import duckdb
 import psycopg
 
 from tests.fuzz import tables
@@ -32,7 +33,7 @@ class Database:
     """A connection whose answers can be compared with those of another database."""
 
     name: str
-    connection: psycopg.Connection[Any]
+    connection: psycopg.Connection[Any] | duckdb.DuckDBPyConnection
     #: An (old, new) text replacement that is applied to all SQL, to inject a fault in ``test_fuzz``.
     mutation: tuple[str, str] = ("", "")
     is_ours: bool = True
@@ -56,12 +57,12 @@ class Database:
             sql = sql.replace(*self.mutation)
         try:
             cursor = self.connection.execute(sql)
-            return [tuple(map(comparable, row)) for row in cursor] if cursor.description else []
+            return [tuple(map(comparable, row)) for row in cursor.fetchall()] if cursor.description else []
         except psycopg.OperationalError as error:
             if self.connection.closed:
                 raise  # The server is gone, so all further results would be meaningless.
             raise Refused(str(error)) from None
-        except psycopg.Error as error:
+        except (psycopg.Error, duckdb.Error) as error:
             raise Refused(self._with_cause(str(error))) from None
 
     def _with_cause(self, message: str) -> str:
@@ -109,6 +110,13 @@ def open_postgres(dsn: str, name: str) -> Database:
         "SET TimeZone = 'UTC'; SET statement_timeout = '5s'; SET jit = off; SET synchronous_commit = off"
     )
     database = Database("PostgreSQL", connection, is_ours=False)
+    _create_tables(database)
+    return database
+
+
+def open_duckdb() -> Database:
+    """Create the tables in DuckDB."""
+    database = Database("DuckDB", duckdb.connect(config={"threads": 1}), is_ours=False)
     _create_tables(database)
     return database
 

@@ -1,7 +1,6 @@
 """Lists the intended differences from PostgreSQL: what cratepy refuses, and what the generator omits.
 
-The generator omits ``boolean::integer`` (refused), ``boolean::text`` (``t``, as in CrateDB), INTERSECT ALL and EXCEPT
-ALL.
+The generator omits ``boolean::integer`` (refused) and ``boolean::text`` (``t``, as in CrateDB).
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from typing import Final
 #: Substrings of cratepy's errors that are expected although PostgreSQL answers, each with the reason.
 REFUSALS: Final = {
     "HAVING clause can only be used in GROUP BY": "CrateDB's rule; PostgreSQL takes HAVING alone as one group",
-    "JOIN in a subquery cannot use columns of an outer query": "not supported",
+    "The condition of an outer join with LATERAL cannot have a subquery": "not supported",
     "A subquery in the condition of an outer join can refer to only one side of the join": "not supported",
 }
 _REFUSED: Final = re.compile("|".join(map(re.escape, REFUSALS)))

@@ -12,7 +12,7 @@ from pathlib import Path
 from harness.postgres import postgres_server
 from harness.processes import Cluster
 from tests.fuzz.checking import Checker
-from tests.fuzz.databases import SHARDS, open_ours, open_postgres
+from tests.fuzz.databases import SHARDS, open_duckdb, open_ours, open_postgres
 
 
 @contextlib.contextmanager
@@ -39,7 +39,7 @@ def open_checker(postgres: str | None, *, name: str, nodes: int = 1, ours: str |
             dsn, logs = stack.enter_context(_start_cluster(nodes, prefix=prefix))
             databases.append(open_ours(dsn, max(SHARDS), logs))
             databases[-1].name += " and small batches"
-        checker = Checker(databases, open_postgres(postgres, name) if postgres else None)
+        checker = Checker(databases, open_postgres(postgres, name) if postgres else None, open_duckdb())
         for database in checker.databases:
             stack.callback(database.connection.close)
         yield checker

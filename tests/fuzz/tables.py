@@ -66,5 +66,5 @@ def _row(chance: random.Random, key: int) -> str:
 
 
 def create_statement(name: str, more: str = "") -> str:
-    columns = ", ".join(f"{column} {declared}" for column, (_, declared) in COLUMNS.items())
+    columns = ", ".join(f'"{column}" {declared}' for column, (_, declared) in COLUMNS.items())
     return f"CREATE TABLE {name} ({columns}){more}"

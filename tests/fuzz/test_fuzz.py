@@ -21,7 +21,11 @@ def checker() -> Iterator[Checker]:
 @pytest.mark.processes
 @pytest.mark.parametrize(
     ("grammar", "count"),
-    [("expressions", effort.choose(short=20, long=40)), ("nested", effort.choose(short=80, long=200))],
+    [
+        ("expressions", effort.choose(short=20, long=40)),
+        ("nested", effort.choose(short=80, long=200)),
+        ("analytical", effort.choose(short=20, long=100)),
+    ],
 )
 def test_random_queries_give_the_same_answer_everywhere(checker: Checker, grammar: str, count: int) -> None:
     checker.counts.clear()

@@ -41,6 +41,7 @@ from cratepy.execution.engine.rendering.cancellation import JoinGuard
 from cratepy.execution.engine.rendering.expressions import RenderContext
 from cratepy.execution.engine.rendering.relations import Renderer
 from cratepy.execution.engine.rendering.repetition import check_nesting
+from cratepy.execution.engine.rewrite.asof_joins import rewrite_asof_joins
 from cratepy.execution.engine.rewrite.decorrelate import decorrelate_subqueries
 from cratepy.execution.engine.rewrite.float_keys import apply_comparison_keys
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool, hash_function
@@ -364,7 +365,8 @@ class Engine:
         mode.
         """
         bound, inputs = bind(relation, given, context)
-        flat = apply_comparison_keys(decorrelate_subqueries(bound))
+        may_index = mode in (ExecutionMode.PARALLEL, ExecutionMode.SPILLING)
+        flat = apply_comparison_keys(rewrite_asof_joins(decorrelate_subqueries(bound), may_index=may_index))
         row_bytes = repeated_row_bytes(flat, inputs)
         flat = with_frame_sizes(flat, has_wide_rows=row_bytes >= limits.LARGE_VALUE_BYTES)
         flat = split_windows(flat, context, prefers_streaming=mode in NARROW_BATCH_ROWS)

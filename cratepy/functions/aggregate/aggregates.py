@@ -6,7 +6,7 @@ each group's values (``execution.engine.rendering.aggregates``, :mod:`cratepy.fu
 
 The functions follow CrateDB's. ``stddev`` is the sample standard deviation, integer sums are exact and overflow as
 bigint, and every aggregate accepts DISTINCT. Additions to CrateDB: bool_and, bool_or, every, corr, covar, bit_and,
-bit_or, median.
+bit_or, median, and PostgreSQL's ordered-set and regression aggregates.
 """
 
 from __future__ import annotations
@@ -202,6 +202,13 @@ _SUMS: Final = (
 _SPREAD: Final = (*(f"{n} -> double" for n in _MEASURED), "numeric -> numeric")
 _TO_DOUBLE: Final = tuple(f"{n} -> double" for n in (*_MEASURED, "numeric"))
 
+#: The aggregates that are written with WITHIN GROUP. Their last argument says whether the order is descending.
+ORDERED_SETS: Final = frozenset({"percentile_cont", "percentile_disc", "mode"})
+#: The analyzer expresses these by other aggregates, as it does ``grouping``, so they have no implementation.
+REGRESSIONS: Final = tuple(
+    f"regr_{name}" for name in ("count", "avgx", "avgy", "sxx", "syy", "sxy", "slope", "intercept", "r2")
+)
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare_aggregate("count", "V -> bigint", "-> bigint", sql=_count_sql),
     _declare_aggregate("sum", *_SUMS, sql=_sum_sql),
@@ -239,6 +246,20 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare_aggregate("corr", "double,double -> double", sql=_CORRELATION_SQL),
     _declare_aggregate("covar_pop", "double,double -> double", sql="covar_pop({0}, {1}){filter}"),
     _declare_aggregate("covar_samp", "double,double -> double", sql="covar_samp({0}, {1}){filter}"),
+    *(
+        _declare_aggregate(name, f"double,double -> {'bigint' if name == 'regr_count' else 'double'}")
+        for name in REGRESSIONS
+    ),
+    _declare_aggregate(
+        "percentile_cont",
+        *(f"{kind},double{s},boolean -> {kind}{s}" for kind in ("double", "interval") for s in ("", "[]")),
+    ),
+    _declare_aggregate("percentile_disc", "E,double,boolean -> E", "E,double[],boolean -> E[]"),
+    _declare_aggregate("mode", "E,boolean -> E"),
+    _declare_aggregate("grouping", "V... -> integer"),
+    # This is covar_pop in a cluster whose nodes can all merge its partial results.
+    _declare_aggregate("_covariance", "double,double -> double", sql="covar_pop({0}, {1}){filter}"),
+    _declare_aggregate("_merge_covariance", "bigint,double,double,double -> double"),
     _declare_aggregate("_only", "T -> T"),
     _declare_aggregate("_sum_of_logarithms", *_TO_DOUBLE, sql=_sum_of_logarithms_sql),
     _declare_aggregate("_merge_sets", "E[] -> E[]"),

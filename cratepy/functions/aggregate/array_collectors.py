@@ -13,12 +13,21 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.aggregate.collectors import check_fraction, format_topk_item, percentile_fractions, topk_limit
+from cratepy.functions.aggregate.aggregates import NATIVE_ORDER
+from cratepy.functions.aggregate.collectors import (
+    check_fraction,
+    check_ordered_set_fractions,
+    format_topk_item,
+    percentile_fractions,
+    topk_limit,
+)
+from cratepy.functions.kernel_utils import to_mask, to_numbers
 from cratepy.functions.scalar.comparison_keys import comparison_keys_of_array
 from cratepy.functions.time_series.counters import summarize_counters
 from cratepy.records import dataclass
@@ -66,6 +75,10 @@ def find_array_collector(name: str, types: Types, result: DataType, constants: C
             return _make_percentile(constants[0], result)
         case "median" if kind in _NUMBERS:
             return _median
+        case "percentile_cont" | "percentile_disc" if kind in NATIVE_ORDER:
+            return partial(_find_percentiles, *constants, result, is_continuous=name == "percentile_cont")
+        case "mode" if kind in NATIVE_ORDER:
+            return partial(_find_modes, *constants)
         case "collect_set" if kind in _HASHED:
             return _make_collect_set(result)
         case "_merge_sets" if result.element is not None and result.element.kind in _HASHED:
@@ -183,6 +196,105 @@ def _median(lists: Any) -> Any:
         pairs = zip(ordered[low].tolist(), ordered[high].tolist(), strict=True)
         found[filled] = [(left + right) / 2 for left, right in pairs]
     return pa.array(found, mask=sizes == 0)
+
+
+def _sort_values(groups: _Groups) -> Any:
+    """Return an Arrow array of the values with each group sorted in ascending order, NaN last."""
+    kind = groups.values.type
+    if pa.types.is_timestamp(kind):
+        return pa.array(_sort_groups(_Groups(groups.values.view(pa.int64()), groups.bounds))).view(kind)
+    if pa.types.is_integer(kind) or pa.types.is_floating(kind):
+        return pa.array(_sort_groups(groups))
+    rows = pa.table({"group": np.arange(groups.count).repeat(groups.sizes), "value": groups.values})
+    return groups.values.take(pc.sort_indices(rows, [("group", "ascending"), ("value", "ascending")]))
+
+
+def _find_percentiles(wanted: Any, is_descending: bool, result: DataType, lists: Any, *, is_continuous: bool) -> Any:
+    """Compute ``percentile_cont`` or ``percentile_disc`` of each list. ``wanted`` is a fraction or a list of them."""
+    fractions = np.array(check_ordered_set_fractions(wanted), np.float64)
+    groups = _non_null_groups(lists)
+    ordered, is_filled = _sort_values(groups), groups.sizes > 0
+    # These arrays have a row for each group that has values, and a column for each fraction. NULL has become NaN.
+    starts, sizes = groups.bounds[:-1][is_filled, None], groups.sizes[is_filled, None]
+    is_null, fractions = np.tile(np.isnan(fractions), len(sizes)), np.nan_to_num(fractions)
+
+    def pick(ranks: Any) -> Any:
+        positions = starts + (sizes - 1 - ranks if is_descending else ranks).astype(np.int64)
+        return ordered.take(pa.array(positions.ravel(), mask=is_null))
+
+    if is_continuous:
+        ranks = fractions * (sizes - 1)
+        low, high, shares = to_numbers(pick(np.floor(ranks))), to_numbers(pick(np.ceil(ranks))), ranks.ravel() % 1
+        with np.errstate(all="ignore"):
+            found = pa.array(np.where(shares == 0, low, low + shares * (high - low)), mask=is_null)
+    else:
+        found = pick(np.maximum(np.ceil(fractions * sizes) - 1, 0))
+    if not isinstance(wanted, list):
+        return _spread_over_groups(found, is_filled) if wanted is not None else pa.nulls(len(lists), arrow_type(result))
+    offsets = pa.array(np.append(0, (is_filled * len(fractions)).cumsum()), pa.int32())
+    return pa.ListArray.from_arrays(offsets, found, mask=pa.array(~is_filled))
+
+
+def _find_modes(is_descending: bool, lists: Any) -> Any:
+    """Return the most frequent value of each list, and the first in the given order if there are several."""
+    groups = _non_null_groups(lists)
+    ordered, is_filled = _sort_values(groups), groups.sizes > 0
+    if not len(ordered):
+        return pa.nulls(groups.count, ordered.type)
+    keys = _to_hashable(ordered)
+    starts_run = np.append(True, to_mask(pc.not_equal(keys[1:], keys[:-1])))
+    starts_run[groups.bounds[:-1][is_filled]] = True
+    runs = np.flatnonzero(starts_run)
+    # A run's score is its length, and then its place in the order.
+    places = np.arange(len(runs))
+    scores = np.diff(runs, append=len(ordered)) * len(runs) + (places if is_descending else places[::-1])
+    best = np.maximum.reduceat(scores, runs.searchsorted(groups.bounds[:-1][is_filled])) % len(runs)
+    return _spread_over_groups(ordered.take(runs[best if is_descending else len(runs) - 1 - best]), is_filled)
+
+
+def _spread_over_groups(values: Any, is_filled: Any) -> Any:
+    """Return a value for each group, given those of the groups that ``is_filled`` marks. The others get NULL."""
+    return values.take(pa.array(is_filled.cumsum() - 1, mask=~is_filled))
+
+
+# --- partial moments -------------------------------------------------------------------------------------------------
+
+
+def _merge_covariances(*lists: Any, is_sample: bool = False) -> Any:
+    """Merge each group's partial counts, means of both variables and population covariances, by Chan's formula."""
+    bounds = _list_offsets(lists[0])
+    counts, *means, covariances = (to_numbers(one.flatten()) for one in lists)
+    is_filled = counts > 0
+    groups, counts = np.arange(len(lists[0])).repeat(np.diff(bounds))[is_filled], counts[is_filled]
+
+    def add_up(values: Any) -> Any:
+        return np.bincount(groups, counts * values, minlength=len(lists[0]))
+
+    def deviations(values: Any) -> Any:
+        # Measuring from the group's first mean makes the deviations of equal means exactly 0.
+        values = values - values[groups.searchsorted(groups)]
+        return values - (add_up(values) / totals)[groups]
+
+    with np.errstate(all="ignore"):
+        totals = add_up(1)
+        products = add_up(covariances[is_filled] + deviations(means[0][is_filled]) * deviations(means[1][is_filled]))
+        return pa.array(products / (totals - is_sample), mask=totals - is_sample < 1)
+
+
+def _merge_variances(counts: Any, means: Any, variances: Any, *, is_sample: bool, is_root: bool) -> Any:
+    """Merge each group's partial counts, means and population variances. ``is_root`` gives the standard deviation."""
+    merged = _merge_covariances(counts, means, means, variances, is_sample=is_sample)
+    return pc.sqrt(merged) if is_root else merged
+
+
+#: The aggregates that merge partial moments. Each takes a list array for each of its arguments.
+MOMENT_MERGERS: Final[dict[str, Callable[..., Any]]] = {
+    "_merge_covariance": _merge_covariances,
+    "_merge_variance": partial(_merge_variances, is_sample=False, is_root=False),
+    "_merge_var_samp": partial(_merge_variances, is_sample=True, is_root=False),
+    "_merge_stddev_pop": partial(_merge_variances, is_sample=False, is_root=True),
+    "_merge_stddev_samp": partial(_merge_variances, is_sample=True, is_root=True),
+}
 
 
 # --- equal values ----------------------------------------------------------------------------------------------------

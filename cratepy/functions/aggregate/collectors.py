@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import collections
 import decimal
+import itertools
 import math
 from collections.abc import Callable
 from typing import Any, Final
 
-from cratepy.errors import CardinalityViolation, SQLParseError
+from cratepy.errors import CardinalityViolation, NumericOverflow, SQLParseError
 from cratepy.functions.scalar.arithmetic import decimal_quotient, truncated_division
 from cratepy.types import intervals
 from cratepy.types.casts import to_json_value
@@ -189,33 +190,6 @@ def _dispersion(*, is_sample: bool, is_root: bool) -> Callable[[Types, DataType]
     return make
 
 
-def _merge_dispersion(*, is_sample: bool, is_root: bool) -> Callable[[Types, DataType], Collector]:
-    """Return a collector factory that merges partial variances with Chan's formula.
-
-    Each partial aggregate is (count, mean, population variance). ``is_root`` gives the standard deviation.
-    """
-
-    def make(_types: Types, _result: DataType) -> Collector:
-        def merged(counts: list[Any], means: list[Any], variances: list[Any]) -> float | None:
-            count, mean, squares = 0, 0.0, 0.0
-            for part_count, part_mean, part_variance in zip(counts, means, variances, strict=True):
-                if not part_count:
-                    continue
-                total = count + part_count
-                difference = part_mean - mean
-                squares += part_variance * part_count + difference * difference * count * part_count / total
-                mean += difference * part_count / total
-                count = total
-            if count - is_sample < 1:
-                return None
-            variance = squares / (count - is_sample)
-            return math.sqrt(variance) if is_root else variance
-
-        return merged
-
-    return make
-
-
 def _geometric_mean(_types: Types, _result: DataType) -> Collector:
     """Return a collector that computes the geometric mean of a group's non-NULL values."""
 
@@ -298,6 +272,66 @@ def _median(types: Types, _result: DataType) -> Collector:
         return float(ordered[half]) if odd else (ordered[half - 1] + ordered[half]) / 2
 
     return median
+
+
+def check_ordered_set_fractions(wanted: Any) -> list[float | None]:
+    """Return the fractions of ``percentile_cont`` or ``percentile_disc`` as a list.
+
+    Raise unless they are from 0 to 1.
+    """
+    fractions: list[float | None] = wanted if isinstance(wanted, list) else [wanted]
+    for fraction in fractions:
+        if fraction is not None and not 0 <= fraction <= 1:
+            raise NumericOverflow(f"percentile value {fraction:g} is not between 0 and 1")
+    return fractions
+
+
+def _ordered_percentile(pick: Callable[[list[Any], float], Any]) -> Callable[[Types, DataType], Collector]:
+    """Return a collector factory for a percentile that ``pick`` takes from the sorted values of a group."""
+
+    def make(types: Types, _result: DataType) -> Collector:
+        def percentile(values: list[Any], fractions: list[Any], is_descending: list[Any]) -> Any:
+            wanted = _first_constant(fractions)
+            checked = check_ordered_set_fractions(wanted)
+            ordered = sorted(_drop_nulls(values), key=lambda value: order_key(value, types[0]))
+            if not ordered:
+                return None
+            if _first_constant(is_descending):
+                ordered.reverse()
+            found = [None if fraction is None else pick(ordered, fraction) for fraction in checked]
+            return found if isinstance(wanted, list) else found[0]
+
+        return percentile
+
+    return make
+
+
+def _pick_discrete(ordered: list[Any], fraction: float) -> Any:
+    """Return the first of the sorted values at which the given fraction of them is reached."""
+    return ordered[max(math.ceil(fraction * len(ordered)) - 1, 0)]
+
+
+def _interpolate(ordered: list[Any], fraction: float) -> Any:
+    """Return the float or interval at a fraction of the way from the first of the sorted values to the last."""
+    position = fraction * (len(ordered) - 1)
+    low, high, share = ordered[math.floor(position)], ordered[math.ceil(position)], position % 1
+    if not share:
+        return low
+    if isinstance(low, list):
+        distance = intervals.length_micros(high) - intervals.length_micros(low)
+        return intervals.add(low, intervals.make_interval(0, 0, round(share * distance)))
+    return low + share * (high - low)
+
+
+def _mode(types: Types, _result: DataType) -> Collector:
+    """Return a collector that finds the most frequent value of a group, and the first in order if there are several."""
+
+    def mode(values: list[Any], is_descending: list[Any]) -> Any:
+        ordered = sorted(_drop_nulls(values), key=lambda value: order_key(value, types[0]))
+        runs = [list(run) for _, run in itertools.groupby(ordered, key=lambda value: order_key(value, types[0]))]
+        return max(reversed(runs) if _first_constant(is_descending) else runs, key=len, default=[None])[0]
+
+    return mode
 
 
 def _distinct_count(types: Types, _result: DataType) -> Collector:
@@ -407,13 +441,12 @@ _COLLECTOR_FACTORIES: Final[dict[str, Callable[[Types, DataType], Collector]]] =
     "var_samp": _dispersion(is_sample=True, is_root=False),
     "stddev_pop": _dispersion(is_sample=False, is_root=True),
     "stddev_samp": _dispersion(is_sample=True, is_root=True),
-    "_merge_variance": _merge_dispersion(is_sample=False, is_root=False),
-    "_merge_var_samp": _merge_dispersion(is_sample=True, is_root=False),
-    "_merge_stddev_pop": _merge_dispersion(is_sample=False, is_root=True),
-    "_merge_stddev_samp": _merge_dispersion(is_sample=True, is_root=True),
     "geometric_mean": _geometric_mean,
     "percentile": _percentile,
     "median": _median,
+    "percentile_cont": _ordered_percentile(_interpolate),
+    "percentile_disc": _ordered_percentile(_pick_discrete),
+    "mode": _mode,
     "hyperloglog_distinct": _distinct_count,
     "topk": _topk,
     "lttb": _lttb,

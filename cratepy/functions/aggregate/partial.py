@@ -66,6 +66,8 @@ def split_aggregate(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAgg
             return _split_geometric_mean(aggregate, new_id)
         case "min_by" | "max_by":
             return _split_min_max_by(aggregate, new_id)
+        case "_covariance":
+            return _split_covariance(aggregate, new_id)
         case "collect_set":
             return _split_simple(aggregate, "_merge_sets", aggregate.type, new_id)
     return _split_dispersion(aggregate, new_id) if function in _DISPERSION_FUNCTIONS else None
@@ -188,4 +190,16 @@ def _split_dispersion(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitA
     merged = _item(
         new_id, aggregate.function, Aggregate(f"_merge_{aggregate.function}", tuple(map(_column, parts)), DOUBLE)
     )
+    return SplitAggregate(parts, (merged,), _column(merged))
+
+
+def _split_covariance(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate:
+    """Split a covariance into partial counts, means and covariances. Its FILTER must keep out the rows with a NULL."""
+    y, x = aggregate.arguments
+    parts = (
+        _item(new_id, "count", _partial(aggregate, "count", (x,), BIGINT)),
+        *(_item(new_id, "avg", _partial(aggregate, "avg", (value,), DOUBLE)) for value in (y, x)),
+        _item(new_id, "covariance", aggregate),
+    )
+    merged = _item(new_id, "covariance", Aggregate("_merge_covariance", tuple(map(_column, parts)), DOUBLE))
     return SplitAggregate(parts, (merged,), _column(merged))

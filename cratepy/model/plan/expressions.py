@@ -170,6 +170,8 @@ FALSE = Literal(False, BOOLEAN)
 BIND: Final = "_bind"
 #: ``_operand(n)`` is the value of the n-th operand of the innermost ``_bind`` whose body contains it.
 BOUND_OPERAND: Final = "_operand"
+#: ``_nearest(left time <operator> right time, tolerance)`` is the term of an ASOF join's condition that is no key.
+NEAREST_ROW: Final = "_nearest"
 
 
 def bind_operands(operands: Sequence[Expression], build: Callable[[Sequence[Expression]], Expression]) -> Call:

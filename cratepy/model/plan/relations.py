@@ -260,8 +260,13 @@ class WindowCalculation(msgspec.Struct, frozen=True, tag_field="$", tag="wnd"):
     items: tuple[Item, ...]
 
 
+#: The kind of a left join that pairs each left row with at most one right row. Its condition has equalities and one
+#: call of ``NEAREST_ROW``, all with an expression of the left side first and a column of the right side second.
+ASOF: Final = "asof"
+
+
 class Join(msgspec.Struct, frozen=True, tag_field="$", tag="join"):
-    """Joins two relations. ``kind`` is inner, left, right, full, cross, semi or anti.
+    """Joins two relations. ``kind`` is inner, left, right, full, cross, semi, anti or asof.
 
     Semi and anti joins return only the left columns. The condition refers to columns of both sides, and is None only
     for a cross join.

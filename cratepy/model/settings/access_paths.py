@@ -67,6 +67,8 @@ class AccessPath(StrEnum):
     JOIN_FILTERS = "join_filters"
     #: An aggregation that occurs several times in a statement is computed once on each node.
     SHARED_GROUPS = "shared_groups"
+    #: The groups of ROLLUP, CUBE and GROUPING SETS are merged from the finest ones. If closed: computed from the rows.
+    SUBTOTALS = "subtotals"
     #: A scan that fits in memory is read completely before the engine starts. If closed: block by block, on demand.
     WHOLE_SCANS = "whole_scans"
     #: Aggregations and joins are tried in memory first. If closed: aggregations spill to files and joins use

@@ -208,6 +208,8 @@ class Function(msgspec.Struct, frozen=True):
     without_parentheses: bool = False
     #: The output name, if it differs from the function's: ``trim(leading …)`` calls ltrim but is named trim.
     label: str | None = None
+    #: The keys of ``WITHIN GROUP (ORDER BY …)``.
+    within_group: tuple[SortItem, ...] = ()
 
 
 class CastNode(msgspec.Struct, frozen=True):
@@ -333,6 +335,14 @@ class SelectItem(msgspec.Struct, frozen=True):
     alias: str | None = None
 
 
+class TableSample(msgspec.Struct, frozen=True):
+    """``TABLESAMPLE method (percentage) [REPEATABLE (seed)]``."""
+
+    method: str
+    percentage: Node
+    seed: Node | None
+
+
 class TableName(msgspec.Struct, frozen=True):
     """A relation named in FROM, with an optional alias and column aliases."""
 
@@ -340,6 +350,7 @@ class TableName(msgspec.Struct, frozen=True):
     alias: str | None = None
     columns: tuple[str, ...] = ()
     start: int = -1
+    sample: TableSample | None = None
 
 
 class DerivedTable(msgspec.Struct, frozen=True):
@@ -348,6 +359,7 @@ class DerivedTable(msgspec.Struct, frozen=True):
     query: Query
     alias: str | None
     columns: tuple[str, ...] = ()
+    is_lateral: bool = False
 
 
 class FunctionTable(msgspec.Struct, frozen=True):
@@ -368,9 +380,20 @@ class JoinTable(msgspec.Struct, frozen=True):
     on: Node | None = None
     using: tuple[str, ...] = ()
     is_natural: bool = False
+    is_asof: bool = False
 
 
 TableNode = TableName | DerivedTable | FunctionTable | JoinTable
+
+
+class GroupingSets(msgspec.Struct, frozen=True):
+    """An element of GROUP BY. ``kind`` is rollup, cube, sets (GROUPING SETS) or list (expressions in parentheses)."""
+
+    kind: str
+    items: tuple[GroupingElement, ...]
+
+
+GroupingElement = Node | GroupingSets
 
 
 class Select(msgspec.Struct, frozen=True):
@@ -380,12 +403,14 @@ class Select(msgspec.Struct, frozen=True):
     is_distinct: bool = False
     tables: tuple[TableNode, ...] = ()
     where: Node | None = None
-    group_by: tuple[Node, ...] = ()
+    group_by: tuple[GroupingElement, ...] = ()
     groups_all: bool = False
     having: Node | None = None
     windows: tuple[tuple[str, WindowDef], ...] = ()
     distinct_on: tuple[Node, ...] = ()
     qualify: Node | None = None
+    #: GROUP BY DISTINCT, which drops repeated grouping sets.
+    has_distinct_sets: bool = False
 
 
 class SetNode(msgspec.Struct, frozen=True):

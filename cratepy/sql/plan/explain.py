@@ -32,6 +32,7 @@ from cratepy.model.plan.expressions import Call, Cast, Expression
 from cratepy.model.plan.external import ForeignQuery
 from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Phase, QueryPlan, direct_leaf
 from cratepy.model.plan.relations import (
+    ASOF,
     Aggregation,
     Apply,
     ExchangeInput,
@@ -192,6 +193,8 @@ def _join_text(join: Join) -> str:
     kind = join.kind.upper()
     if join.condition is None:
         return f"NestedLoopJoin[{kind}]"
+    if join.kind == ASOF:
+        return f"AsofJoin[{expression_text(join.condition)}]"
     name = "HashJoin" if find_equi_join_keys(join) else "NestedLoopJoin"
     return f"{name}[{kind} | {expression_text(join.condition)}]"
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Aggregate, Expression, Window
-from cratepy.model.plan.relations import Limit, Relation
+from cratepy.model.plan.relations import ASOF, Join, Limit, Relation
 from cratepy.model.plan.walk import expressions_of, operators, subexpressions
 from cratepy.types.data_types import TypeKind
 
@@ -18,6 +18,7 @@ def depends_on_row_order(relation: Relation) -> bool:
     """Return True if the result may change with the order in which rows arrive, which differs from run to run."""
     return any(
         isinstance(operator, Limit)
+        or (isinstance(operator, Join) and operator.kind == ASOF)
         or any(
             _is_order_sensitive(node) for expression in expressions_of(operator) for node in subexpressions(expression)
         )

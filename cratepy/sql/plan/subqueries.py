@@ -70,6 +70,7 @@ from cratepy.sql.plan.decorrelation import (
 )
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.repeatability import is_repeatable_relation
+from cratepy.sql.plan.row_subqueries import compare_row, expand_row_subquery, is_row_operand
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TypeKind, array_of
 
 #: The comparisons that ANY and ALL support over an array.
@@ -108,6 +109,8 @@ def rewrite_subqueries(relation: Relation, subqueries: Subqueries) -> Relation:
     """
     if isinstance(relation, Filter):
         relation = _rewrite_filter(relation, subqueries)
+    if isinstance(relation, Apply) and is_row_operand(relation.operand):
+        return rewrite_subqueries(expand_row_subquery(relation, subqueries.new_id), subqueries)
     if isinstance(relation, Apply) and _has_volatile_operand(relation):
         return rewrite_subqueries(_with_operand_column(relation, subqueries.new_id()), subqueries)
     if isinstance(relation, Apply):
@@ -223,6 +226,8 @@ def _as_join(apply: Apply, left: Relation, *, is_wanted: bool, subqueries: Subqu
             return None
         right = rewrite_subqueries(pulled.relation, subqueries)
         return Join("semi" if is_wanted else "anti", left, right, merge_predicates(pulled.predicates) or TRUE)
+    if is_row_operand(apply.operand) and not is_wanted:
+        return None
     if apply.kind == "any" and apply.operator == "op_=":
         return _in_join(apply, left, subqueries) if is_wanted else _not_in_join(apply, left, subqueries)
     if apply.kind == "all" and apply.operator == "op_<>" and is_wanted:
@@ -236,7 +241,10 @@ def _in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relation |
     if pulled is None:
         return None
     right = rewrite_subqueries(pulled.relation, subqueries)
-    return Join("semi", left, right, merge_predicates([_equality(apply), *pulled.predicates]))
+    equalities = (
+        compare_row(apply.operand.arguments, apply.right) if is_row_operand(apply.operand) else [_equality(apply)]
+    )
+    return Join("semi", left, right, merge_predicates([*equalities, *pulled.predicates]))
 
 
 def _not_in_join(apply: Apply, left: Relation, subqueries: Subqueries) -> Relation | None:

@@ -123,6 +123,15 @@ def aggregates(
         ("string_agg", (other, Literal(None, TEXT)), TEXT),
         ("string_agg", (other, other), TEXT),
     ]
+    fractions, is_descending = Literal([0.0, 0.4, None, 1.0], array_of(DOUBLE)), Literal(True, BOOLEAN)
+    found += [
+        ("mode", (value, is_descending), kind),
+        ("mode", (value, Literal(False, BOOLEAN)), kind),
+        ("percentile_disc", (value, Literal(0.5, DOUBLE), is_descending), kind),
+        ("percentile_disc", (value, fractions, Literal(False, BOOLEAN)), array_of(kind)),
+    ]
+    if kind == DOUBLE:
+        found.append(("percentile_cont", (value, fractions, is_descending), array_of(DOUBLE)))
     if kind in NUMBERS:
         found += [
             ("median", (value,), DOUBLE),
@@ -156,7 +165,7 @@ def is_good(found: Any, function: str, types: Sequence[DataType], result: DataTy
         wanted = msgspec.json.decode(json_text(wanted))
     if function == "geometric_mean" and wanted is not None and not math.isnan(wanted):
         return found is not None and math.isclose(found, wanted, rel_tol=1e-9)
-    if function == "percentile" and isinstance(wanted, list) and isinstance(found, list):
+    if function.startswith("percentile") and isinstance(wanted, list) and isinstance(found, list):
         return len(found) == len(wanted) and all(map(is_same, found, wanted))
     return is_same(found, wanted)
 

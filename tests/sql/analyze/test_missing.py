@@ -29,12 +29,8 @@ from tests.sql.analyze.helpers import error_of
         ("drop user mapping for crate server s", ("ResourceNotFoundException[No user mapping found for user "
         "`crate` and "
         "server `s`]")),
-        ("select * from lateral (select 1) x", ("UnsupportedFeatureException[LATERAL is not supported for subqueries, "
-        "only for functions]")),
-        ("select * from sys.nodes n, lateral (select n.id) x", ("UnsupportedFeatureException[LATERAL is not "
-        "supported for "
-        "subqueries, "
-        "only for functions]")),
+        ("select * from sys.nodes tablesample system (1)", ("UnsupportedFeatureException[TABLESAMPLE clause can only "
+        "be applied to tables]")),
         ("declare c binary cursor for select 1", ("UnsupportedFeatureException[BINARY mode in DECLARE is not "
         "supported]")),
     ],

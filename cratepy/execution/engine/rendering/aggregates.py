@@ -44,6 +44,7 @@ from cratepy.execution.engine.window.window_stages import EVALUATOR_PREFIX, GATH
 from cratepy.functions.aggregate.aggregates import NATIVE_EQUALITY, NATIVE_ORDER, SUM_AS_DECIMAL, SUM_OF_HALVES
 from cratepy.functions.aggregate.array_collectors import (
     COLLECTORS_OF_ALL_ARGUMENTS,
+    MOMENT_MERGERS,
     ArrayCollector,
     drop_repeated_zeros,
     find_array_collector,
@@ -302,6 +303,8 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
         arrays[0] = f"{ctx.add_kernel(('zeros', kind), lambda: drop_repeated_zeros, [kind], kind)}({arrays[0]})"
 
     def make() -> Callable[..., Any]:
+        if expression.function in MOMENT_MERGERS:
+            return MOMENT_MERGERS[expression.function]
         if of_all_arguments is not None:
             return _with_memory_check(of_all_arguments, arrow_type(expression.type), ctx)
         fast = (
@@ -599,13 +602,12 @@ def _render_frame_bound(bound: FrameBound, ctx: RenderContext, *, has_fractions:
 def _frame_distance(offset: Expression, ctx: RenderContext) -> Any:
     """Evaluate a frame offset as a decimal, or as an interval's list of months, days and time.
 
-    Raise SQLParseError if it is NULL, or a negative or non-finite number. The sign of an interval is not checked.
+    Raise SQLParseError if it is NULL, negative or not finite.
     """
     value = evaluate_expression(offset, NO_COLUMNS, ctx.context)
     if value is None:
         raise SQLParseError("Frame offset must not be null")
-    if isinstance(value, list):
-        return value
-    if not 0 <= float(value) < math.inf:
+    is_interval = isinstance(value, list)
+    if not 0 <= (intervals.length_micros(value) if is_interval else float(value)) < math.inf:
         raise SQLParseError("Frame offset must be finite and must not be negative")
-    return decimal_of(value).copy_abs()
+    return value if is_interval else decimal_of(value).copy_abs()

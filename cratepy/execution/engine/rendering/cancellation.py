@@ -23,6 +23,7 @@ from cratepy.execution.engine.batch_sizes import check_repeated_row
 from cratepy.execution.engine.rendering.expressions import RenderContext
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, conjuncts
 from cratepy.model.plan.relations import (
+    ASOF,
     Aggregation,
     Apply,
     ExchangeInput,
@@ -172,7 +173,7 @@ class JoinGuard:
             case Limit():
                 return self._limit_rows_max(relation)
             case Join():
-                if relation.kind in ("semi", "anti"):
+                if relation.kind in ("semi", "anti", ASOF):
                     return self.rows_max(relation.left)
                 return max(1, self.rows_max(relation.left)) * max(1, self.rows_max(relation.right))
             case SetOperation():
@@ -264,7 +265,7 @@ def _nested_loop_joins(relation: Relation) -> list[Join]:
 
 def _is_nested_loop(join: Join) -> bool:
     """Return True if the join has no equality between its two sides, and so needs a nested loop."""
-    return not any(_is_equality(part, join) for part in conjuncts(join.condition))
+    return join.kind != ASOF and not any(_is_equality(part, join) for part in conjuncts(join.condition))
 
 
 def _is_equality(condition: Expression, join: Join) -> bool:

@@ -26,6 +26,7 @@ import msgspec
 
 from cratepy.errors import BadRequest
 from cratepy.execution.engine.rendering.aggregates import render_aggregate, render_window
+from cratepy.execution.engine.rendering.asof_index import render_asof_join
 from cratepy.execution.engine.rendering.cancellation import JoinGuard
 from cratepy.execution.engine.rendering.expressions import (
     RenderContext,
@@ -47,6 +48,7 @@ from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.scalar.engine_casts import arrow_cast
 from cratepy.model.plan.expressions import Aggregate, Column, Expression, SortKey, operands
 from cratepy.model.plan.relations import (
+    ASOF,
     Aggregation,
     Apply,
     ExchangeInput,
@@ -287,6 +289,8 @@ class Renderer:
                 return self._render_aggregation(relation)
             case WindowCalculation():
                 return self._render_windows(relation)
+            case Join() if relation.kind == ASOF:
+                return self._render_asof_join(relation)
             case Join():
                 return self._render_join(relation)
             case Sort():
@@ -455,6 +459,11 @@ class Renderer:
         sets = [f"unnest({array}) AS c{number}" for number, array in arrays.items()]
         sql = f"SELECT {', '.join(passed + sets)} FROM {source}"
         return self._table(f"({sql}) AS {self._new_alias()}", output_columns(relation))
+
+    def _render_asof_join(self, relation: Join) -> _Select:
+        left, right = self._render_side(relation.left), self._render_side(relation.right)
+        sql, columns = render_asof_join(relation, left, right, self._ctx, self._new_alias)
+        return self._table(f"({sql}) AS {self._new_alias()}", columns)
 
     def _render_join(self, relation: Join) -> _Select:
         checks = self._guard.checks(relation)

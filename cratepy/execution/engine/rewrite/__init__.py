@@ -1,5 +1,5 @@
 """Rewrites a fragment's plan before it is rendered as SQL.
 
-`decorrelate.py` turns subqueries into joins, with the help of `dependent_join.py`. `float_keys.py` makes sorting and
-grouping treat NaN and signed zeros as SQL requires.
+`decorrelate.py` turns subqueries into joins, and `asof_joins.py` chooses how ASOF joins run. `float_keys.py` makes
+sorting and grouping treat NaN and signed zeros as SQL requires.
 """

@@ -12,8 +12,7 @@ them. Its result carries D's columns and is joined back to the left side. ::
                                                ├ left
                                                └ right(d), with d = D = SELECT DISTINCT x FROM left
 
-Where a filter says ``column = outer``, the column itself serves as d and D is not needed. Outer columns below a RIGHT
-or FULL JOIN are not supported, and the error says so.
+Where a filter says ``column = outer``, the column itself serves as d and D is not needed.
 """
 
 from __future__ import annotations
@@ -26,8 +25,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
-from cratepy.execution.engine.rewrite.dependent_join import DependentJoinPushdown
-from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, reciprocal
+from cratepy.functions.dependent_join import DependentJoinPushdown, sign_items
 from cratepy.model.plan.expressions import (
     FALSE,
     TRUE,
@@ -73,6 +71,7 @@ from cratepy.model.plan.walk import (
     outer_columns,
     reference,
     unused_ids,
+    with_output,
 )
 from cratepy.types.data_types import BIGINT, BOOLEAN, TypeKind, array_of
 
@@ -86,10 +85,7 @@ _NEGATED_PATTERNS: Final = {
 
 
 def decorrelate_subqueries(relation: Relation) -> Relation:
-    """Return an equivalent tree with every subquery (Apply) rewritten as a join.
-
-    Raise UnsupportedFeature for outer columns below a RIGHT or FULL JOIN.
-    """
+    """Return an equivalent tree with every subquery (Apply) rewritten as a join."""
     if not any(isinstance(node, Apply) for node in operators(relation)):
         return relation
     written = sum(1 for _ in operators(relation))
@@ -144,15 +140,13 @@ class _Decorrelator:
         keys: dict[int, Column] = {}
         if outer:
             wanted = tuple(column for column in columns if column.id in outer)
-            # A subquery can distinguish -0.0 from 0.0 although they are equal, so a float's reciprocal is an additional
-            # outer value.
-            floats = [reference(column) for column in wanted if column.type.kind in FLOAT_KINDS]
             source = self._outer_value_source(relation, outer.keys())
-            if signs := tuple(self._new_item("sign", reciprocal(number)) for number in floats):
+            if signs := sign_items(wanted, self._ids):
                 left = Project(left, (*identity_items(columns), *signs))
                 source = Project(source, (*identity_items(wanted), *signs))
                 wanted += output_columns(left)[len(columns) :]
-            pushed = DependentJoinPushdown(source, wanted, self._ids).push(right)
+            values = with_output(source, wanted)
+            pushed = DependentJoinPushdown(lambda: values, wanted, self._ids).push(right)
             right, keys = pushed.relation, pushed.outer_values
         right = self.rewrite(right)
         match relation.kind:

@@ -10,6 +10,7 @@ import msgspec
 
 from cratepy.errors import FunctionUnknown, GroupingError, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
+from cratepy.functions.aggregate.aggregates import ORDERED_SETS, REGRESSIONS
 from cratepy.model.plan.expressions import (
     Aggregate,
     Branch,
@@ -19,6 +20,7 @@ from cratepy.model.plan.expressions import (
     Expression,
     FrameBound,
     Literal,
+    Parameter,
     SortKey,
     Window,
     WindowFrame,
@@ -26,23 +28,27 @@ from cratepy.model.plan.expressions import (
 from cratepy.model.plan.relations import Item
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.bucket_calls import BUCKET_CALLS, analyze_bucket_call
-from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, resolve_overload
+from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to, default_to_any_json, resolve_overload
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, negate_if
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_call
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.shared_operands import share_operands
+from cratepy.sql.analyze.expression.statistics import STATISTICS_OF_PAIRS, expand_statistic
 from cratepy.sql.analyze.expression.timestamp_precision import widen_for_intervals
 from cratepy.sql.analyze.expression.user_calls import analyze_user_call
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS, rewrite_size_call
 from cratepy.sql.analyzed_statements import SESSION_CALLS
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import is_same_syntax
+from cratepy.types import intervals
 from cratepy.types.data_types import (
     ANY_JSON,
     BIGINT,
     BOOLEAN,
     INTEGER,
+    INTERVAL,
     NUMERIC_KINDS,
+    TEXT,
     TIMESTAMPTZ,
     UNDEFINED,
     DataType,
@@ -87,10 +93,15 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
                 return share_operands([value], lambda shared: _boolean_to_integer(shared[0]), uses=2)
             has_fraction = value.type.kind in NUMERIC_KINDS and not value.type.is_integer
             return a.call("round", [value, Literal(0, INTEGER)], node) if has_fraction else value
+    if node.within_group or (node.name[-1] in ORDERED_SETS and registry.is_aggregate(name)):
+        return _analyze_ordered_set(a, name, node)
     if node.over is not None:
-        return _analyze_window(a, name, node, node.over)
+        window = _analyze_window(a, name, node, node.over)
+        return expand_statistic(window) if window.function in REGRESSIONS else window
     if registry.is_aggregate(name):
-        return _analyze_aggregate(a, name, node)
+        aggregate = _analyze_aggregate(a, name, node)
+        is_expanded = aggregate.function in STATISTICS_OF_PAIRS and a.context.all_nodes_have(Capability.ANALYTICAL_SQL)
+        return expand_statistic(aggregate) if is_expanded else aggregate
     if node.filter is not None:
         raise UnsupportedFeature("Only aggregate functions allow a FILTER clause")
     if node.is_star:
@@ -164,7 +175,7 @@ def _analyze_extract(a: ExpressionAnalyzer, field: str, operand: tree.Node, node
 # --- aggregates ------------------------------------------------------------------------------------------------------
 
 
-def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
+def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Aggregate:
     """Analyze an aggregate call with its DISTINCT, FILTER and ORDER BY, and set ``a.has_aggregate``."""
     if "aggregate" not in a.allows:
         raise _misplaced_aggregate_error(a, name, node)
@@ -192,6 +203,29 @@ def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) ->
         filter=condition,
         order_by=order_by,
     )
+
+
+def _analyze_ordered_set(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Aggregate:
+    """Analyze ``f(fraction) WITHIN GROUP (ORDER BY value [DESC])`` as the aggregate ``f(value, fraction, is DESC)``.
+
+    ``mode`` has no fraction, and may also be written ``mode(value)``.
+    """
+    plain, direct, order = node.name[-1], node.arguments, node.within_group
+    if plain not in ORDERED_SETS:
+        raise UnsupportedFeature(f"WITHIN GROUP is supported for {', '.join(sorted(ORDERED_SETS))}, but not for {name}")
+    if plain == "mode" and not order:
+        direct, order = (), tuple(map(tree.SortItem, direct))
+    if len(order) != 1 or len(direct) != (plain != "mode") or node.is_distinct or node.order_by:
+        usage = "mode()" if plain == "mode" else f"{plain}(fraction)"
+        raise SQLParseError(f"{plain} must be written as {usage} WITHIN GROUP (ORDER BY value)")
+    if node.over is not None:
+        raise UnsupportedFeature(f"OVER is not supported for ordered-set aggregate {plain}")
+    arguments = (order[0].expression, *direct, tree.BooleanLiteral(order[0].is_descending))
+    aggregate = _analyze_aggregate(a, name, msgspec.structs.replace(node, arguments=arguments))
+    if (sorted_type := aggregate.arguments[0].type).kind in UNORDERED_KINDS:
+        shown = format_syntax_node(order[0].expression)
+        raise UnsupportedFeature(f"Cannot ORDER BY '{shown}': invalid data type '{sorted_type.name}'.")
+    return aggregate
 
 
 def _misplaced_aggregate_error(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Exception:
@@ -237,11 +271,13 @@ def _analyze_sort_key(
 # --- window functions ------------------------------------------------------------------------------------------------
 
 
-def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over: tree.WindowDef) -> Expression:
+def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over: tree.WindowDef) -> Window:
     """Analyze a call of a window or aggregate function with an OVER clause."""
     if "window" not in a.allows:
         raise SQLParseError(f"Window functions are not allowed in {a.clause}")
     is_window, is_aggregate = registry.is_window(name), registry.is_aggregate(name)
+    if node.name[-1] == "grouping":
+        raise SQLParseError("GROUPING is not a window function")
     if not is_window and not is_aggregate:
         if not registry.is_scalar(name) and not registry.is_table_function(name):
             raise FunctionUnknown(f"Unknown function: {format_syntax_node(node)}")
@@ -264,7 +300,7 @@ def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over:
     for expression, written in zip(partition_by, full.partition_by, strict=True):
         _check_window_key(expression, written, "PARTITION BY")
     condition = None if node.filter is None else inner.analyze_as_boolean(node.filter)
-    frame = None if full.frame is None else _analyze_frame(inner, full.frame)
+    frame = None if full.frame is None else _analyze_frame(inner, full.frame, order_by)
     a.applies.extend(inner.applies)
     a.has_aggregate = a.has_aggregate or inner.has_aggregate
     a.has_window = True
@@ -325,7 +361,9 @@ def _merge_base_window(windows: dict[str, tree.WindowDef], over: tree.WindowDef)
     )
 
 
-def _analyze_frame(a: ExpressionAnalyzer, written: tuple[str, tree.FrameBoundNode, tree.FrameBoundNode]) -> WindowFrame:
+def _analyze_frame(
+    a: ExpressionAnalyzer, written: tuple[str, tree.FrameBoundNode, tree.FrameBoundNode], order_by: Sequence[SortKey]
+) -> WindowFrame:
     """Validate and analyze a window frame, given as its unit, start and end."""
     unit, start, end = written
     if start.kind == "unbounded_following":
@@ -335,10 +373,13 @@ def _analyze_frame(a: ExpressionAnalyzer, written: tuple[str, tree.FrameBoundNod
     order = ("unbounded_preceding", "preceding", "current_row", "following", "unbounded_following")
     if order.index(start.kind) > order.index(end.kind):
         raise SQLParseError("Frame start cannot be after frame end")
-    return WindowFrame(unit, _analyze_frame_bound(a, start), _analyze_frame_bound(a, end))
+    key = order_by[0].expression.type if unit == "range" and order_by else UNDEFINED
+    is_time = key.is_timestamp or key.kind == TypeKind.DATE
+    return WindowFrame(unit, *(_analyze_frame_bound(a, edge, is_time=is_time) for edge in (start, end)))
 
 
-def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode) -> FrameBound:
+def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode, *, is_time: bool) -> FrameBound:
+    """Analyze a frame bound. With ``is_time`` the offset becomes an interval, and a number counts milliseconds."""
     if edge.offset is None:
         return FrameBound(edge.kind)
     offset = a.analyze(edge.offset)
@@ -346,6 +387,10 @@ def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode) -> Fr
         raise SQLParseError("Frame offset must not be negative")
     if isinstance(offset, Literal) and offset.value is None:
         raise SQLParseError("Frame offset must not be null")
+    if is_time and offset.type.is_numeric:
+        offset = a.call("op_*", [Literal(intervals.pack(0, 0, 1_000), INTERVAL), offset], edge.offset)
+    elif is_time and isinstance(offset, Literal | Parameter) and offset.type in (TEXT, UNDEFINED):
+        offset = cast_to(a.context, offset, INTERVAL)
     return FrameBound(edge.kind, offset)
 
 

@@ -6,8 +6,7 @@ after all expressions of the SELECT are analyzed, because only then is it known 
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from cratepy.errors import (
     ColumnUnknown,
@@ -40,6 +39,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import column_ids, outer_columns
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import VIEW_DEPTH_MAX, Context
@@ -49,9 +49,12 @@ from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, compare
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.timestamp_precision import widen_for_intervals
+from cratepy.sql.analyze.query.asof_joins import build_asof_join
 from cratepy.sql.analyze.query.file_functions import FILE_FUNCTIONS, file_scan, split_hidden_columns
 from cratepy.sql.analyze.query.lateral import analyze_lateral_function, column_names
+from cratepy.sql.analyze.query.lateral_joins import build_lateral_join, find_lateral_columns
 from cratepy.sql.analyze.query.materialization import needs_materializing, read_materialized
+from cratepy.sql.analyze.query.sampling import analyze_sample
 from cratepy.sql.analyze.query.scope import DerivedSource, Scope, Source, TableSource, WithBinding
 from cratepy.sql.analyze.query.table_sizes import SIZES, built_in_views
 from cratepy.sql.parse import tree
@@ -108,11 +111,27 @@ def _analyze_next_table(context: Context, table: tree.TableNode, scope: Scope) -
     lateral = analyze_lateral_function(context, table, scope)
     if lateral is None:
         right = _analyze_table(context, table, scope)
-        return lambda left: Join("cross", left, right(), None)
+        return lambda left: _build_join(context, table, Join("cross", left, right(), None))
     source, items = lateral
     _check_alias(scope, source)
     scope.sources.append(source)
     return lambda left: ProjectSet(left, items)
+
+
+def _build_join(context: Context, right: tree.TableNode, join: Join, applies: Sequence[PendingApply] = ()) -> Relation:
+    """Complete a join whose right side is the FROM item ``right``, and whose condition has the
+    subqueries ``applies``.
+    """
+    if outer := find_lateral_columns(right, join.left, join.right):
+        if not applies:
+            return build_lateral_join(context, join, outer)
+        if join.kind != "inner" or join.condition is None:
+            raise UnsupportedFeature("The condition of an outer join with LATERAL cannot have a subquery")
+        pairs = build_lateral_join(context, Join("cross", join.left, join.right, None), outer)
+        return Filter(with_applies(pairs, list(applies)), join.condition)
+    if not applies or join.condition is None:
+        return join
+    return _join_with_subqueries(join.kind, join.left, join.right, join.condition, list(applies))
 
 
 def _check_alias(scope: Scope, added: Source) -> None:
@@ -137,6 +156,10 @@ def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> Rel
             return _analyze_join(context, table, scope)
     _check_alias(scope, source)
     scope.sources.append(source)
+    if isinstance(table, tree.TableName) and table.sample is not None:
+        context.require(Capability.ANALYTICAL_SQL, "TABLESAMPLE")
+        is_chosen = analyze_sample(context, table.sample, source)
+        return lambda: Filter(source.relation(), is_chosen)
     return source.relation
 
 
@@ -282,7 +305,9 @@ def _analyze_derived_table(context: Context, table: tree.DerivedTable, scope: Sc
 
     if table.alias is None and not isinstance(table.query.body, tree.ValuesNode):
         raise UnsupportedFeature("subquery in FROM clause must have an alias")
-    result = analyze_query(context, table.query, parent=scope.parent, with_names=scope.with_names)
+    result = analyze_query(
+        context, table.query, parent=scope if table.is_lateral else scope.parent, with_names=scope.with_names
+    )
     return _make_derived_source(result.relation, result.columns, table.alias, None, table.columns)
 
 
@@ -295,7 +320,8 @@ def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: 
         source = _make_derived_source(scan, shown, table.alias or call.name[-1], None, table.columns)
         source.hidden = {column.name: Column(column.id, column.name, column.type) for column in hidden}
         return source
-    around = Scope(parent=scope.parent, with_names=scope.with_names)
+    # The arguments of a function may refer to the tables on its left, with or without LATERAL.
+    around = Scope(parent=scope, with_names=scope.with_names)
     a = ExpressionAnalyzer(context, around, clause="a function in FROM")
     if not isinstance(call, tree.Function) or not registry.is_table_function(".".join(call.name)):
         return _scalar_table(context, table, a)
@@ -351,20 +377,30 @@ def _analyze_join(context: Context, table: tree.JoinTable, scope: Scope) -> Rela
     before = len(scope.sources)
     left = _analyze_table(context, table.left, scope)
     middle = len(scope.sources)
-    if table.kind == "cross" or (
-        table.kind == "inner" and table.on == tree.BooleanLiteral(True) and isinstance(table.right, tree.FunctionTable)
-    ):
-        visible = dataclasses.replace(scope, sources=scope.sources[before:])
-        crossed = cross_join_tables(context, left, (table.right,), visible)
-        for source in visible.sources[middle - before :]:
-            _check_alias(scope, source)
-            scope.sources.append(source)
-        return crossed
+    is_unconditional = table.kind == "inner" and table.on == tree.BooleanLiteral(True) and not table.is_asof
+    if table.kind == "cross" or (is_unconditional and isinstance(table.right, tree.FunctionTable)):
+        return cross_join_tables(context, left, (table.right,), scope)
     right = _analyze_table(context, table.right, scope)
-    if table.using:
+    applies: list[PendingApply] = []
+    if table.on is None:
         condition = _analyze_using(context, table, scope, scope.sources[before:middle], scope.sources[middle:])
-        return lambda: Join(table.kind, left(), right(), condition)
-    assert table.on is not None
+    else:
+        condition, applies = _analyze_on(context, table.on, scope, before)
+
+    def build() -> Relation:
+        join = Join(table.kind, left(), right(), condition)
+        if not table.is_asof:
+            return _build_join(context, table.right, join, applies)
+        context.require(Capability.ANALYTICAL_SQL, "ASOF JOIN")
+        if applies or find_lateral_columns(table.right, join.left, join.right):
+            raise UnsupportedFeature("ASOF JOIN supports neither subqueries in its condition nor LATERAL references")
+        return build_asof_join(context, join)
+
+    return build
+
+
+def _analyze_on(context: Context, on: tree.Node, scope: Scope, before: int) -> tuple[Expression, list[PendingApply]]:
+    """Return a join's condition and its subqueries. The first ``before`` sources of the scope are outside the join."""
     # Only the tables of this join are visible in its condition.
     visible = Scope(
         sources=scope.sources[before:],
@@ -374,11 +410,7 @@ def _analyze_join(context: Context, table: tree.JoinTable, scope: Scope) -> Rela
         merged_sources=scope.merged_sources,
     )
     a = ExpressionAnalyzer(context, visible, clause="ON")
-    on = a.analyze_condition(table.on)
-    if not a.applies:
-        return lambda: Join(table.kind, left(), right(), on)
-    applies = list(a.applies)
-    return lambda: _join_with_subqueries(table.kind, left(), right(), on, applies)
+    return a.analyze_condition(on), a.applies
 
 
 def _join_with_subqueries(
@@ -429,7 +461,10 @@ def _operand_ids(apply: PendingApply) -> frozenset[int]:
 def _analyze_using(
     context: Context, table: tree.JoinTable, scope: Scope, left: list[Source], right: list[Source]
 ) -> Expression:
-    """Return the condition for JOIN … USING, and add its merged columns to the scope."""
+    """Return the condition for JOIN … USING, and add its merged columns to the scope.
+
+    The last column of an ASOF JOIN is its time.
+    """
     a = ExpressionAnalyzer(context, scope, clause="USING")
     left_scope = Scope(sources=left, merged={n: e for n, e in scope.merged.items() if _is_merged_from(scope, n, left)})
     right_scope = Scope(
@@ -441,7 +476,8 @@ def _analyze_using(
             _resolve_using_column(left_scope, name, "left"),
             _resolve_using_column(right_scope, name, "right"),
         )
-        conditions.append(compare(a, "=", first, second, tree.Name((name,))))
+        operator = ">=" if table.is_asof and name == table.using[-1] else "="
+        conditions.append(compare(a, operator, first, second, tree.Name((name,))))
         if table.kind == "right":
             shared = second
         elif table.kind == "full":

@@ -25,6 +25,7 @@ from cratepy.model.plan.expressions import Column, SortKey
 from cratepy.model.plan.relations import (
     ROW_POSITION,
     Filter,
+    Item,
     Limit,
     MaterializedScan,
     OutputColumn,
@@ -34,10 +35,10 @@ from cratepy.model.plan.relations import (
     Sort,
     output_columns,
 )
-from cratepy.model.plan.walk import expressions_of, operators, pass_through
+from cratepy.model.plan.walk import expressions_of, operators, pass_through, reference
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import tree
-from cratepy.sql.plan.repeatability import depends_on_row_order
+from cratepy.sql.plan.repeatability import depends_on_row_order, is_repeatable_relation
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.types.data_types import BIGINT
 
@@ -123,6 +124,27 @@ def needs_materializing(name: str, relation: Relation, readers: WithReaders, *, 
             f'WITH query "{name}" calls a volatile function and refers to an outer query, so it can be read only once'
         )
     return False
+
+
+def evaluate_once(context: Context, relation: Relation, construct: str) -> Relation:
+    """Return a relation with the same columns that a plan may read several times, and that has the same rows each time.
+
+    The relation is materialized if that is needed and possible. Raise UnsupportedFeature, naming ``construct``, if it
+    is volatile and refers to an outer query.
+    """
+    if is_repeatable_relation(relation) and not depends_on_row_order(relation):
+        return relation
+    if not is_self_contained(relation):
+        if any(
+            is_volatile(e, counts_user_functions=False) for node in operators(relation) for e in expressions_of(node)
+        ):
+            raise UnsupportedFeature(f"{construct} cannot use rows that are volatile and depend on an outer query")
+        return relation
+    columns = output_columns(relation)
+    context.materialized.append(relation)
+    rows = read_materialized(context, len(context.materialized) - 1, construct.lower(), columns)
+    pairs = zip(columns, output_columns(rows), strict=True)
+    return Project(rows, tuple(Item(old.id, old.name, reference(new)) for old, new in pairs))
 
 
 def read_materialized(context: Context, number: int, name: str, columns: Sequence[OutputColumn]) -> Relation:

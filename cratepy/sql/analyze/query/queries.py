@@ -25,11 +25,12 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.expression.coercion import cast_to, find_common_type
+from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to, find_common_type
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.query.from_clause import empty_row, with_applies
 from cratepy.sql.analyze.query.materialization import WithReaders
+from cratepy.sql.analyze.query.multisets import keep_duplicates
 from cratepy.sql.analyze.query.scope import Scope, WithBinding
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import (
@@ -37,20 +38,6 @@ from cratepy.types.data_types import (
     DataType,
     TypeKind,
     unbounded,
-)
-
-#: Types that have no order.
-UNORDERED_KINDS = frozenset(
-    {
-        TypeKind.ARRAY,
-        TypeKind.OBJECT,
-        TypeKind.GEO_POINT,
-        TypeKind.GEO_SHAPE,
-        TypeKind.FLOAT_VECTOR,
-        TypeKind.JSON,
-        TypeKind.JSONB,
-        TypeKind.RECORD,
-    }
 )
 
 
@@ -168,12 +155,14 @@ def _flatten_operands(node: tree.SetNode) -> list[tree.QueryBody]:
 def _analyze_set_operation(
     context: Context, node: tree.SetNode, *, parent: Scope | None, with_names: dict[str, WithBinding]
 ) -> QueryRelation:
-    if node.is_all and node.kind != "union":
-        raise UnsupportedFeature(f"{node.kind.upper()} ALL is not supported")
-    kind = "union_all" if node.is_all else node.kind
+    kind = "union_all" if node.is_all and node.kind == "union" else node.kind
     # EXCEPT is not associative, but a flat list of children is evaluated from left to right.
     results = [_analyze_body(context, body, parent=parent, with_names=with_names) for body in _flatten_operands(node)]
-    return build_set_operation(context, kind, results, node.kind)
+    result = build_set_operation(context, kind, results, node.kind)
+    if not node.is_all or kind == "union_all":
+        return result
+    assert isinstance(result.relation, SetOperation)
+    return QueryRelation(keep_duplicates(context, result.relation), result.columns)
 
 
 def build_set_operation(context: Context, kind: str, results: list[QueryRelation], shown: str) -> QueryRelation:

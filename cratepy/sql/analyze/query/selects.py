@@ -27,6 +27,7 @@ import msgspec
 
 from cratepy.errors import ColumnUnknown, GroupingError, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
+from cratepy.functions.aggregate.aggregates import ORDERED_SETS
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window
@@ -45,16 +46,17 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import column_ids, expression_key, map_child_expressions, outer_columns, subexpressions
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.expression.coercion import default_to_any_json
+from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, default_to_any_json
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.time_comparisons import note_milliseconds
 from cratepy.sql.analyze.query.from_clause import FromClause, analyze_from, with_applies
 from cratepy.sql.analyze.query.gap_filling import GapFiller, find_gap_filler
-from cratepy.sql.analyze.query.queries import UNORDERED_KINDS, QueryRelation, ordinal, sort_key
+from cratepy.sql.analyze.query.grouping_sets import GroupingSets, list_grouping_sets
+from cratepy.sql.analyze.query.queries import QueryRelation, ordinal, sort_key
 from cratepy.sql.analyze.query.scope import Scope, TableSource, WithBinding
 from cratepy.sql.parse import tree
-from cratepy.types.data_types import BOOLEAN, TypeKind
+from cratepy.types.data_types import BOOLEAN, INTEGER, TypeKind
 
 _ALL_FUNCTION_KINDS = frozenset({"aggregate", "window", "set"})
 
@@ -80,6 +82,8 @@ class Clauses:
     applies: list[PendingApply] = field(default_factory=list)
     sets: list[Item] = field(default_factory=list)
     group_keys: list[tuple[Expression, str]] = field(default_factory=list)
+    #: The grouping sets, each as indexes into ``group_keys``. A plain GROUP BY has one.
+    grouping_sets: list[frozenset[int]] = field(default_factory=list)
     having: Expression | None = None
     #: The condition for QUALIFY or DISTINCT ON, which is evaluated after the window functions.
     qualify: Expression | None = None
@@ -186,11 +190,20 @@ def _analyze_group_by(clauses: Clauses, select: tree.Select) -> None:
             if not any(isinstance(node, Aggregate | Window) for node in subexpressions(output.expression)):
                 _add_group_key(clauses, output.expression, output.name)
         clauses.is_grouped = True
-    for node in select.group_by:
-        clauses.is_grouped = True
-        expression, name = _resolve_group_key(clauses, node)
-        _add_group_key(clauses, expression, name)
-    clauses.is_grouped = clauses.is_grouped or clauses.has_aggregate
+    everywhere = frozenset(range(len(clauses.group_keys)))
+    # The index of the first equal key, by the id of a syntax node and by the encoding of an expression.
+    resolved: dict[int, int] = {}
+    indexes: dict[bytes, int] = {}
+    for written in list_grouping_sets(select.group_by):
+        for node in written:
+            if id(node) not in resolved:
+                expression, name = _resolve_group_key(clauses, node)
+                _add_group_key(clauses, expression, name)
+                resolved[id(node)] = indexes.setdefault(expression_key(expression), len(clauses.group_keys) - 1)
+        clauses.grouping_sets.append(everywhere.union(resolved[id(node)] for node in written))
+    if select.has_distinct_sets:
+        clauses.grouping_sets = list(dict.fromkeys(clauses.grouping_sets))
+    clauses.is_grouped = clauses.is_grouped or clauses.has_aggregate or bool(select.group_by)
 
 
 def _add_group_key(clauses: Clauses, expression: Expression, name: str) -> None:
@@ -354,7 +367,10 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
     aggregate_columns: dict[bytes, Column] = {}
     late_ids = {apply.id for apply in clauses.applies} | {item.id for item in clauses.sets}
     plain_keys = {e.id: key_columns[expression_key(e)] for e, _ in clauses.group_keys if isinstance(e, Column)}
-    dependent = _dependent_columns(clauses, set(plain_keys))
+    key_ids = [key_columns[expression_key(expression)].id for expression, _ in clauses.group_keys]
+    sets = [frozenset(key_ids[index] for index in members) for members in clauses.grouping_sets]
+    grouping = GroupingSets(sets, Column(clauses.context.next_id() if len(sets) > 1 else 0, "grouping_set", INTEGER))
+    dependent = _dependent_columns(clauses, set(plain_keys).intersection(*sets))
 
     def keep(column: Column) -> None:
         """Pass on a column that is constant within each group. It keeps its id, because subqueries may refer to it."""
@@ -371,7 +387,12 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
             key = key_columns.get(expression_key(expression))
             if key is not None:
                 return key
+        if isinstance(expression, Aggregate) and expression.function == "grouping":
+            named = [key_columns.get(expression_key(argument)) for argument in expression.arguments]
+            return grouping.build_grouping_call(named)
         if isinstance(expression, Aggregate):
+            if expression.function in ORDERED_SETS:
+                replaced(expression.arguments[1])  # Raises unless the fraction is the same for the whole group.
             encoded = expression_key(expression)
             column = aggregate_columns.get(encoded)
             if column is None:
@@ -399,7 +420,9 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
         keep(dependent[column_id])
     _check_outer_columns(relation, late, set(plain_keys))
     clauses.applies = [replace(apply, operand=operands[apply.id]) for apply in late]
-    result: Relation = Aggregation(with_applies(relation, early), tuple(keys), tuple(aggregates))
+    result = grouping.expand(
+        clauses.context, Aggregation(with_applies(relation, early), tuple(keys), tuple(aggregates))
+    )
     if clauses.having is not None:
         inside, clauses.applies = _partition_applies(clauses.applies, column_ids(clauses.having))
         result = Filter(with_applies(result, inside), clauses.having)
@@ -420,6 +443,8 @@ def _find_gap_filler(clauses: Clauses, where: Expression | None) -> GapFiller | 
 
 def _add_filled_aggregation(clauses: Clauses, relation: Relation, filler: GapFiller) -> Relation:
     """Add the Aggregation and HAVING, and above them the operators that add the missing buckets."""
+    if len(clauses.grouping_sets) > 1:
+        raise UnsupportedFeature("time_bucket_gapfill cannot be combined with ROLLUP, CUBE or GROUPING SETS")
 
     def rewrite(change: Callable[[Expression], Expression]) -> None:
         clauses.rewrite(change)

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from cratepy.errors import UnsupportedFeature
-from cratepy.model.plan.expressions import Column, Expression
-from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation
+from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.model.plan.expressions import Call, Column, Expression
+from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation, output_columns
+from cratepy.model.plan.walk import reference
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, negate_if
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.time_comparisons import align_with_time, note_milliseconds
+from cratepy.sql.analyze.query.materialization import evaluate_once
 from cratepy.sql.parse import tree
+from cratepy.sql.plan.row_subqueries import ROW_OPERAND
 from cratepy.types.cast_rules import common_type
 from cratepy.types.data_types import BOOLEAN, DataType, array_of
 
@@ -31,24 +34,24 @@ def analyze_subquery(
             relation, _ = _analyze_inner_query(a, node.query)
             return _add_pending_apply(a, "exists", relation, output_name(node), BOOLEAN)
         case tree.InSubquery():
-            operand = a.analyze(node.operand)
-            found = _compare_with_subquery(a, "any", "=", operand, node.query, format_syntax_node(node))
+            found = _compare_with_subquery(a, "any", "=", node.operand, node.query, format_syntax_node(node))
             return negate_if(found, node.is_negated)
 
 
 def analyze_quantified_subquery(a: ExpressionAnalyzer, node: tree.Quantified, query: tree.Query) -> Expression:
     """Analyze ``left OP ANY (SELECT …)`` or ``left OP ALL (SELECT …)``, and return the column for its result."""
-    return _compare_with_subquery(
-        a, node.quantifier, node.operator, a.analyze(node.left), query, format_syntax_node(node)
-    )
+    return _compare_with_subquery(a, node.quantifier, node.operator, node.left, query, format_syntax_node(node))
 
 
 def _compare_with_subquery(
-    a: ExpressionAnalyzer, kind: str, operator: str, operand: Expression, query: tree.Query, name: str
+    a: ExpressionAnalyzer, kind: str, operator: str, written: tree.Node, query: tree.Query, name: str
 ) -> Expression:
     """Analyze an ANY or ALL comparison of the operand with a subquery, and return the column for its result."""
-    relation, column = _single_column(a, query)
-    operand, value = align_with_time(a.context, operand, Column(column.id, column.name, column.type))
+    relation, columns = _analyze_inner_query(a, query)
+    if isinstance(written, tree.RowNode) and len(columns) > 1:
+        return _compare_row_with_subquery(a, kind, operator, written, relation, name)
+    column = _only_column(columns)
+    operand, value = align_with_time(a.context, a.analyze(written), reference(column))
     target = common_type(operand.type, value.type)
     if operator in ("like", "ilike", "not like", "not ilike"):
         raise UnsupportedFeature(f"{operator.upper()} {kind.upper()} (subquery) is not supported")
@@ -57,6 +60,29 @@ def _compare_with_subquery(
         cast = cast_to(a.context, value, target)
         relation = Project(relation, (Item(a.context.next_id(), column.name, cast),))
     return _add_pending_apply(a, kind, relation, name, BOOLEAN, operand=cast_operand, operator=f"op_{operator}")
+
+
+def _compare_row_with_subquery(
+    a: ExpressionAnalyzer, kind: str, operator: str, row: tree.RowNode, relation: Relation, name: str
+) -> Expression:
+    """Analyze ``(a, b) IN (subquery)``, which is also written ``= ANY``, or its negation ``<> ALL``."""
+    if (kind, operator) not in (("any", "="), ("all", "<>")):
+        raise UnsupportedFeature("A row can be compared with a subquery only by IN, NOT IN, = ANY and <> ALL")
+    columns = output_columns(relation)
+    if len(columns) != len(row.items):
+        raise SQLParseError(f"subquery has too {'many' if len(columns) > len(row.items) else 'few'} columns")
+    values: list[Expression] = []
+    items: list[Item] = []
+    for written, column in zip(row.items, columns, strict=True):
+        operand, value = align_with_time(a.context, a.analyze(written), reference(column))
+        target = common_type(operand.type, value.type)
+        values.append(cast_to(a.context, operand, target))
+        items.append(Item(a.context.next_id(), column.name, cast_to(a.context, value, target)))
+        a.call("op_=", [values[-1], items[-1].expression], row)  # Raises for a type without an equality.
+    rows = evaluate_once(a.context, Project(relation, tuple(items)), "IN")
+    operands = Call(ROW_OPERAND, tuple(values), BOOLEAN)
+    found = _add_pending_apply(a, "any", rows, name, BOOLEAN, operand=operands, operator="op_=")
+    return negate_if(found, kind == "all")
 
 
 def _analyze_inner_query(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, tuple[OutputColumn, ...]]:
@@ -72,9 +98,14 @@ def _analyze_inner_query(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Rela
 def _single_column(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, OutputColumn]:
     """Analyze a subquery that must have exactly one column, and return its relation and that column."""
     relation, columns = _analyze_inner_query(a, query)
+    return relation, _only_column(columns)
+
+
+def _only_column(columns: tuple[OutputColumn, ...]) -> OutputColumn:
+    """Return the column of a subquery. Raise UnsupportedFeature unless it has exactly one."""
     if len(columns) != 1:
         raise UnsupportedFeature("Subqueries with more than 1 column are not supported.")
-    return relation, columns[0]
+    return columns[0]
 
 
 def _add_pending_apply(

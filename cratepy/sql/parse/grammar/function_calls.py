@@ -27,6 +27,12 @@ def parse_function(cursor: Cursor, name: tuple[str, ...]) -> Node:
         if cursor.take_words("order", "by"):
             order_by = parse_sort_items(cursor)
     cursor.expect(")")
+    within_group: tuple[tree.SortItem, ...] = ()
+    if cursor.take_words("within", "group", "("):
+        cursor.expect("order")
+        cursor.expect("by")
+        within_group = parse_sort_items(cursor)
+        cursor.expect(")")
     condition = None
     if cursor.key == "filter" and cursor.peek() == "(":
         cursor.advance()
@@ -50,6 +56,7 @@ def parse_function(cursor: Cursor, name: tuple[str, ...]) -> Node:
         filter=condition,
         over=over,
         ignores_nulls=ignores_nulls,
+        within_group=within_group,
     )
 
 

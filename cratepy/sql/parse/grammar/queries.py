@@ -9,7 +9,6 @@ from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.expressions import (
     holds_query,
     parse_expression,
-    parse_list,
     parse_parenthesized_list,
     parse_value,
     starts_query,
@@ -179,12 +178,13 @@ def _parse_select(cursor: Cursor) -> tree.Select:
     items = parse_select_items(cursor)
     tables = parse_from(cursor) if cursor.take("from") else ()
     where = parse_expression(cursor) if cursor.take("where") else None
-    group_by: tuple[Node, ...] = ()
-    groups_all = False
+    group_by: tuple[tree.GroupingElement, ...] = ()
+    groups_all = has_distinct_sets = False
     if cursor.take_words("group", "by"):
         groups_all = cursor.take("all")
         if not groups_all:
-            group_by = parse_list(cursor)
+            has_distinct_sets = cursor.take("distinct")
+            group_by = _parse_grouping_elements(cursor, may_nest=True)
     having = parse_expression(cursor) if cursor.take("having") else None
     windows: list[tuple[str, tree.WindowDef]] = []
     if cursor.take("window"):
@@ -193,8 +193,43 @@ def _parse_select(cursor: Cursor) -> tree.Select:
             windows.append(_parse_named_window(cursor))
     qualify = parse_expression(cursor) if cursor.take("qualify") else None
     return tree.Select(
-        items, is_distinct, tables, where, group_by, groups_all, having, tuple(windows), distinct_on, qualify
+        items,
+        is_distinct,
+        tables,
+        where,
+        group_by,
+        groups_all,
+        having,
+        tuple(windows),
+        distinct_on,
+        qualify,
+        has_distinct_sets,
     )
+
+
+def _parse_grouping_elements(cursor: Cursor, *, may_nest: bool) -> tuple[tree.GroupingElement, ...]:
+    """Parse the elements of GROUP BY or GROUPING SETS or, without ``may_nest``, those of ROLLUP or CUBE."""
+    elements = [_parse_grouping_element(cursor, may_nest=may_nest)]
+    while cursor.take(","):
+        elements.append(_parse_grouping_element(cursor, may_nest=may_nest))
+    return tuple(elements)
+
+
+def _parse_grouping_element(cursor: Cursor, *, may_nest: bool) -> tree.GroupingElement:
+    """Parse an expression or a list of them in parentheses and, with ``may_nest``, ROLLUP, CUBE or GROUPING SETS."""
+    if may_nest and cursor.take_words("(", ")"):
+        return tree.GroupingSets("list", ())
+    if may_nest and cursor.key == "grouping" and (cursor.peek(), cursor.peek(2)) == ("sets", "("):
+        cursor.advance()
+    elif not (may_nest and cursor.key in ("rollup", "cube") and cursor.peek() == "("):
+        is_parenthesized = cursor.key == "("
+        node = parse_expression(cursor)
+        return tree.GroupingSets("list", node.items) if is_parenthesized and isinstance(node, tree.RowNode) else node
+    kind = cursor.advance()
+    cursor.expect("(")
+    items = _parse_grouping_elements(cursor, may_nest=kind == "sets")
+    cursor.expect(")")
+    return tree.GroupingSets(kind, items)
 
 
 def parse_from(cursor: Cursor) -> tuple[TableNode, ...]:
@@ -237,13 +272,19 @@ def _parse_select_item(cursor: Cursor) -> SelectItem:
 def _parse_table_expression(cursor: Cursor) -> TableNode:
     """Parse one FROM item with all joins that follow it."""
     left = _parse_table(cursor)
-    while cursor.key in _JOIN_WORDS:
+    while _starts_join(cursor):
         left = _parse_join(cursor, left)
     return left
 
 
+def _starts_join(cursor: Cursor) -> bool:
+    """Return True if a join follows. ASOF is not reserved, and is a keyword only directly before a join."""
+    return cursor.key in _JOIN_WORDS or (cursor.key == "asof" and cursor.peek() in _JOIN_WORDS - {"cross", "natural"})
+
+
 def _parse_join(cursor: Cursor, left: TableNode) -> TableNode:
     """Parse one JOIN and its condition, with ``left`` as its left side."""
+    is_asof = cursor.take("asof")
     is_natural = cursor.take("natural")
     kind = "inner"
     if cursor.key in ("left", "right", "full"):
@@ -252,31 +293,32 @@ def _parse_join(cursor: Cursor, left: TableNode) -> TableNode:
     elif cursor.key in ("inner", "cross"):
         kind = cursor.advance()
     cursor.expect("join")
+    if is_asof and kind not in ("inner", "left"):
+        raise UnsupportedFeature(f"ASOF {kind.upper()} JOIN is not supported, only ASOF JOIN and ASOF LEFT JOIN")
     right = _parse_table(cursor)
     if kind == "cross" or is_natural:
         return tree.JoinTable(kind, left, right, is_natural=is_natural)
     # In ``a JOIN b JOIN c ON … ON …``, the nested join is completed first.
-    while cursor.key in _JOIN_WORDS:
+    while _starts_join(cursor):
         right = _parse_join(cursor, right)
     if cursor.take("using"):
-        return tree.JoinTable(kind, left, right, using=_parse_names(cursor))
+        return tree.JoinTable(kind, left, right, using=_parse_names(cursor), is_asof=is_asof)
     cursor.expect("on")
-    return tree.JoinTable(kind, left, right, on=parse_expression(cursor))
+    return tree.JoinTable(kind, left, right, on=parse_expression(cursor), is_asof=is_asof)
 
 
 def _parse_table(cursor: Cursor) -> TableNode:
     """Parse one item of FROM without its joins: a table name, subquery, VALUES, function or parenthesized join."""
-    if cursor.key == "lateral" and _is_lateral(cursor.peek(), cursor.peek(2)):
+    is_lateral = cursor.key == "lateral" and _is_lateral(cursor.peek(), cursor.peek(2))
+    if is_lateral:
         cursor.advance()
-        if cursor.key == "(":
-            raise UnsupportedFeature("LATERAL is not supported for subqueries, only for functions")
     if cursor.key == "(":
         cursor.advance()
         if holds_query(cursor):
             query = parse_query(cursor)
             cursor.expect(")")
             alias, columns = _parse_alias(cursor)
-            return tree.DerivedTable(query, alias, columns)
+            return tree.DerivedTable(query, alias, columns, is_lateral)
         inner = _parse_table_expression(cursor)
         cursor.expect(")")
         return inner
@@ -314,11 +356,24 @@ def _parse_function_table(cursor: Cursor) -> TableNode:
 
 
 def _parse_table_name(cursor: Cursor) -> tree.TableName:
-    """Parse a table name in FROM with its optional alias and column aliases."""
+    """Parse a table name in FROM with its optional alias, column aliases and TABLESAMPLE."""
     start = cursor.start
     parts = parse_qualified_name(cursor)
     alias, columns = _parse_alias(cursor)
-    return tree.TableName(parts, alias, columns, start)
+    return tree.TableName(parts, alias, columns, start, _parse_sample(cursor) if cursor.take("tablesample") else None)
+
+
+def _parse_sample(cursor: Cursor) -> tree.TableSample:
+    """Parse ``method (percentage) [REPEATABLE (seed)]`` after TABLESAMPLE."""
+
+    def parse_argument() -> Node:
+        cursor.expect("(")
+        argument = parse_expression(cursor)
+        cursor.expect(")")
+        return argument
+
+    method, percentage = cursor.any_word(), parse_argument()
+    return tree.TableSample(method, percentage, parse_argument() if cursor.take("repeatable") else None)
 
 
 def parse_qualified_name(cursor: Cursor) -> tuple[str, ...]:
@@ -335,7 +390,7 @@ def _parse_alias(cursor: Cursor) -> tuple[str | None, tuple[str, ...]]:
     alias = None
     if cursor.take("as"):
         alias = cursor.name()
-    elif cursor.key == "qualify" and cursor.peek() not in _AFTER_ALIAS:
+    elif (cursor.key == "qualify" and cursor.peek() not in _AFTER_ALIAS) or _starts_join(cursor):
         return None, ()
     elif cursor.key == QUOTED or (cursor.is_name() and cursor.key not in NO_IMPLICIT_ALIAS):
         alias = cursor.advance()

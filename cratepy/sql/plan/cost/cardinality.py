@@ -13,6 +13,7 @@ from typing import Final
 
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, conjuncts, disjuncts
 from cratepy.model.plan.relations import (
+    ASOF,
     Aggregation,
     Filter,
     Join,
@@ -101,6 +102,7 @@ def _estimate_join(join: Join, estimates: Estimates) -> float | None:
         "semi": min(left, rows),
         "anti": max(left - rows, left * DEFAULT_SELECTIVITY),
         "left": max(left, rows),
+        ASOF: left,
         "right": max(right, rows),
         "full": max(left, right, rows),
     }

@@ -21,6 +21,7 @@ from cratepy.model.cluster.state import TableState
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.external import FileTable
 from cratepy.model.plan.relations import (
+    ASOF,
     Aggregation,
     Apply,
     ExternalScan,
@@ -128,7 +129,7 @@ class Estimates:
     def _estimate_join(self, join: Join) -> int | None:
         """Estimate the number of rows of a join, or return None if a needed input size is unknown."""
         left, right = self.rows(join.left), self.rows(join.right)
-        if join.kind in ("semi", "anti"):
+        if join.kind in ("semi", "anti", ASOF):
             return left
         if left is None or right is None:
             return None

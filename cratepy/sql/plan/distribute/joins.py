@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 
 from cratepy.model.plan.expressions import Column, Expression
-from cratepy.model.plan.relations import Join
+from cratepy.model.plan.relations import ASOF, Join
 from cratepy.model.plan.walk import unwrap_key_column
 from cratepy.sql.plan.distribute.fragments import (
     Fragment,
@@ -27,10 +27,10 @@ from cratepy.sql.plan.distribute.fragments import (
 )
 from cratepy.sql.plan.join_keys import KeyPair, find_equi_join_keys
 
-REPLICABLE_RIGHT: Final = frozenset({"inner", "cross", "left", "semi", "anti"})
+REPLICABLE_RIGHT: Final = frozenset({"inner", "cross", "left", "semi", "anti", ASOF})
 REPLICABLE_LEFT: Final = frozenset({"inner", "cross", "right"})
 #: The join kinds whose left (right) columns are never NULL-extended.
-_LEFT_NEVER_NULL_EXTENDED: Final = frozenset({"inner", "cross", "left", "semi", "anti"})
+_LEFT_NEVER_NULL_EXTENDED: Final = frozenset({"inner", "cross", "left", "semi", "anti", ASOF})
 _RIGHT_NEVER_NULL_EXTENDED: Final = frozenset({"inner", "cross", "right"})
 
 

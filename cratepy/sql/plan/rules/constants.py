@@ -35,6 +35,7 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.model.plan.relations import Aggregation, ProjectSet, Relation, TableFunction
 from cratepy.model.plan.walk import map_child_expressions, map_expressions, map_relations, subexpressions, transform
+from cratepy.sql.plan.row_subqueries import is_row_operand
 from cratepy.types.data_types import BOOLEAN
 
 #: A function that evaluates deterministic calls and casts of constants. It returns a literal or the unchanged
@@ -212,7 +213,9 @@ def _is_strict(call: Call) -> bool:
 
     Those arguments then do not have to be evaluated.
     """
-    if call.function in _LAZY_FUNCTIONS or declaration_of(call.function).takes_null or is_volatile(call):
+    if call.function in _LAZY_FUNCTIONS or is_row_operand(call):
+        return False
+    if declaration_of(call.function).takes_null or is_volatile(call):
         return False
     return all(
         isinstance(argument, Literal) or any(isinstance(node, Column) for node in subexpressions(argument))

@@ -27,6 +27,7 @@ from cratepy.model.plan.expressions import (
     conjuncts,
 )
 from cratepy.model.plan.relations import (
+    ASOF,
     Aggregation,
     Apply,
     Filter,
@@ -218,7 +219,7 @@ def _push_join(join: Join, predicates: Predicates) -> Relation:
     above: list[Expression] = []
     if join.kind in ("inner", "cross"):
         on, predicates = [*on, *predicates], []
-    elif join.kind in ("left", "semi", "anti"):
+    elif join.kind in ("left", "semi", "anti", ASOF):
         # Left rows are preserved, so a predicate on left columns can move below. Semi and anti return only left rows.
         above = [p for p in predicates if not column_ids(p) <= left_ids]
     elif join.kind == "right":
@@ -254,7 +255,11 @@ def _push_join(join: Join, predicates: Predicates) -> Relation:
         ],
         [
             *to_right,
-            *(_derive_transitive_predicates(to_left, keep, right_ids) if join.kind in _RIGHT_FILTERABLE else []),
+            *(
+                _derive_transitive_predicates(to_left, keep, right_ids)
+                if join.kind in {*_RIGHT_FILTERABLE, ASOF}
+                else []
+            ),
         ],
     )
     condition = merge_predicates(keep)
@@ -419,7 +424,7 @@ def _is_empty_join(join: Join) -> bool:
     left, right = is_empty_relation(join.left), is_empty_relation(join.right)
     if join.kind in ("inner", "cross", "semi"):
         return left or right
-    if join.kind in ("left", "anti"):
+    if join.kind in ("left", "anti", ASOF):
         return left
     return right if join.kind == "right" else left and right
 

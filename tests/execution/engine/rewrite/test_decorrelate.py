@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import trio
 
-from cratepy.errors import CardinalityViolation, UnsupportedFeature
+from cratepy.errors import CardinalityViolation
 from cratepy.execution.engine.engine import Engine
 from cratepy.functions.scalar.operators import all_of, any_of, make_comparator
 from cratepy.model.plan.expressions import Column, Expression, Literal, OuterColumn, SortKey, Window
@@ -234,7 +234,9 @@ def test_a_table_function_may_use_an_outer_column(engine: Engine) -> None:
     assert ordered([(row[0], row[-1]) for row in found]) == [(1, 1), (1, 1), (2, 3), (4, 10), (None, None)]
 
 
-def test_outer_columns_below_a_full_join_are_refused_with_a_clear_error(engine: Engine) -> None:
-    full = Join("full", EQUAL, PEOPLE.leaf, call("op_=", PETS[0], PEOPLE[0]))
-    with pytest.raises(UnsupportedFeature, match="A FULL JOIN in a subquery"):
-        rows(engine, Apply(kind="exists", left=PEOPLE.leaf, right=full, id=90, name="e"))
+def test_a_full_join_keeps_its_unmatched_rows_for_each_outer_value(engine: Engine) -> None:
+    numbers = Project(PEOPLE.leaf, (item(50, PEOPLE[0]),))
+    full = Join("full", EQUAL, numbers, call("op_=", PETS[0], Column(50, "x50", INTEGER)))
+    counted = Aggregation(full, (), (item(71, aggregate("count")),))
+    found = rows(engine, Apply(kind="scalar", left=PEOPLE.leaf, right=counted, id=90, name="n", type=BIGINT))
+    assert ordered([(row[0], row[-1]) for row in found]) == [(1, 7), (1, 7), (2, 5), (4, 5), (None, 5)]

@@ -1,19 +1,20 @@
 """Pushes a dependent join down into a correlated subquery, so that the subquery is computed for all outer values at
 once.
 
-The rewritten subquery has no outer columns, and has an output column for each outer value instead. This is the part of
-``decorrelate`` that does not depend on the kind of subquery. Source: Neumann and Kemper, "Unnesting Arbitrary Queries",
-BTW 2015, section 3.
+The rewritten subquery has no outer columns, and has an output column for each outer value instead. The analyzer does
+this for LATERAL, and the engine for the subqueries of expressions. Source: Neumann and Kemper, "Unnesting Arbitrary
+Queries", BTW 2015, section 3.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, assert_never
 
 import msgspec
 
 from cratepy.errors import UnsupportedFeature
+from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, reciprocal
 from cratepy.functions.table_functions import ordinality_of
 from cratepy.model.plan.expressions import (
     Aggregate,
@@ -79,17 +80,21 @@ class Decorrelated:
 
 
 class DependentJoinPushdown:
-    """Pushes the distinct values of the ``wanted`` columns of ``left`` down into a subquery."""
+    """Pushes the distinct values of the ``wanted`` columns down into a subquery.
+
+    ``read_values`` returns a relation with the values of these columns, in their order. It is called for each place in
+    the subquery that needs them.
+    """
 
     def __init__(
         self,
-        left: Relation,
+        read_values: Callable[[], Relation],
         wanted: tuple[OutputColumn, ...],
         ids: Iterator[int],
         *,
         recursions: frozenset[str] = _NONE,
     ) -> None:
-        self._left = left
+        self._read_values = read_values
         self._wanted = wanted
         self._outer = frozenset(column.id for column in wanted)
         self._ids = ids
@@ -149,9 +154,11 @@ class DependentJoinPushdown:
 
     def _domain(self) -> Decorrelated:
         """Return the relation of the distinct outer values, with fresh column ids."""
-        items = {c.id: Item(next(self._ids), c.name, reference(c)) for c in self._wanted}
+        values = self._read_values()
+        pairs = zip(self._wanted, output_columns(values), strict=True)
+        items = {outer.id: Item(next(self._ids), outer.name, reference(column)) for outer, column in pairs}
         known = {outer: Column(item.id, item.name, item.expression.type) for outer, item in items.items()}
-        return Decorrelated(Aggregation(self._left, tuple(items.values()), ()), known)
+        return Decorrelated(Aggregation(values, tuple(items.values()), ()), known)
 
     def _push_filter(self, relation: Filter) -> Decorrelated:
         """Decorrelate a Filter, taking the outer values from its own equalities where possible."""
@@ -234,22 +241,17 @@ class DependentJoinPushdown:
             Item(
                 old.id,
                 old.name,
-                _default_for_empty_group(Column(new.id, new.name, old.expression.type), old.expression),
+                default_for_empty_group(Column(new.id, new.name, old.expression.type), old.expression),
             )
             for old, new in zip(aggregates, inner, strict=True)
         )
         return self._project_with_outer_values(Decorrelated(joined, domain.outer_values), items)
 
     def _push_join(self, relation: Join) -> Decorrelated:
-        """Decorrelate a Join. If both sides are correlated, they are also joined on the outer values.
-
-        Raise UnsupportedFeature for a RIGHT or FULL JOIN.
-        """
-        if relation.kind in ("right", "full"):
-            raise UnsupportedFeature(
-                f"A {relation.kind.upper()} JOIN in a subquery cannot use columns of an outer query"
-            )
-        right_is_correlated = self._is_correlated(relation.right)
+        """Decorrelate a Join. If both sides are correlated, they are also joined on the outer values."""
+        # Unmatched right rows are returned for each outer value.
+        keeps_right = relation.kind in ("right", "full")
+        right_is_correlated = keeps_right or self._is_correlated(relation.right)
         is_symmetric = relation.kind in ("inner", "cross")
         if is_symmetric and not self._is_correlated(relation.left) and right_is_correlated:
             right = self.push(relation.right)
@@ -271,7 +273,15 @@ class DependentJoinPushdown:
         ]
         condition = conjunction([*equal, condition] if condition is not None else equal)
         kind = "inner" if relation.kind == "cross" else relation.kind
-        return Decorrelated(Join(kind, left.relation, right.relation, condition), left.outer_values)
+        joined = Join(kind, left.relation, right.relation, condition)
+        if not keeps_right:
+            return Decorrelated(joined, left.outer_values)
+        either = {
+            outer: Item(next(self._ids), one.name, Call("coalesce", (one, right.outer_values[outer]), one.type))
+            for outer, one in left.outer_values.items()
+        }
+        known = {outer: Column(item.id, item.name, item.expression.type) for outer, item in either.items()}
+        return Decorrelated(Project(joined, (*identity_items(output_columns(relation)), *either.values())), known)
 
     def _push_limit(self, relation: Limit) -> Decorrelated:
         """Rewrite a LIMIT to apply separately for each outer value, by numbering the rows and filtering
@@ -323,7 +333,7 @@ class DependentJoinPushdown:
         Every row of an iteration carries the outer values it belongs to.
         """
         inner = DependentJoinPushdown(
-            self._left, self._wanted, self._ids, recursions=self._recursions | {relation.name}
+            self._read_values, self._wanted, self._ids, recursions=self._recursions | {relation.name}
         )
         base = self._append_outer_values(self.push(relation.base), relation.base)
         step = self._append_outer_values(inner.push(relation.step), relation.step)
@@ -397,7 +407,16 @@ class DependentJoinPushdown:
         return Decorrelated(SetOperation(kind="union_all", children=tuple(parts), columns=columns), known)
 
 
-def _default_for_empty_group(value: Column, aggregate: Expression) -> Expression:
+def sign_items(columns: Sequence[OutputColumn], ids: Iterator[int]) -> tuple[Item, ...]:
+    """Return the reciprocal of each float among the outer columns, as an additional outer value.
+
+    A subquery can distinguish -0.0 from 0.0 although they are equal.
+    """
+    floats = (reference(column) for column in columns if column.type.kind in FLOAT_KINDS)
+    return tuple(Item(next(ids), "sign", reciprocal(number)) for number in floats)
+
+
+def default_for_empty_group(value: Column, aggregate: Expression) -> Expression:
     """Replace the NULL that a left join yields for a missing group with the aggregate's value for empty input."""
     assert isinstance(aggregate, Aggregate)
     if aggregate.function in ("count", "hyperloglog_distinct"):
@@ -409,6 +428,8 @@ def _default_for_empty_group(value: Column, aggregate: Expression) -> Expression
 
 def _within_limit(number: Column, limit: Limit) -> Expression:
     """Return the condition that a 1-based row number lies within the limit's offset and count."""
+    if limit.offset is None and isinstance(limit.count, Literal) and limit.count.value is not None:
+        return Call("op_<=", (number, limit.count), BOOLEAN)
     zero: Expression = Literal(0, BIGINT)
     offset = zero if limit.offset is None else Call("coalesce", (limit.offset, zero), BIGINT)
     conditions: list[Expression] = [Call("op_>", (number, offset), BOOLEAN)]

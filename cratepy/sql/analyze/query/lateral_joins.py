@@ -1,0 +1,107 @@
+"""Turns a join with a LATERAL subquery, which refers to the tables on its left, into ordinary joins.
+
+The subquery is never run once per row. The first of these rewrites that applies is used:
+
+- A SELECT without FROM becomes a projection.
+- If only its filters refer to the left side, they become the join condition (``sql.plan.decorrelation``).
+- Otherwise it is computed for all distinct values of the left side at once, and joined on those values
+  (``functions.dependent_join``). ``WHERE key = left.key ORDER BY … LIMIT n`` thus becomes a window function by key.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Set
+
+from cratepy import limits
+from cratepy.errors import SQLParseError, StatementTooComplex
+from cratepy.functions.dependent_join import DependentJoinPushdown, sign_items
+from cratepy.model.plan.expressions import TRUE, Call, Expression, conjuncts
+from cratepy.model.plan.relations import ASOF, Filter, Join, Project, Relation, Values, output_columns
+from cratepy.model.plan.renumbering import renumber_columns
+from cratepy.model.plan.walk import (
+    conjunction,
+    identity_items,
+    map_items,
+    operators,
+    outer_references,
+    output_ids,
+    reference,
+)
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.query.materialization import evaluate_once
+from cratepy.sql.parse import tree
+from cratepy.sql.plan.decorrelation import localize_outer_columns, pull_up_predicates
+from cratepy.types.data_types import BOOLEAN
+
+
+def find_lateral_columns(table: tree.TableNode, left: Relation, right: Relation) -> frozenset[int]:
+    """Return the ids of the columns of ``left`` that ``right``, the relation of the FROM item ``table``, refers to."""
+    return outer_references(right) & output_ids(left) if _may_be_lateral(table) else frozenset()
+
+
+def _may_be_lateral(table: tree.TableNode) -> bool:
+    """Return True if a FROM item is or contains a LATERAL subquery or a function."""
+    if isinstance(table, tree.JoinTable):
+        return _may_be_lateral(table.left) or _may_be_lateral(table.right)
+    return isinstance(table, tree.FunctionTable) or (isinstance(table, tree.DerivedTable) and table.is_lateral)
+
+
+def build_lateral_join(context: Context, join: Join, outer: frozenset[int]) -> Relation:
+    """Rewrite a join whose right side refers to the columns ``outer`` of its left side.
+
+    The result has all columns of the join, and may have more.
+    """
+    if join.kind not in ("cross", "inner", "left"):
+        raise SQLParseError("The combining JOIN type must be INNER or LEFT for a LATERAL reference")
+    left, right, written = join.left, join.right, conjuncts(join.condition)
+    kind = "left" if join.kind == "left" else "inner"
+    match right:
+        case Project(child=Values(rows=((),))) if kind == "inner" or not written:
+            items = map_items(right.items, lambda value: localize_outer_columns(value, outer))
+            return Filter(Project(left, (*identity_items(output_columns(left)), *items)), join.condition or TRUE)
+    if (pulled := pull_up_predicates(right, outer)) is not None:
+        return Join(kind, left, pulled.relation, conjunction([*pulled.predicates, *written]))
+    left, right, equalities = _push_outer_values(context, left, right, outer)
+    return Join(kind, left, right, conjunction([*equalities, *written]))
+
+
+def _push_outer_values(
+    context: Context, left: Relation, right: Relation, outer: Set[int]
+) -> tuple[Relation, Relation, list[Expression]]:
+    """Compute the right side for all values of the columns ``outer``. Return both sides and the equalities between."""
+    wanted = tuple(column for column in output_columns(left) if column.id in outer)
+    ids = iter(context.next_id, 0)
+    signs = sign_items(wanted, ids)
+    values = Project(left, (*identity_items(wanted), *signs))
+    keys = output_columns(values)
+    is_read_twice = False
+
+    def copy_values() -> Relation:
+        nonlocal left, is_read_twice
+        if not is_read_twice:
+            left, is_read_twice = evaluate_once(context, left, "LATERAL"), True
+        source = _find_source(left, outer)
+        if next(itertools.islice(operators(source), limits.DECORRELATED_OPERATORS_BASE, None), None) is not None:
+            raise StatementTooComplex("Statement is too complex: too many LATERAL subqueries depend on each other")
+        return renumber_columns(Project(source, values.items), context.next_id)
+
+    pushed = DependentJoinPushdown(copy_values, keys, ids).push(right)
+    # Without the list of values, the right side has taken them from its own equalities, and so has no NULL in them.
+    equal = "op_is_not_distinct_from" if is_read_twice else "op_="
+    equalities: list[Expression] = [Call(equal, (reference(key), pushed.outer_values[key.id]), BOOLEAN) for key in keys]
+    if signs:
+        left = Project(left, (*identity_items(output_columns(left)), *signs))
+    return left, pushed.relation, equalities
+
+
+def _find_source(relation: Relation, ids: Set[int]) -> Relation:
+    """Return the leftmost input of the joins that has these columns, and all values that they have after the joins.
+
+    A copy of the whole left side would double the plan with each LATERAL subquery.
+    """
+    while isinstance(relation, Join) and relation.kind in ("cross", "inner", "left", ASOF):
+        if not ids <= output_ids(relation.left):
+            break
+        relation = relation.left
+    return relation

@@ -1,0 +1,50 @@
+"""Plans INTERSECT ALL and EXCEPT ALL as a count of each row in each branch, which the nodes can compute partially.
+
+A row is then repeated as often as the least of its counts says, or as the first count exceeds all others together.
+"""
+
+from __future__ import annotations
+
+from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Filter,
+    Item,
+    OutputColumn,
+    Project,
+    ProjectSet,
+    Relation,
+    SetOperation,
+    output_columns,
+)
+from cratepy.model.plan.walk import identity_items, reference
+from cratepy.sql.analyze.context import Context
+from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER
+
+
+def keep_duplicates(context: Context, operation: SetOperation) -> Relation:
+    """Rewrite an INTERSECT or EXCEPT as its ALL form, with the same output columns."""
+    branch = OutputColumn(context.next_id(), "branch", INTEGER)
+    numbers = [Literal(number, INTEGER) for number in range(len(operation.children))]
+    branches = tuple(
+        Project(child, (*identity_items(output_columns(child)), Item(context.next_id(), branch.name, number)))
+        for child, number in zip(operation.children, numbers, strict=True)
+    )
+    rows = SetOperation(kind="union_all", children=branches, columns=(*operation.columns, branch))
+    is_intersection = operation.kind == "intersect"
+    tests = (
+        [("op_=", number) for number in numbers] if is_intersection else [("op_=", numbers[0]), ("op_>", numbers[0])]
+    )
+    counts = tuple(
+        Item(
+            context.next_id(),
+            "count",
+            Aggregate("count", (), BIGINT, filter=Call(test, (reference(branch), number), BOOLEAN)),
+        )
+        for test, number in tests
+    )
+    found: tuple[Expression, ...] = tuple(Column(item.id, item.name, BIGINT) for item in counts)
+    copies, one = Call("least" if is_intersection else "op_-", found, BIGINT), Literal(1, BIGINT)
+    kept = Filter(Aggregation(rows, identity_items(operation.columns), counts), Call("op_>=", (copies, one), BOOLEAN))
+    repeated = ProjectSet(kept, (Item(context.next_id(), "copy", Call("generate_series", (one, copies), BIGINT)),))
+    return Project(repeated, identity_items(operation.columns))

@@ -1,0 +1,56 @@
+"""Analytical SQL is refused beside older nodes only if they could not run it, and its rewrites stay bounded."""
+
+from __future__ import annotations
+
+import pytest
+
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.session_view import SessionView
+from tests.sql.analyze.helpers import analysis, error_of, with_tables
+
+STATE = with_tables("CREATE TABLE m (k INT, v DOUBLE PRECISION, ts TIMESTAMP)")
+BESIDE_OLDER_NODES = SessionView(protocol_level=Capability.ANALYTICAL_SQL - 1)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "SELECT * FROM m a ASOF JOIN m b USING (k)",
+        "SELECT * FROM m TABLESAMPLE SYSTEM (1)",
+        "SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY v) FROM m",
+        "SELECT regr_slope(v, k) FROM m",
+    ],
+)
+def test_what_older_nodes_cannot_run_is_refused(text: str) -> None:
+    assert "until all nodes of the cluster are upgraded" in error_of(text, STATE, session=BESIDE_OLDER_NODES)
+
+
+def test_a_covariance_is_split_only_if_all_nodes_can_merge_it() -> None:
+    text = "SELECT k, covar_pop(v, k) FROM m GROUP BY ROLLUP (k)"
+    assert "_merge_covariance" in repr(analysis(text, STATE).statement)
+    assert "_covariance" not in repr(analysis(text, STATE, session=BESIDE_OLDER_NODES).statement)
+
+
+def test_lateral_subqueries_cannot_double_the_plan_without_end() -> None:
+    def chain(source: str) -> str:
+        steps = (f"LATERAL (SELECT count(*) AS k FROM m WHERE v > {source.format(n)}.k) x{n + 1}" for n in range(20))
+        return f"SELECT 1 FROM m x0, {', '.join(steps)}"
+
+    analysis(chain("x0"), STATE)
+    assert "too many LATERAL subqueries" in error_of(chain("x{}"), STATE)
+
+
+@pytest.mark.parametrize(
+    ("term", "is_tolerance"),
+    [
+        ("a.ts - b.ts <= INTERVAL '1 second'", True),
+        ("b.ts + INTERVAL '1 second' > a.ts", True),
+        ("extract(epoch FROM a.ts - b.ts) < a.v", True),
+        ("a.ts::bigint - b.ts::bigint < 1000", True),
+        ("a.ts - b.ts >= INTERVAL '1 second'", False),
+        ("extract(epoch FROM a.ts - b.ts) < b.v", False),
+    ],
+)
+def test_an_asof_join_forms_all_pairs_only_for_a_term_that_is_no_tolerance(term: str, is_tolerance: bool) -> None:
+    text = f"SELECT 1 FROM m a ASOF JOIN m b ON a.ts >= b.ts AND {term}"
+    assert ("kind='asof'" in repr(analysis(text, STATE).statement)) == is_tolerance
