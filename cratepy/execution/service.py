@@ -35,6 +35,8 @@ from cratepy.execution.distributed.distributed_copy import DistributedCopy
 from cratepy.execution.distributed.phases import NodeServices, to_client_error
 from cratepy.execution.distributed.queries import QueryRunner
 from cratepy.execution.distributed.query_context import QueryRegistry
+from cratepy.execution.distributed.query_stream import OnEnd
+from cratepy.execution.distributed.resumption import ResumableQuery
 from cratepy.execution.distributed.unroutable import unroutable_error
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.external.files.local_copy import LocalCopy
@@ -457,19 +459,32 @@ class ExecutionService:
 
     async def _dispatch(self, job: Job, plan: Plan, compiled: CompiledStatement, context: StatementContext) -> Result:
         """Start a query plan, or execute any other plan within the job's cancel scope."""
-        if isinstance(plan, QueryPlan):
-            return await self._queries.query(
-                job,
-                plan,
-                context,
-                state_version=compiled.state_version,
-                on_end=self._make_query_end_callback(job),
-                allow_tuple_rows=True,
-            )
-        with job.scope():
-            return await self._plans.execute(plan, compiled, context)
+        if not isinstance(plan, QueryPlan):
+            with job.scope():
+                return await self._plans.execute(plan, compiled, context)
+        finish = self._make_query_end_callback(job)
+        if len(plan.phases) == 1:
+            return await self._start_query(job, plan, compiled, context, finish)
 
-    def _make_query_end_callback(self, job: Job) -> Callable[[Exception | None, int], None]:
+        async def run_again(current: CompiledStatement) -> tuple[QueryPlan, Result]:
+            assert isinstance(current.plan, QueryPlan)
+            return current.plan, await self._start_query(
+                job, current.plan, current, context, lambda _error, _rows: None
+            )
+
+        rerun = partial(self.rerouting.run_with_retries, job, compiled, context, run_again)
+        resumable = ResumableQuery(job, self._parts, rerun=rerun, finish=finish)
+        return resumable.wrap(await self._start_query(job, plan, compiled, context, resumable.on_end))
+
+    async def _start_query(
+        self, job: Job, plan: QueryPlan, compiled: CompiledStatement, context: StatementContext, on_end: OnEnd
+    ) -> Result:
+        """Run a client's query until its first rows are available."""
+        return await self._queries.query(
+            job, plan, context, state_version=compiled.state_version, on_end=on_end, allow_tuple_rows=True
+        )
+
+    def _make_query_end_callback(self, job: Job) -> OnEnd:
         """Return a callback that finishes the job when its query ends, unless the query will be retried for stale
         routing.
         """

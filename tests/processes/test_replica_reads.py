@@ -5,7 +5,11 @@ from __future__ import annotations
 import threading
 from pathlib import Path
 
+import psycopg
+import pytest
+
 from harness.processes import Cluster, Node, polls
+from tests import effort
 from tests.processes.waiting import wait_until_green
 
 
@@ -72,6 +76,31 @@ def test_queries_continue_while_a_node_is_lost(tmp_path: Path) -> None:
         assert failures == []
         assert min(counted) > 50
         _check_damaged_copies(second)
+        if effort.is_long:
+            _check_long_queries(first, second, third)
+
+
+def _check_long_queries(node: Node, *others: Node) -> None:
+    """Check that a cursor delivers each row once although a node is lost halfway, and fails if its rows are gone."""
+    count = 60_000
+    query = "SELECT id, repeat(id::TEXT, 400) FROM long"  # It has far more bytes than wait for a client.
+    node.sql("CREATE TABLE long (id INTEGER, gone BOOLEAN) CLUSTERED INTO 6 SHARDS WITH (number_of_replicas = 1)")
+    node.sql(f"INSERT INTO long SELECT n, false FROM generate_series(1, {count}) AS g (n)")
+    node.sql("REFRESH TABLE long")
+    wait_until_green(node)
+    with psycopg.connect(node.dsn) as connection:
+        kept, changed = connection.cursor("kept"), connection.cursor("changed")
+        kept.execute(query)
+        changed.execute(f"{query} WHERE NOT gone")
+        ids = [row[0] for row in kept.fetchmany(10)]
+        node.sql("UPDATE long SET gone = true WHERE id = ?", [changed.fetchmany(10)[0][0]])
+        node.sql("REFRESH TABLE long")
+        next(other for other in others if other.name in _phases(node, query)).kill()
+        while rows := kept.fetchmany(10_000):
+            ids += [row[0] for row in rows]
+        assert sorted(ids) == list(range(1, count + 1))
+        with pytest.raises(psycopg.Error, match="no longer begins with"):
+            changed.fetchall()
 
 
 def _check_damaged_copies(node: Node) -> None:

@@ -67,7 +67,7 @@ class BatchBuffer:
         self._on_spill(size)
 
     async def batches(self) -> list[pa.RecordBatch]:
-        """Return all batches in the order they were added. Nothing may be added afterwards."""
+        """Return all batches in the order they were added. Batches that are added later go to a new file."""
         if self._writer is not None:
             self._batches = self._batches + await self._workers.run_file_io(self._read)
             self._writer = None
@@ -107,5 +107,6 @@ class BatchBuffer:
         self._writer.close()
         self._file.flush()
         mapped = mmap.mmap(self._file.fileno(), 0, access=mmap.ACCESS_READ)
+        self._file.close()
         with pa.ipc.open_stream(pa.BufferReader(pa.py_buffer(mapped))) as reader:
             return list(reader)
