@@ -34,6 +34,7 @@ from benchmarks import (
 )
 from benchmarks.common import Claim, print_claims
 from benchmarks.machine_data import report as machine_data
+from benchmarks.scale import report as scale
 
 BENCHMARKS = {
     "machine_data": machine_data.run,
@@ -53,6 +54,7 @@ BENCHMARKS = {
     "fair_shares": fair_shares.run,
     "exchange": exchange.run,
     "growth": growth.run,
+    "scale": scale.run,
     "analytics": analytics.run,
     "aggregates": aggregates.run,
     "join_order": join_order.run,

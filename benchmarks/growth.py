@@ -4,9 +4,11 @@ concurrently.
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import os
 import tempfile
+from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -32,15 +34,19 @@ QUERIES = {
 WARMING = {"equality": 50}
 
 
-def run() -> list[Claim]:
+@contextlib.contextmanager
+def limited_node() -> Iterator[Node]:
     with (
         tempfile.TemporaryDirectory(prefix="bench-") as directory,
         Cluster(Path(directory), size=1, settings=(f"memory.limit={LIMIT_MIB}mb",)) as cluster,
-        peak_memory_mib(cluster.nodes[0]) as peak,
     ):
-        node, claims = cluster.nodes[0], []
-        node.sql("CREATE TABLE events (ts timestamp, site int, visitor bigint, value double, url text)")
-        few, many = (_load_and_time(node, first, end) for first, end in itertools.pairwise((0, *ROWS)))
+        yield cluster.nodes[0]
+
+
+def run() -> list[Claim]:
+    with limited_node() as node, peak_memory_mib(node) as peak:
+        claims = []
+        few, many = measure_growth(node, QUERIES, ROWS)
         for name in QUERIES:
             aim = 5 if name == "top rows" else ROWS[1] / ROWS[0]
             claims.append(Claim(f"{name}, {ROWS[1]:,} rows", many[name], few[name], "ms", "a million", aim, True))
@@ -51,7 +57,13 @@ def run() -> list[Claim]:
         return [*claims, Claim("peak of memory, ten at once", peak(), LIMIT_MIB, "MiB", "the limit", 1, True)]
 
 
-def _load_and_time(node: Node, first: int, end: int) -> dict[str, float]:
+def measure_growth(node: Node, names: Collection[str], sizes: Sequence[int]) -> list[dict[str, float]]:
+    """Grow a table to each number of rows, and return the milliseconds of the named queries at each."""
+    node.sql("CREATE TABLE events (ts timestamp, site int, visitor bigint, value double, url text)")
+    return [_load_and_time(node, names, first, end) for first, end in itertools.pairwise((0, *sizes))]
+
+
+def _load_and_time(node: Node, names: Collection[str], first: int, end: int) -> dict[str, float]:
     ours, times = engines.cratepy(node), {}
     node.sql(
         f"""INSERT INTO events SELECT 1700000000000 + n * 100, n % 100, n * 7919 % 9999991, random() * 1000,
@@ -61,7 +73,8 @@ def _load_and_time(node: Node, first: int, end: int) -> dict[str, float]:
     )
     node.sql("OPTIMIZE TABLE events", timeout_s=3600)
     assert ours("SELECT count(*) FROM events") == [(end,)]
-    for name, sql in QUERIES.items():
+    for name in names:
+        sql = QUERIES[name]
         first_ms = engines.milliseconds(ours, sql, WARMING.get(name, 1))
         times[name] = first_ms if first_ms > 3000 else engines.milliseconds(ours, sql)
         print(f"{end:>12,} rows  {name:24} {times[name]:9.1f} ms", flush=True)

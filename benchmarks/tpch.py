@@ -40,25 +40,29 @@ def queries() -> dict[str, str]:
     return texts
 
 
-def files() -> dict[str, Path]:
-    found = {name: DATA / f"{name}.parquet" for name in KEYS}
-    if not (DATA / "complete").exists():
-        subprocess.run([engines.PEERS / "bin/tpchgen-cli", "parquet", "-s", "1", "--output-dir", DATA], check=True)
+def files(factor: float = 1) -> dict[str, Path]:
+    """Return the Parquet file of each table at a scale factor. They are generated once."""
+    directory = DATA if factor == 1 else DATA.with_name(f"tpch-{factor:g}")
+    found = {name: directory / f"{name}.parquet" for name in KEYS}
+    if not (directory / "complete").exists():
+        generator = engines.PEERS / "bin/tpchgen-cli"
+        subprocess.run([generator, "parquet", "-s", f"{factor:g}", "--output-dir", directory], check=True)
         for file in found.values():
             table = pa.parquet.read_table(file)
             fields = [
                 field.with_type(pa.float64()) if pa.types.is_decimal(field.type) else field for field in table.schema
             ]
             pa.parquet.write_table(table.cast(pa.schema(fields)), file)
-        (DATA / "complete").touch()
+        (directory / "complete").touch()
     return found
 
 
-def load(node: Node) -> None:
-    for name, file in files().items():
+def load(node: Node, factor: float = 1, *, has_keys: bool = True, shards: int = 4) -> None:
+    for name, file in files(factor).items():
         columns = ", ".join(
             f"{field.name} {_TYPES.get(str(field.type), 'text')}" for field in pa.parquet.read_schema(file)
         )
-        node.sql(f"CREATE TABLE {name} ({columns}, PRIMARY KEY ({KEYS[name]})) WITH (number_of_replicas = 0)")
+        key = f", PRIMARY KEY ({KEYS[name]})" if has_keys else ""
+        node.sql(f"CREATE TABLE {name} ({columns}{key}) CLUSTERED INTO {shards} SHARDS WITH (number_of_replicas = 0)")
         node.sql(f"COPY {name} FROM '{file}'", timeout_s=900)
         node.sql(f"OPTIMIZE TABLE {name}", timeout_s=900)

@@ -1,0 +1,94 @@
+"""Measures the processor time and the traffic of each node, and the share of its work under the interpreter's lock.
+
+The traffic is read with ``ss`` (iproute2). The lock is sampled with py-spy, and left out if that is not installed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from benchmarks.machine_data.servers import cpu_seconds
+from harness.processes import Node
+
+_SAMPLES_PER_S: Final = 50
+#: With fewer samples, a share would be mostly chance.
+_SAMPLES_MIN: Final = 20
+#: One established socket in the output of ``ss -HOtinp``.
+_SOCKET: Final = re.compile(r":(?P<own>\d+) +\S+:(?P<peer>\d+) .*?pid=(?P<pid>\d+),.*? bytes_sent:(?P<sent>\d+)")
+
+
+@dataclass(frozen=True)
+class Usage:
+    """What each node used for some work. ``lock_share`` is that of the first node, or None if it is unknown."""
+
+    cpu_s: list[float]
+    sent_bytes: list[int]
+    lock_share: float | None
+
+    def __str__(self) -> str:
+        lock = "unknown" if self.lock_share is None else f"{self.lock_share:.0%}"
+        return (
+            f"CPU s: {' '.join(f'{seconds:.2f}' for seconds in self.cpu_s)}; "
+            f"MB sent to nodes: {' '.join(f'{sent / 1e6:.1f}' for sent in self.sent_bytes)}; under the lock: {lock}"
+        )
+
+
+def measure_usage(nodes: Sequence[Node], work: Callable[[], object]) -> Usage:
+    """Do the work, and return what the nodes used meanwhile.
+
+    The share under the lock compares two samplings of the first node: of the thread that holds the lock, and of all
+    threads that run or wait for a processor. A crowded machine inflates both alike.
+    """
+    pids = [node.list_processes()[0].pid for node in nodes]
+    with _count_samples(pids[0], "--gil") as locked, _count_samples(pids[0]) as active:
+        cpu_before, sent_before = [cpu_seconds(node) for node in nodes], _read_sent_bytes(nodes)
+        work()
+        cpu_s = [cpu_seconds(node) - before for node, before in zip(nodes, cpu_before, strict=True)]
+        sent = _read_sent_bytes(nodes) - sent_before
+    share = min(1.0, sum(locked) / sum(active)) if sum(active) >= _SAMPLES_MIN else None
+    return Usage(cpu_s, [sum(count for key, count in sent.items() if key[0] == pid) for pid in pids], share)
+
+
+def _read_sent_bytes(nodes: Sequence[Node]) -> Counter[tuple[int, int, int]]:
+    """Return the bytes sent so far on each connection between the nodes, by pid, own port and peer's port."""
+    ports = {node.transport_port for node in nodes}
+    listing = subprocess.check_output(["ss", "-HOtinp", "state", "established"], text=True)
+    return Counter(
+        {
+            (int(found["pid"]), int(found["own"]), int(found["peer"])): int(found["sent"])
+            for found in _SOCKET.finditer(listing)
+            if ports & {int(found["own"]), int(found["peer"])}
+        }
+    )
+
+
+@contextlib.contextmanager
+def _count_samples(pid: int, *options: str) -> Iterator[list[int]]:
+    """Sample a process during the block. The yielded list is then filled with the count of each stack."""
+    counts: list[int] = []
+    if shutil.which("py-spy") is None:
+        yield counts
+        return
+    with tempfile.TemporaryDirectory(prefix="bench-") as directory:
+        path = Path(directory) / "samples"
+        command = f"py-spy record --nonblocking --format raw --rate {_SAMPLES_PER_S} --pid {pid} -o {path}".split()
+        with subprocess.Popen([*command, *options], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as spy:
+            assert spy.stdout is not None
+            spy.stdout.readline()  # py-spy prints a line once it samples.
+            try:
+                yield counts
+            finally:
+                spy.send_signal(signal.SIGINT)
+                spy.communicate()
+        if path.exists():
+            counts += (int(line.rpartition(" ")[2]) for line in path.read_text(errors="replace").splitlines())
