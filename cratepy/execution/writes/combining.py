@@ -25,7 +25,7 @@ from cratepy.execution.results import BulkItem
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_expressions import is_deterministic
 from cratepy.future import Future
-from cratepy.model.plan.parameter_columns import ParameterColumns, concat_parameters
+from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumns, concat_parameters
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
@@ -34,6 +34,8 @@ from cratepy.records import dataclass
 FinishBulk: TypeAlias = Callable[[], Awaitable[list[BulkItem]]]
 #: Builds the rows for some rows of parameters. If it raises CrateError or StaleRouting, nothing was written.
 BuildBulk: TypeAlias = Callable[[Sequence[Sequence[Any]]], Awaitable[FinishBulk]]
+#: The id of a plan, and which parameters are undecoded. Mixing those with others would decode them on the event loop.
+_Key: TypeAlias = tuple[int, ...]
 #: The items of one request, or None if it has to run alone.
 _Answer: TypeAlias = Future[list[BulkItem] | None]
 
@@ -90,15 +92,15 @@ class InsertCombiner:
     """Runs small bulk inserts, together with the concurrent ones of the same plan. Use it only on the event loop."""
 
     def __init__(self) -> None:
-        #: For the id of each plan, the group that requests may join, and the end of the build that is in progress.
-        self._open: dict[int, _Group] = {}
-        self._building: dict[int, trio.Event] = {}
+        #: For each key, the group that requests may join, and the end of the build that is in progress.
+        self._open: dict[_Key, _Group] = {}
+        self._building: dict[_Key, trio.Event] = {}
 
     async def insert(
         self, plan: InsertPlan, context: StatementContext, rows: ParameterColumns, build: BuildBulk
     ) -> list[BulkItem]:
         """Write the rows of one request, and return an item for each. The plan must pass `can_combine`."""
-        key, answer = id(plan), _Answer()
+        key, answer = (id(plan), *(type(column) is ObjectTexts for column in rows.columns)), _Answer()
         group = self._open.get(key)
         if group is not None and group.accepts(context):
             group.requests[answer] = rows
@@ -114,7 +116,7 @@ class InsertCombiner:
         items = await group.wait(answer)
         return await (await build(rows))() if items is None else items
 
-    async def _gather(self, key: int, group: _Group, own: _Answer) -> None:
+    async def _gather(self, key: _Key, group: _Group, own: _Answer) -> None:
         """Keep a group open until the previous build of its plan has ended. If cancelled, let the others run alone."""
         self._open[key] = group
         try:
@@ -132,7 +134,7 @@ class InsertCombiner:
                 del self._open[key]
 
     @contextmanager
-    def _holding_back(self, key: int) -> Iterator[None]:
+    def _holding_back(self, key: _Key) -> Iterator[None]:
         """Keep the plan's next group open during the ``with`` block."""
         built = self._building[key] = trio.Event()
         try:
@@ -142,7 +144,7 @@ class InsertCombiner:
             if self._building.get(key) is built:
                 del self._building[key]
 
-    async def _write_group(self, key: int, group: _Group, build: BuildBulk) -> None:
+    async def _write_group(self, key: _Key, group: _Group, build: BuildBulk) -> None:
         """Write the rows of all requests as one batch, and answer each request."""
         answers, parts = list(group.requests), list(group.requests.values())
         items: list[BulkItem] | None = None
@@ -159,7 +161,7 @@ class InsertCombiner:
             for answer, (start, end) in zip(answers, bounds, strict=True):
                 answer.complete(None if items is None else items[start:end], error)
 
-    async def _try_write(self, key: int, parts: list[ParameterColumns], build: BuildBulk) -> list[BulkItem] | None:
+    async def _try_write(self, key: _Key, parts: list[ParameterColumns], build: BuildBulk) -> list[BulkItem] | None:
         """Write the rows of several requests and return their items, or None if they were refused as a whole."""
         try:
             with self._holding_back(key):

@@ -123,9 +123,7 @@ class BulkArguments:
     def needs_decoding(self, compiled: CompiledStatement) -> bool:
         """Return True if `decode_objects` must be called first, since the statement reads objects on the event loop."""
         is_read_on_thread = isinstance(compiled.plan, InsertPlan) and compiled.plan.query is None
-        if is_read_on_thread and self._count > limits.WRITE_INLINE_ROWS:
-            return False
-        return any(type(column) is ObjectTexts for column in self.columns)
+        return not is_read_on_thread and any(type(column) is ObjectTexts for column in self.columns)
 
     def decode_objects(self) -> None:
         """Decode the objects that are still JSON texts. Raises SQLParseError."""
@@ -170,12 +168,12 @@ def _build_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | No
 
 
 def _build_object_column(raw: Sequence[msgspec.Raw], body: bytes) -> tuple[ParameterColumn, DataType | None]:
-    """Return a bulk column of undecoded values and its SQL type.
+    """Return a bulk column of undecoded values, and its SQL type.
 
-    It stays undecoded if it has only objects and NULLs.
+    It stays undecoded if it has only objects and NULLs, and too many rows to be written on the event loop.
     """
     column = ObjectTexts(list(map(bytes, raw)), partial(decode_texts, body=body))
-    if {text[0] for text in column.distinct} - {_NULL_START} == {_OBJECT_START}:
+    if len(raw) > limits.WRITE_INLINE_ROWS and {text[0] for text in column.distinct} - {_NULL_START} == {_OBJECT_START}:
         return column, OBJECT
     return _build_column(column.values)
 

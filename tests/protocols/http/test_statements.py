@@ -145,7 +145,7 @@ def _read_bulk(body: bytes) -> Any:
 def test_leaving_objects_undecoded_changes_no_value_and_no_error(
     monkeypatch: pytest.MonkeyPatch, row: bytes, value: bytes
 ) -> None:
-    start = b'{"stmt":"x","bulk_args":[' + b'[1,{"a":1}],' * 4
+    start = b'{"stmt":"x","bulk_args":[' + b'[1,{"a":1}],' * 20
     body = start + row % value + b"]}"
     monkeypatch.setattr(limits, "HTTP_OBJECT_TEXTS_BYTES_MIN", len(body) + 1)
     decoded = _read_bulk(body)
