@@ -16,10 +16,11 @@ import pytest
 
 from cratepy import limits
 from cratepy.clock import FakeClock
-from cratepy.errors import CLIENT_ERRORS, DiskFull, ShardFailed
+from cratepy.errors import CLIENT_ERRORS, DiskFull, OutcomeUnknown, ShardFailed
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem, SyncFailed, is_disk_full
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.shard import Shard
+from cratepy.storage.write import writer
 from tests.storage.shards import delete, insert, open_shard, scanned, table
 from tests.storage.simulated_disk import SimulatedDisk
 from tests.storage.text.texts import fulltext
@@ -56,6 +57,37 @@ def test_a_write_to_a_full_disk_is_refused_without_side_effects() -> None:
     disk.power_cut(random.Random(1))
     again = open_shard(DIRECTORY, files=disk, create=False)
     assert scanned(again) == [("a", 1, "x"), ("b", 3, "y")]
+
+
+def test_a_split_batch_of_which_only_half_fits_is_not_reported_as_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(writer, "_SPLIT_BYTES", 300_000)
+    disk = SimulatedDisk()
+    shard = open_shard(DIRECTORY, files=disk)
+    disk.quota = disk.used() + 300_000
+    with pytest.raises(OutcomeUnknown, match=r"only a part.*disk full"):
+        shard.write(insert({key: (1, random.Random(key).randbytes(100_000).hex()) for key in "ab"}))
+    assert shard.get(["a", "b"], ["c1"]) == [(1,), None]
+
+
+def test_no_space_for_the_sync_after_a_manifest_is_renamed_loses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The new manifest is in place, so the files that only it lists must not be removed as leftovers."""
+    disk = SimulatedDisk()
+    shard = open_shard(DIRECTORY, files=disk)
+    shard.write(insert({"a": (1, "x"), "b": (2, "y")}))
+    shard.write(delete("b"))
+    sync_directory = disk.sync_directory
+
+    def fail_after_rename(path: Path) -> None:
+        if disk.exists(DIRECTORY / "manifest"):
+            raise SyncFailed(28, "No space left on device")
+        sync_directory(path)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(disk, "sync_directory", fail_after_rename)
+        with pytest.raises(ShardFailed):
+            shard.flush()
+    shard.close()
+    assert scanned(open_shard(DIRECTORY, files=disk, create=False)) == [("a", 1, "x")]
 
 
 def test_a_flush_frees_the_space_of_the_translog() -> None:

@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.errors import BadRequest, CrateError, NotUtf8, ShardFailed, StaleRouting
+from cratepy.errors import BadRequest, CrateError, NotUtf8, OutcomeUnknown, ShardFailed, StaleRouting
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
@@ -329,17 +329,22 @@ class ShardWriter:
         self._core.history.max_seq_no = first_seq_no + len(ids) - 1
 
     def _write_in_two(self, batch: WriteBatch) -> WriteResult:
-        """Write an oversized batch as two halves and combine the results."""
-        assert isinstance(batch.rows, pa.RecordBatch)
+        """Write an oversized batch as two halves and combine the results.
+
+        Raises OutcomeUnknown if the second half fails, because the first one stays written.
+        """
+        rows = batch.rows
+        assert isinstance(rows, pa.RecordBatch)
         middle = len(batch.ids) // 2
         if middle == 0:
-            raise BadRequest(f"a row of {batch.rows.nbytes} bytes is above {_SPLIT_BYTES}")
-        parts = [
-            self._write(
+            raise BadRequest(f"a row of {rows.nbytes} bytes is above {_SPLIT_BYTES}")
+
+        def write_part(first: int, end: int) -> WriteResult:
+            return self._write(
                 WriteBatch(
                     kind=batch.kind,
                     ids=batch.ids[first:end],
-                    rows=batch.rows.slice(first, end - first),
+                    rows=rows.slice(first, end - first),
                     primary_term=batch.primary_term,
                     expected=None if batch.expected is None else batch.expected[first:end],
                     operation=batch.operation and f"{batch.operation}/{first}",
@@ -348,8 +353,16 @@ class ShardWriter:
                 ),
                 is_awaited=False,
             )
-            for first, end in ((0, middle), (middle, len(batch.ids)))
-        ]
+
+        parts = [write_part(0, middle)]
+        try:
+            parts.append(write_part(middle, len(batch.ids)))
+        except OutcomeUnknown:
+            raise
+        except (CrateError, StaleRouting) as error:
+            if isinstance(error, StaleRouting) and batch.operation:
+                raise  # The new primary recognizes the first half when the batch is sent again.
+            raise OutcomeUnknown(f"only a part of a large batch was written: {error}") from error
         failures = [*parts[0].failures, *((middle + row, why) for row, why in parts[1].failures)]
         versions = [*parts[0].versions, *parts[1].versions]
         return WriteResult(parts[1].position, failures, parts[0].first_seq_no, versions, parts[0].primary_term)
