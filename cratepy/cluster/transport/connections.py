@@ -286,12 +286,14 @@ class OutgoingConnection:
         self._unanswered_pings = 0
         match frame.kind:
             case Kind.REPLY | Kind.ERROR:
+                # Decode first: a malformed frame ends the connection, which fails the requests that are still waiting.
+                is_reply = frame.kind is Kind.REPLY
+                answer: outcome.Value[bytes] | outcome.Error = (
+                    outcome.Value(frame.body) if is_reply else outcome.Error(decode_error(frame.body))
+                )
                 waiting = self._waiting.pop(frame.number, None)
                 if waiting is not None:  # None if the requester has stopped waiting
-                    is_reply = frame.kind is Kind.REPLY
-                    self._deliver(
-                        waiting, outcome.Value(frame.body) if is_reply else outcome.Error(decode_error(frame.body))
-                    )
+                    self._deliver(waiting, answer)
             case Kind.STREAM_CREDIT:
                 if (sender := self._streams.get(frame.number)) is not None:
                     sender.on_credit(1)

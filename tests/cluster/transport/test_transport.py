@@ -17,6 +17,7 @@ import trio.testing
 
 from cratepy import limits
 from cratepy.clock import SystemClock
+from cratepy.cluster.transport import connections
 from cratepy.cluster.transport.transport import HandshakeRefused, Transport
 from cratepy.errors import (
     DuplicateKey,
@@ -135,6 +136,16 @@ def test_errors_keep_their_class_and_bugs_are_hidden() -> None:
         assert "a bug" not in str(raised.value)
         with pytest.raises(InternalError, match="no action"):
             await a.request("b", "unknown", Text())
+
+    _run(check)
+
+
+def test_a_malformed_error_reply_fails_its_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connections, "encode_error", lambda _: b"\xc1")
+
+    async def check(a: Transport, b: Transport, nursery: trio.Nursery) -> None:
+        with pytest.raises(PeerUnavailable):
+            await a.request("b", "fail", Text("known"))
 
     _run(check)
 
