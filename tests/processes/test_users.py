@@ -107,3 +107,11 @@ def test_the_first_user_comes_from_the_environment(tmp_path: Path, monkeypatch: 
         cluster.wait_ready()
         assert "authentication failed" in log_in(node, "another one"), "a user who exists is left as he is"
         assert "already exists" in log_in(node, PASSWORD)
+
+
+def test_discard_all_returns_to_the_user_who_logged_in(cluster: Cluster) -> None:
+    with psycopg.connect(cluster.nodes[0].dsn, autocommit=True) as session:
+        session.execute("CREATE USER discarded; SET SESSION AUTHORIZATION discarded")
+        session.execute("DISCARD ALL")
+        assert session.execute("SELECT current_user, session_user").fetchall() == [("crate", "crate")]
+        session.execute("DROP USER discarded")

@@ -552,7 +552,7 @@ class Session:
         self._check_writable(compiled)
         context = self.make_context(compiled, ())
         try:
-            items = await self.services.execution.execute_bulk(
+            return await self.services.execution.execute_bulk(
                 compiled,
                 context,
                 parameter_rows,
@@ -561,8 +561,7 @@ class Session:
             )
         finally:
             self.finish()
-        self._record_write(compiled.plan)
-        return items
+            self._record_write(compiled.plan)  # Even after an error, some of the rows may have been written.
 
     def make_context(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> StatementContext:
         """Create the context of a new job for the statement, and make that job the target of cancel requests."""

@@ -189,6 +189,8 @@ async def _deallocate_plan(session: Session, compiled: CompiledStatement, parame
     session.deallocate(plan.name)
     session.prepared = {name: known for name, known in session.prepared.items() if plan.name not in (None, name)}
     if plan.discards_session:
+        if session.user != session.login_user:
+            session.set_authorization(None)
         await session.close_cursors()
         session.settings.reset(None)
         session.sequence_values.clear()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest import mock
 
 import pytest
 import trio
@@ -12,6 +13,7 @@ from cratepy.errors import (
     CursorExists,
     CursorIsForwardOnly,
     CursorUnknown,
+    JobKilled,
     ParsingError,
     SettingUnknown,
     UnsupportedFeature,
@@ -228,3 +230,18 @@ def test_set_local_ends_with_the_transaction_unless_a_later_change_succeeds() ->
     settings.reset("statement_timeout")
     settings.end_local()
     assert settings.show("statement_timeout") == SessionSettings().show("statement_timeout")
+
+
+def test_a_bulk_that_was_killed_still_counts_as_a_write_of_its_table() -> None:
+    fakes = Fakes()
+    fakes.execute_bulk = mock.AsyncMock(side_effect=JobKilled("after some rows"))
+
+    async def main() -> None:
+        session = Session(fakes.services(), user="crate", aborts_transactions=False)
+        await session.execute(await session.compile("begin"))
+        insert = await session.compile("insert into t values ($1, $2)")
+        with pytest.raises(JobKilled):
+            await session.execute_bulk(insert, [(1, "a"), (2, "b")])
+        assert list(session.transaction_block.written.tables) == [insert.plan.table_uuid]
+
+    trio.run(main)
