@@ -288,9 +288,7 @@ def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit:
         raise Unparsable(value)
     if isinstance(value, str) and target.kind == TypeKind.GEO_SHAPE and not value.lstrip().startswith("{"):
         return shapes.parse_wkt(value)
-    document = _decode_json(value) if isinstance(value, str) and value.strip() else value
-    if isinstance(document, str):
-        document = {}
+    document = _decode_json(value if value.strip() else "{}") if isinstance(value, str) else value
     if not isinstance(document, dict):
         raise Unparsable(str(value))
     if target.kind == TypeKind.GEO_SHAPE:

@@ -120,7 +120,7 @@ def _parse_shape(tokens: list[str], position: int, text: str, collections: int) 
     if depth == 0:
         position = _expect(tokens, position + 1, "(", text)
         point, position = _parse_point(tokens, position, text)
-        return {"coordinates": point, "type": name}, _expect(tokens, position, ")", text)
+        return _check_coordinates({"coordinates": point, "type": name}, name), _expect(tokens, position, ")", text)
     coordinates, position = _parse_coordinate_list(tokens, position + 1, depth, text)
     return _check_coordinates({"coordinates": coordinates, "type": name}, name), position
 

@@ -43,7 +43,7 @@ _ALLOWED: Final = {
     "rewrite": KINDS,
 }
 _REWRITE: Final = re.compile(r"(constant_score(_auto|_filter|_boolean)?|scoring_boolean|top_terms(_boost)?_\d+)", re.I)
-_MINIMUM: Final = re.compile(r"-?\d{1,9}%?")
+_MINIMUM: Final = re.compile(r"(\d{1,18}<)?-?\d{1,9}%?")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -179,11 +179,9 @@ def _parse_minimum_should_match(given: dict[str, str]) -> str | None:
     text = given.get("minimum_should_match")
     if text is None:
         return None
-    for part in text.split():
-        condition, arrow, value = part.rpartition("<")
-        if not _MINIMUM.fullmatch(value) or (arrow and not condition.isdecimal()):
-            raise _invalid_option_error("minimum_should_match", text)
-    if not text.split():
+    parts = text.split()
+    # Several parts need conditions to choose between them.
+    if not all(map(_MINIMUM.fullmatch, parts)) or (len(parts) != 1 and "<" not in text):
         raise _invalid_option_error("minimum_should_match", text)
     return text.strip()
 

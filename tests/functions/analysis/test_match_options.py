@@ -30,6 +30,7 @@ def test_auto_fuzziness_depends_on_the_length_of_the_word() -> None:
         ("best_fields", (("boost", "nan"),), "invalid value for option 'boost': nan"),
         ("best_fields", (("boost", "-1"),), "invalid value for option 'boost': -1"),
         ("best_fields", (("operator", "xor"),), "invalid value for option 'operator': xor"),
+        ("best_fields", (("minimum_should_match", "2 3"),), "invalid value for option 'minimum_should_match': 2 3"),
         ("best_fields", (("minimum_should_match", "many"),), "invalid value for option 'minimum_should_match': many"),
         ("best_fields", (("fuzziness", "-1"),), "invalid value for option 'fuzziness': -1"),
         (

@@ -340,8 +340,12 @@ def _resolve_assignment_target(
             kind = part if part is not None else UNDEFINED
             escaped = index.value.replace("'", "''")
             shown += f"['{escaped}']"
-        elif isinstance(index, tree.NumberLiteral) and kind.kind in (TypeKind.ARRAY, TypeKind.UNDEFINED):
-            if int(index.text) < 1:
+        elif (
+            isinstance(index, tree.NumberLiteral)
+            and index.text.removeprefix("-").isdigit()
+            and kind.kind in (TypeKind.ARRAY, TypeKind.UNDEFINED)
+        ):
+            if float(index.text) < 1:
                 raise UnsupportedFeature("Updating arrays with indexes <= 0 is not supported")
             kind = UNDEFINED if kind.element is None else kind.element
             shown += f"[{index.text}]"
