@@ -122,7 +122,8 @@ def change_nodes(state: ClusterState, nodes: Mapping[str, NodeInfo], avoided: Co
     """Return the state with ``nodes`` as its members, and reallocate shard copies accordingly.
 
     Copies on nodes that left become unassigned, and returning nodes get their copies back. A node whose process
-    restarted counts as having left and returned, because it has no open shards.
+    restarted counts as having left and returned, because it has no open shards. A decommissioned node that returns is
+    no longer retired.
     """
     gone = {
         node_id
@@ -143,6 +144,9 @@ def change_nodes(state: ClusterState, nodes: Mapping[str, NodeInfo], avoided: Co
             continue
         routing = tuple(_apply_membership_to_shard(routing, gone, fresh) for routing in table.routing)
         tables[uuid] = replace(table, routing=routing) if _differs(routing, table.routing) else table
+    if not fresh.isdisjoint(state.coordination.retired):
+        retired = tuple(node_id for node_id in state.coordination.retired if node_id not in fresh)
+        state = replace(state, coordination=replace(state.coordination, retired=retired))
     ordered = {node_id: nodes[node_id] for node_id in sorted(nodes)}
     return unblock_relocated_tables(
         state, reroute(forget_former_members(replace(state, nodes=ordered, tables=tables)), avoided)

@@ -123,7 +123,7 @@ class AlterClusterExecutor:
     async def _decommission(self, node: NodeInfo) -> None:
         """Mark the node's machine as being decommissioned, wait for its shards to move as required, and then stop it.
 
-        The only machine of a cluster is stopped without moving anything. If moving fails, the node returns to normal
+        The only machine of a cluster is stopped without moving anything. If any step fails, the node returns to normal
         service. Raise BadRequest if a shard cannot move or time runs out, unless ``cluster.graceful_stop.force`` is
         set. For another node, wait until it has left the cluster, and raise CrateError if it does not in time.
         """
@@ -138,26 +138,29 @@ class AlterClusterExecutor:
         problem = _stuck_shards_message(node, get_drain_status(state, *node_ids))
         if problem is not None and not is_forced:
             raise BadRequest(problem)
-        if len(state.nodes) > len(node_ids):
-            await self._cluster.submit(RetireNodes((*state.coordination.retired, *node_ids)))
-            try:
+        try:
+            if len(state.nodes) > len(node_ids):
+                await self._retire(node_ids)
                 await self._drain(node, node_ids, is_forced=is_forced)
-            except BaseException:
-                # The node stays in the cluster, so return it to normal service.
-                with trio.move_on_after(limits.DDL_TIMEOUT_S, shield=True):
-                    await self._unretire(node_ids)
-                raise
-        if self._cluster.node_id in node_ids:
-            self.stop_node()
-            return
+            if self._cluster.node_id in node_ids:
+                self.stop_node()
+                return
+            await self._stop_other(node, node_ids)
+        except BaseException:
+            # The node stays in the cluster, so return it to normal service.
+            with trio.move_on_after(limits.DDL_TIMEOUT_S, shield=True):
+                await self._unretire(node_ids)
+            raise
+        await self._unretire(node_ids)
+
+    async def _stop_other(self, node: NodeInfo, node_ids: set[str]) -> None:
+        """Ask another node to stop, and wait until the processes ``node_ids`` of its machine have left the cluster."""
         try:
             await self._cluster.transport.request(
                 node.id, STOP_ACTION, StopNode(), timeout_s=limits.JOB_MESSAGE_TIMEOUT_S
             )
-        except PeerUnavailable:
-            logger.info(
-                "node %s left the cluster before it received the request to stop after decommissioning", node.name
-            )
+        except (PeerUnavailable, RequestTimeout):
+            logger.info("node %s did not answer the request to stop after decommissioning", node.name)
         try:
             await self._cluster.wait_for(
                 lambda state: node_ids.isdisjoint(state.nodes), timeout_s=limits.NODE_STOP_TIMEOUT_S
@@ -167,8 +170,10 @@ class AlterClusterExecutor:
                 f"node [{node.name}] was asked to stop, and is still in the cluster after "
                 f"{limits.NODE_STOP_TIMEOUT_S:g} s"
             ) from late
-        # A node with this name and id may rejoin later, and must then be able to vote.
-        await self._unretire(node_ids)
+
+    async def _retire(self, node_ids: set[str]) -> None:
+        """Take the nodes' votes away, and let their shards move to other nodes."""
+        await self._cluster.submit(RetireNodes((*self._cluster.state.coordination.retired, *node_ids)))
 
     async def _unretire(self, node_ids: set[str]) -> None:
         """Return retired nodes to normal service."""
@@ -191,6 +196,8 @@ class AlterClusterExecutor:
                     return
                 if left.stuck and not is_forced:
                     raise BadRequest(_stuck_shards_message(node, left) or "")
+                if not node_ids.issubset(state.coordination.retired):  # The node has rejoined in the meantime.
+                    await self._retire(node_ids)
                 await self._cluster.wait_for(newer_than(state), timeout_s=float("inf"))
         if not is_forced:
             raise BadRequest(
