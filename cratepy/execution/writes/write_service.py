@@ -265,12 +265,13 @@ class WriteService:
     async def _on_all_shards(self, tables: Sequence[str], ask: _Ask, *, with_replicas: bool = False) -> Result:
         """Call ``ask`` for every node that has started primaries of the tables, retrying shards that have moved.
 
-        Shards without a started copy are skipped. With ``with_replicas``, nodes with replicas are asked too, but a
-        missing replica is not retried. The result's row count is the number of tables. Raises ShardUnavailable if a
-        primary cannot be reached.
+        Shards without a started primary are skipped with a warning. With ``with_replicas``, nodes with replicas are
+        asked too, but a missing replica is not retried. The result's row count is the number of tables. Raises
+        ShardUnavailable if a primary cannot be reached.
         """
         wanted = {entry for uuid in tables for entry in tables_with_shards(self._cluster.state, uuid)}
         pending: set[tuple[str, int]] | None = None
+        skipped: list[str] = []
         for attempt in range(limits.ROUTING_RETRIES_MAX):
             state = self._cluster.state
             by_node: dict[str, list[tuple[str, int]]] = {}
@@ -284,6 +285,8 @@ class WriteService:
                 for routing in table.routing:
                     if pending is not None and uuid == named and (uuid, routing.shard) not in pending:
                         continue
+                    if routing.primary is None:
+                        skipped.append(f"[{table.definition.name}][{routing.shard}]")
                     for copy in routing.copies:
                         if copy.state == "started" and copy.node_id is not None and (copy.is_primary or with_replicas):
                             by_node.setdefault(copy.node_id, []).append((uuid, routing.shard))
@@ -301,7 +304,8 @@ class WriteService:
                 for node_id, shards in sorted(by_node.items()):
                     nursery.start_soon(collect, node_id, shards, state, missing)
             if not missing:
-                return Result(rowcount=len(tables))
+                warnings = [f"skipped {len(skipped)} unavailable shards, such as {first}" for first in skipped[:1]]
+                return Result(rowcount=len(tables), warnings=tuple(warnings))
             pending = set(missing)
             if attempt + 1 < limits.ROUTING_RETRIES_MAX:
                 await wait_for_routing(self._cluster, newer_than(state), timeout_s=limits.WRITE_RETRY_MAX_S)

@@ -319,6 +319,8 @@ def test_reads_wait_for_a_shard_that_is_being_opened(tmp_path: Path, monkeypatch
                 started, tables={cluster.uuid: msgspec.structs.replace(table, routing=routing)}
             )
             cluster.shared.publish(opening)
+            (warning,) = (await cluster.first.writes.refresh(RefreshPlan(tables=(cluster.uuid,)))).warnings
+            assert warning == f"skipped {len(routing)} unavailable shards, such as [{table.definition.name}][0]"
 
             async def start_later() -> None:
                 for _ in range(3 * limits.ROUTING_RETRIES_MAX):  # changes to other tables must not use up the retries
