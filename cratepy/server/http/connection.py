@@ -188,7 +188,8 @@ class HttpConnection:
         try:
             user = await self._login.authenticate(request.headers)
         except NotJoined as error:
-            self._client.write(replies.reply(error.http_status, replies.error_body(error, None), extra=extra))
+            body, is_head = replies.error_body(error, None), request.method == "HEAD"
+            self._client.write(replies.reply(error.http_status, body, extra=extra, is_head=is_head))
             return request.is_kept_alive
         except Unauthorized as error:
             self._refuse_login(error, request.headers, is_head=request.method == "HEAD")

@@ -302,6 +302,8 @@ def test_pages() -> None:
         assert wire.ask("", path="/health/ready", method="GET")[0] == 200
         fakes.cluster.is_joined = False
         assert wire.ask("", path="/health/ready", method="GET")[0] == 503
+        wire.socket.sendall(b"HEAD / HTTP/1.1\r\nHost: localhost\r\nAuthorization: Basic Y3JhdGU6\r\n\r\n")
+        assert wire.reply(has_body=False)[0] == 503
         status, body = wire.ask("", path="/", method="GET")
         assert (status, json.loads(body)["ok"]) == (503, False)
         assert wire.ask('{"stmt":"select 1 as a "}')[0] == 503
