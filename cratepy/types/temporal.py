@@ -20,8 +20,6 @@ import pyarrow as pa
 FLOAT_SECONDS_MAX: Final = 253_402_300_800
 #: Intervals are compared and divided as if every month had this many days.
 DAYS_PER_MONTH: Final = 30
-#: A regular expression that finds seconds whose fraction has digits that a tick cannot hold.
-FINER_THAN_TICK: Final = r":\d\d[.,]\d{3}0*[1-9]"
 
 _DAYS_BEFORE_EPOCH: Final = 719_468
 
@@ -94,7 +92,6 @@ class TimeUnit:
 MILLIS: Final = TimeUnit(3, "ms", "Millisecond")
 MICROS: Final = TimeUnit(6, "us", "Microsecond")
 
-FRACTION_DIGITS: Final = MILLIS.digits
 TICKS_PER_MILLISECOND: Final = MILLIS.per_millisecond
 TICKS_PER_SECOND: Final = MILLIS.per_second
 TICKS_PER_MINUTE: Final = MILLIS.per_minute
@@ -105,9 +102,6 @@ MICROS_PER_DAY: Final = MICROS.per_day
 YEAR_1: Final = MILLIS.year_1
 YEAR_10000: Final = MILLIS.year_10000
 POSTGRES_EPOCH: Final = MILLIS.postgres_epoch
-ARROW_UNIT: Final = MILLIS.arrow.unit
-ARROW_TIMESTAMP: Final = MILLIS.arrow
-ARROW_TIMESTAMP_UTC: Final = MILLIS.arrow_utc
 
 
 def unit_of_arrow(arrow_type: pa.DataType) -> TimeUnit:

@@ -12,6 +12,7 @@ All fixtures were made by killing the nodes.
 - ``nodes_8``: marked guessed types, integers of widened columns in a segment and in the translog, and kept conflicting
   values.
 - ``nodes_9``: a translog of format 2, with compressed records and a tuple row that holds an object.
+- ``nodes_10``: timestamps with microseconds and intervals, beside a table that release 0.1 made with ``TIMESTAMP(6)``.
 """
 
 from __future__ import annotations
@@ -185,3 +186,25 @@ def test_compressed_records_and_tuple_rows_with_objects_are_replayed(tmp_path: P
         node.sql("REFRESH TABLE t")
         rows = [[n, {"host": f"web-{n % 3}", "note": "wide " * 40}, f"web-{n % 3}"] for n in range(751)]
         assert node.sql("SELECT id, o, o['host'] FROM t ORDER BY id")["rows"] == rows
+
+
+def test_each_timestamp_column_keeps_the_unit_that_it_was_created_with(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_10.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    with cluster:
+        wait_until_green(node)
+        node.sql("INSERT INTO old VALUES ('2026-01-01 00:00:00.0019', 3) ON CONFLICT (ts) DO UPDATE SET v = 3")
+        node.sql("REFRESH TABLE old, t, p")
+        assert node.sql("SELECT _id, ts, v FROM old ORDER BY ts")["rows"] == [
+            ["1767225600001", 1767225600001, 3],
+            ["1767225600002", 1767225600002, 2],
+        ]
+        micros = "extract(microseconds FROM {})".format
+        columns = ", ".join(map(micros, ("ts", "four", "gap", "o['ts']")))
+        assert node.sql(f"SELECT {columns} FROM t ORDER BY ts")["rows"] == [
+            *([n * 101, (n * 101 + 50) // 100 * 100, n, n * 101] for n in range(150)),
+            [999_999, None, None, None],
+        ]
+        assert node.sql("SELECT _id FROM t WHERE ts = '2026-01-01 00:00:00.000101'")["rows"] == [["1767225600000101"]]
+        assert node.sql("SELECT v FROM p WHERE ts > '2026-01-01 00:00:00.000001'")["rows"] == [[2]]

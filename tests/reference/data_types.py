@@ -27,9 +27,13 @@ TYPES = {
     "character(3)": ("'a'", "A string of a fixed length, padded with spaces."),
     "timestamp with time zone": (
         "'2026-01-02 03:00+01'",
-        "A point in time, stored as milliseconds since 1970 in UTC. The offset of the input is not kept.",
+        "A point in time, stored in UTC without the offset of the input. It has milliseconds, or with a precision from "
+        "4 to 6, as in `timestamptz(6)`, [more digits](../time-series.md#microseconds).",
     ),
-    "timestamp without time zone": ("'2026-01-02 03:00'", "A date and a time of day, with millisecond precision."),
+    "timestamp without time zone": (
+        "'2026-01-02 03:00'",
+        "A date and a time of day. It has milliseconds, or as `timestamp(6)` microseconds.",
+    ),
     "date": ("'2026-01-02'", "A calendar day. HTTP returns its start in milliseconds since 1970."),
     "time": ("'12:30'", "A time of day."),
     "timetz": (
@@ -37,7 +41,7 @@ TYPES = {
         "A time of day with an offset. HTTP returns microseconds and the offset in seconds. A column cannot have "
         "this type.",
     ),
-    "interval": ("'1 day 2 hours'", "A length of time. A column cannot have this type."),
+    "interval": ("'1 day 2 hours'", "A length of time in months, days and microseconds."),
     "ip": ("'10.0.0.1'", "An IPv4 or IPv6 address."),
     "inet": ("'10.0.0.1'", "Like `ip`, but PostgreSQL clients receive it as their own `inet` type."),
     "uuid": ("'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'", "A universally unique identifier of 128 bits."),

@@ -1,0 +1,63 @@
+"""Timestamps with microseconds and columns of intervals never meet a node that would misread them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+import pytest
+import trio
+
+from cratepy.cluster.transport.transport import Transport
+from cratepy.errors import UnsupportedFeature
+from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.model.cluster.commands import CreateTable
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.session_view import SessionView
+from cratepy.types.data_types import INTERVAL, TIMESTAMP, TIMESTAMP_MICROS, DataType, Field, array_of, object_of
+from tests.cluster.services import running_cluster
+from tests.cluster.states import definition
+from tests.sql.analyze.helpers import analysis, with_tables
+
+OLDER = Capability.MICROSECONDS - 1
+
+
+def _create(name: str, kind: DataType) -> CreateTable:
+    columns = (ColumnDefinition(oid=0, name="a", type=kind),)
+    return CreateTable(definition=msgspec.structs.replace(definition(name), columns=columns))
+
+
+def test_new_types_wait_for_older_nodes_and_then_keep_them_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    upgraded: set[str] = set()
+    monkeypatch.setattr(Transport, "message_version", lambda _, node: OLDER + (node in upgraded))
+
+    async def main() -> None:
+        async with running_cluster(tmp_path) as cluster:
+            await cluster.start_three()
+            service = cluster.services[0]
+            await service.submit(_create("plain", TIMESTAMP))
+            for kind in (TIMESTAMP_MICROS, INTERVAL, object_of((Field("times", array_of(TIMESTAMP_MICROS)),))):
+                with pytest.raises(UnsupportedFeature, match="until all nodes of the cluster are upgraded"):
+                    await service.submit(_create("new", kind))
+            upgraded.update(service.state.nodes)
+            await service.submit(_create("new", TIMESTAMP_MICROS))
+            late = await cluster.start(3)
+            with trio.fail_after(60):
+                while "node n3 may not join" not in caplog.text:  # noqa: ASYNC110
+                    await trio.sleep(0.01)
+            assert late.node_id not in service.state.nodes
+            upgraded.add(late.node_id)
+            await cluster.agree(4)
+
+    trio.run(main)
+
+
+def test_casts_and_intervals_stay_in_milliseconds_beside_older_nodes() -> None:
+    state = with_tables("CREATE TABLE m (ts TIMESTAMP)")
+    text = "SELECT ts::timestamp(6), ts + INTERVAL '1500 microseconds' FROM m"
+    assert "precision=6" in repr(analysis(text, state).statement)
+    beside = repr(analysis(text, state, session=SessionView(protocol_level=OLDER)).statement)
+    assert "precision=6" not in beside
+    assert "[0, 0, 1]" in beside
