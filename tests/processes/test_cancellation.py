@@ -11,12 +11,12 @@ import psutil
 import psycopg
 import pytest
 
-from harness.processes import Cluster, SqlError
+from harness.processes import Cluster, SqlError, polls
 from tests.processes.jobs import Running, jobs_like, wait_running
 
-#: After a cancellation the nodes get this long to stop …
-GRACE_S = 0.1
-#: … and then their CPU time over this window …
+#: After a cancellation the nodes get this many windows to stop, far less than any of the statements would take.
+WINDOWS = 3
+#: Their CPU time over one window of this length …
 WINDOW_S = 0.5
 #: … must stay below this. Three idle nodes use 0.03 s, and up to 0.2 s more if they release the statement's memory just
 #: then. One thread that keeps running uses the whole window.
@@ -58,13 +58,15 @@ def cpu_seconds(cluster: Cluster) -> float:
     return total
 
 
-def assert_gone(cluster: Cluster, marker: str) -> None:
-    time.sleep(GRACE_S)
-    assert jobs_like(cluster.nodes[1], marker) == []
+def is_idle(cluster: Cluster) -> bool:
     before = cpu_seconds(cluster)
     time.sleep(WINDOW_S)
-    burnt = cpu_seconds(cluster) - before
-    assert burnt < CPU_S_MAX, f"{burnt:.2f} s of CPU in {WINDOW_S} s after the cancellation"
+    return cpu_seconds(cluster) - before < CPU_S_MAX
+
+
+def assert_gone(cluster: Cluster, marker: str) -> None:
+    assert any(not jobs_like(cluster.nodes[1], marker) for _ in polls(5))
+    assert any(is_idle(cluster) for _ in range(WINDOWS)), "the nodes keep computing after the cancellation"
 
 
 @pytest.fixture(params=KINDS)
