@@ -56,7 +56,7 @@ def configure(number: int, *settings: str) -> NodeConfig:
     )
     ours, theirs = multiprocessing.Pipe()
     with ours, theirs:
-        assignment = Assignment(number=number, count=3, sharing=3, first=first, connection=theirs)
+        assignment = Assignment(number=number, count=3, total=3, first=first, connection=theirs)
         return configure_process(load_config(settings), assignment)
 
 

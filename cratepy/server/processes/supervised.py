@@ -12,7 +12,7 @@ from cratepy import limits
 from cratepy.cluster.allocation.balance import get_drain_status
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.tools import shards_on_disk
-from cratepy.model.cluster.machines import find_machine_nodes, is_surplus
+from cratepy.model.cluster.machines import find_machine_nodes
 from cratepy.model.cluster.state import ClusterState
 from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
 
@@ -37,7 +37,7 @@ class SupervisedProcess:
         machine_id = self._cluster.node_id if first is None else first.node_id
 
         def have_joined(state: ClusterState) -> bool:
-            return sum(not is_surplus(node) for node in find_machine_nodes(state, machine_id)) >= self.assignment.count
+            return len(find_machine_nodes(state, machine_id)) >= self.assignment.total
 
         with trio.move_on_after(limits.PROCESSES_JOIN_S):
             await self._cluster.wait_for(have_joined, timeout_s=float("inf"))

@@ -72,8 +72,8 @@ class Assignment:
     number: int
     #: The number of processes that the machine is to have.
     count: int
-    #: The number of processes by which this one divides the machine's memory and processors.
-    sharing: int
+    #: The number of processes that it has now, including surplus ones.
+    total: int
     #: None when process 0 starts for the first time.
     first: FirstProcess | None
     connection: Connection
@@ -82,6 +82,14 @@ class Assignment:
     def is_surplus(self) -> bool:
         """True if the process runs only to hand over its shards."""
         return self.number >= self.count
+
+    @property
+    def sharing(self) -> int:
+        """The number by which the process divides the machine's memory and processors.
+
+        The processes that stay keep their share afterwards, so surplus ones do not reduce it.
+        """
+        return self.total if self.is_surplus else self.count
 
 
 def get_restart_delay(previous_s: float, ran_s: float) -> float:
@@ -172,9 +180,9 @@ class Supervisor:
         """Fork a process. If the system refuses, try again later."""
         context = multiprocessing.get_context("fork")
         ours, theirs = context.Pipe()
-        # The processes that stay keep their share of the memory afterwards, so surplus ones do not reduce it.
-        sharing = self._count if slot.number < self._count else len(self._slots)
-        given = Assignment(number=slot.number, count=self._count, sharing=sharing, first=self._first, connection=theirs)
+        given = Assignment(
+            number=slot.number, count=self._count, total=len(self._slots), first=self._first, connection=theirs
+        )
         process = context.Process(target=self._enter_process, args=(given, os.getpid()))
         # A signal must not reach the new process while it still has the supervisor's handlers.
         signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
