@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, Protocol
+from weakref import WeakValueDictionary
 
 import msgspec
 import pyarrow as pa
@@ -51,26 +52,11 @@ def _find_guessed_doubles(definition: TableDefinition) -> frozenset[str]:
     return frozenset(found)
 
 
-class Layout:
-    """The storage view of one table definition: the physical name (source) and SQL type of every column."""
-
-    __slots__ = (
-        "columns",
-        "definition",
-        "guessed_doubles",
-        "indexed",
-        "is_sealed",
-        "is_synchronous",
-        "subcolumns",
-        "types",
-    )
+class _ColumnLayout:
+    """The part of a layout that depends only on the columns. All shards of a table and of its partitions share it."""
 
     def __init__(self, definition: TableDefinition) -> None:
-        self.definition = definition
-        self.is_sealed = definition.is_sealed
-        #: True if ``translog.durability`` is REQUEST (the default), so writes are acknowledged and visible only once
-        #: they are on disk. ASYNC does not wait.
-        self.is_synchronous = str(definition.settings.get("translog.durability")).upper() != "ASYNC"
+        self._definitions = definition.columns  # Keeps their id from being reused.
         #: The sub-columns of object columns, by source.
         self.subcolumns: Mapping[str, Subcolumn] = {
             leaf.source: leaf for column in definition.columns for leaf in subcolumns_of(column)
@@ -92,6 +78,39 @@ class Layout:
         )
         #: The (name, source) of each table column, in table order.
         self.columns: tuple[tuple[str, str], ...] = tuple((c.name, f"c{c.oid}") for c in definition.columns)
+
+
+#: The column layouts in use, by the id of the tuple of column definitions.
+_COLUMN_LAYOUTS: Final = WeakValueDictionary[int, _ColumnLayout]()
+
+
+class Layout:
+    """The storage view of one table definition: the physical name (source) and SQL type of every column."""
+
+    __slots__ = (
+        "_shared",
+        "columns",
+        "definition",
+        "guessed_doubles",
+        "indexed",
+        "is_sealed",
+        "is_synchronous",
+        "subcolumns",
+        "types",
+    )
+
+    def __init__(self, definition: TableDefinition) -> None:
+        self.definition = definition
+        self.is_sealed = definition.is_sealed
+        #: True if ``translog.durability`` is REQUEST (the default), so writes are acknowledged and visible only once
+        #: they are on disk. ASYNC does not wait.
+        self.is_synchronous = str(definition.settings.get("translog.durability")).upper() != "ASYNC"
+        shared = _COLUMN_LAYOUTS.get(id(definition.columns))
+        if shared is None:
+            shared = _COLUMN_LAYOUTS[id(definition.columns)] = _ColumnLayout(definition)
+        self._shared = shared
+        self.subcolumns, self.types, self.columns = shared.subcolumns, shared.types, shared.columns
+        self.guessed_doubles, self.indexed = shared.guessed_doubles, shared.indexed
 
     @property
     def is_compacted(self) -> bool:
