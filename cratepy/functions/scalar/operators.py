@@ -17,9 +17,12 @@ import operator
 from collections.abc import Callable
 from typing import Any, Final
 
+from cratepy.functions.kernel_utils import PartialResult
 from cratepy.functions.scalar.array_kernels import COMPARISONS, quantified_kernel
+from cratepy.functions.scalar.datetime_kernels import interval_lengths
 from cratepy.functions.scalar.ip_addresses import in_network, in_network_kernel, make_address_comparison
-from cratepy.functions.signatures import Declaration, Signature, signatures
+from cratepy.functions.signatures import ArrowMaker, Declaration, Signature, signatures
+from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import (
     CONSTRUCTED_KINDS,
     DataType,
@@ -100,6 +103,22 @@ def _comparison_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], s
         if all(argument.kind in _NATIVE_COMPARISON for argument in arguments):
             return f"({{0}} {symbol} {{1}})"
         return None
+
+    return choose
+
+
+def _comparison_kernel(symbol: str) -> ArrowMaker:
+    """Return a factory of the kernel that compares intervals or orders IP addresses, which the engine cannot do."""
+
+    def compare_intervals(left: Any, right: Any) -> PartialResult:
+        one, other = interval_lengths(left), interval_lengths(right)
+        compared = getattr(pc, COMPARISONS[symbol])(one.values, other.values)
+        return PartialResult(compared, one.needs_fallback | other.needs_fallback)
+
+    def choose(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+        if all(argument.kind == TypeKind.INTERVAL for argument in arguments):
+            return compare_intervals
+        return None if symbol in ("=", "<>") else make_address_comparison(COMPARISONS[symbol])(arguments, result)
 
     return choose
 
@@ -232,7 +251,7 @@ def _declare_comparison(symbol: str, candidates: tuple[Signature, ...]) -> Decla
         signatures=candidates,
         row_of=_comparison_row(symbol),
         sql=_comparison_sql(symbol),
-        arrow=None if symbol in ("=", "<>") else make_address_comparison(COMPARISONS[symbol]),
+        arrow=_comparison_kernel(symbol),
         can_raise=False,
     )
 
