@@ -31,6 +31,12 @@ SELECT count(*) FROM (SELECT random() AS x FROM r) s, LATERAL (SELECT count(*) F
 --> [(6,)]
 SELECT d.dev, l.v FROM d JOIN LATERAL (SELECT v FROM r WHERE r.dev = d.dev LIMIT 9) l ON l.v IN (SELECT n FROM r) ORDER BY 1, 2
 --> [('a', 1.0)]
+SELECT v, lim, tag FROM r, d CROSS JOIN unnest(r.tags) tag WHERE lim = 5 ORDER BY 1, 3
+--> [(1.0, 5, 'p'), (1.0, 5, 'q'), (4.0, 5, 'q')]
+SELECT dev, l.* FROM d, LATERAL (SELECT count(*), count(s.v) FROM (SELECT * FROM r WHERE r.dev = d.dev) s FULL JOIN d e ON e.lim = s.n) l ORDER BY 1
+--> [('a', 6, 3), ('b', 6, 2), ('c', 4, 0), (None, 4, 0)]
+SELECT dev, (SELECT count(s.v) FROM r s RIGHT JOIN d e ON e.lim = s.n AND s.v > d.lim) FROM d ORDER BY 1
+--> [('a', 1), ('b', 0), ('c', 2), (None, 0)]
 SELECT * FROM LATERAL (SELECT 1) l
 --> [(1,)]
 SELECT * FROM d, (SELECT d.lim) l

@@ -38,7 +38,7 @@ from cratepy.model.plan.relations import (
     Values,
     output_columns,
 )
-from cratepy.model.plan.walk import column_ids, outer_columns
+from cratepy.model.plan.walk import column_ids, map_items, outer_columns, output_ids, transform
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import CatalogView
@@ -55,7 +55,7 @@ from cratepy.sql.analyze.query.lateral import analyze_lateral_function, column_n
 from cratepy.sql.analyze.query.lateral_joins import build_lateral_join, find_lateral_columns
 from cratepy.sql.analyze.query.materialization import needs_materializing, read_materialized
 from cratepy.sql.analyze.query.sampling import analyze_sample
-from cratepy.sql.analyze.query.scope import DerivedSource, Scope, Source, TableSource, WithBinding
+from cratepy.sql.analyze.query.scope import DerivedSource, Scope, Source, TableSource, WithBinding, as_outer
 from cratepy.sql.analyze.query.table_sizes import SIZES, built_in_views
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
@@ -115,7 +115,17 @@ def _analyze_next_table(context: Context, table: tree.TableNode, scope: Scope) -
     source, items = lateral
     _check_alias(scope, source)
     scope.sources.append(source)
-    return lambda left: ProjectSet(left, items)
+
+    def build(left: Relation) -> Relation:
+        # In ``a, b CROSS JOIN unnest(a.tags)``, the arguments refer to a table outside this join.
+        own = output_ids(left)
+
+        def mark_outer(node: Expression) -> Expression:
+            return as_outer(node) if isinstance(node, Column) and node.id not in own else node
+
+        return ProjectSet(left, map_items(items, lambda call: transform(call, mark_outer)))
+
+    return build
 
 
 def _build_join(context: Context, right: tree.TableNode, join: Join, applies: Sequence[PendingApply] = ()) -> Relation:
