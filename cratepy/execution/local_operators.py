@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, assert_never
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.execution.batches import reserve_for_rows
+from cratepy.execution.batches import batch_of_rows, reserve_for_rows
 from cratepy.execution.engine.inputs import FragmentInput, with_remaining_scans
 from cratepy.execution.interpreter_turns import INTERPRETER
 from cratepy.execution.rows.array_executor import can_run_on_arrays, try_run_on_arrays
@@ -64,6 +64,12 @@ class OperatorResult:
     rows: Rows | None = None
     batches: list[pa.RecordBatch] | None = None
     inputs: Sequence[FragmentInput] = ()
+
+    def as_batches(self, columns: tuple[OutputColumn, ...]) -> list[pa.RecordBatch] | None:
+        """Return the result as batches, converting rows if necessary, or None if it is not complete."""
+        if self.rows is None:
+            return self.batches
+        return [batch_of_rows(self.rows, columns)] if self.rows else []
 
     def as_rows(self, columns: Sequence[OutputColumn]) -> Rows:
         """Return a complete result as rows of SQL values, converting batches if necessary."""

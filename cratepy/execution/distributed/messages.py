@@ -6,6 +6,7 @@ retry after stale routing), so the streams of different attempts cannot be confu
 
   ==============  ==============  ================================================================
   ``job/start``   handler → node  run your phases of this plan; Started says whether the node can
+  ``job/collect`` handler → node  run the first phase of this small query; Collected has its rows
   ``job/failed``  node → handler  a phase failed on this node; the first error wins
   ``job/cancel``  handler → node  stop the run and forget it
   ``job/status``  handler → node  report whether the run has failed on your node
@@ -22,6 +23,7 @@ import msgspec
 from cratepy.model.plan.plans import Phase, StatementContext
 
 START: Final = "job/start"
+COLLECT: Final = "job/collect"
 FAILED: Final = "job/failed"
 CANCEL: Final = "job/cancel"
 STATUS: Final = "job/status"
@@ -36,6 +38,10 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
     #: True if all participating nodes partition strings by the engine's hash and exchange the sort keys of a top-k
     #: phase. Earlier versions do neither.
     engine_hash_and_top_k: bool = msgspec.field(default=False, name="has_current_nodes")
+    #: True if all participating nodes partition by 32-bit hashes and exchange the summaries that the plan asks for.
+    has_key_summaries: bool = False
+    #: True if all participating nodes answer ``job/collect``.
+    has_small_queries: bool = False
 
 
 class StartRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -56,6 +62,12 @@ class Started(msgspec.Struct, frozen=True):
     """
 
     missing: tuple[str, ...] = ()
+
+
+class Collected(msgspec.Struct, frozen=True):
+    """The reply to ``job/collect``: the node's rows as an Arrow IPC stream, or None if the query must run as usual."""
+
+    rows: bytes | None
 
 
 class RunFailed(msgspec.Struct, frozen=True, kw_only=True):

@@ -34,7 +34,6 @@ from cratepy.errors import (
     error_to_wire,
     first_cause,
 )
-from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.distributed.exchange import (
     Outbox,
     Receiver,
@@ -44,9 +43,11 @@ from cratepy.execution.distributed.exchange import (
     open_outbox,
     stream_key,
 )
+from cratepy.execution.distributed.hash_sender import ConsumeBatch, HashSender
 from cratepy.execution.distributed.pass_through import PassThroughRunner, as_pass_through
 from cratepy.execution.distributed.profiles import Profiles
 from cratepy.execution.distributed.query_context import QueryContext
+from cratepy.execution.distributed.side_streams import SideStreams
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.distributed.spilled_groups import SpilledGroups, find_spillable_aggregation
 from cratepy.execution.distributed.top_k_peers import RemoteTopKPeers, exchanges_top_k_keys
@@ -77,7 +78,6 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import has_subquery_or_recursion
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
-from cratepy.types.data_types import IDENTICAL_KINDS, TypeKind
 from cratepy.types.memory_checks import nested_too_deeply
 
 if TYPE_CHECKING:
@@ -87,8 +87,6 @@ logger = logging.getLogger(__name__)
 
 #: Receives a batch of the last phase. Returns False if the client wants no more rows.
 Deliver = Callable[[pa.RecordBatch], Awaitable[bool]]
-#: Receives a partition number and a batch. Returns False if no more rows are wanted.
-ConsumeBatch = Callable[[int, pa.RecordBatch], Awaitable[bool]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -193,16 +191,16 @@ async def _run_phase(phase: Phase, run: QueryContext, services: NodeServices, de
             stack.enter_context(services.profiles.measure(title, operation, services.clock))
         receivers = _accept_streams(phase, run, services, stack)
 
-        async def compute(inputs: list[FragmentInput], consume: ConsumeBatch) -> None:
+        async def compute(inputs: list[FragmentInput], split: Partitioning | None, consume: ConsumeBatch) -> None:
             try:
-                await _run_fragment(phase, run, services, inputs, operation, stack, consume)
+                await _run_fragment(phase, run, services, inputs, operation, stack, split, consume)
             except FilesNotDecoded:
                 if operation.rows_given:
                     raise
                 for index, leaf in enumerate(leaves(phase.relation)):
                     if isinstance(leaf, ExternalScan) and inputs[index].files:
                         inputs[index] = await _read_external(leaf, run, services, operation, stack)
-                await _run_fragment(phase, run, services, inputs, operation, stack, consume)
+                await _run_fragment(phase, run, services, inputs, operation, stack, split, consume)
 
         if phase.output is None:
             assert deliver is not None, "the last phase runs on the handler"
@@ -226,20 +224,26 @@ async def _run_phase(phase: Phase, run: QueryContext, services: NodeServices, de
                 return True
             inputs = await _collect_inputs(phase, run, services, receivers, operation, stack)
             run.is_drained = True
-            await compute(inputs, lambda _, batch: deliver(batch))
+            await compute(inputs, None, lambda _, batch: deliver(batch))
             return True
+        targets, hashing = run.phase(phase.output.phase).nodes, None
+        if isinstance(phase.output, HashPartition) and len(targets) > 1:
+            open_streams = partial(_open_side_streams, phase, run, services, operation, stack)
+            hashing = HashSender(phase, run, services.workers, open_streams)
         inputs = await _collect_inputs(phase, run, services, receivers, operation, stack)
         key = stream_key(run.id, phase=phase.id, sender=services.node_id)
-        async with _open_outbox(
-            phase.output, run.phase(phase.output.phase).nodes, key, run, services, operation
-        ) as box:
+        async with _open_outbox(phase.output, targets, key, run, services, operation) as box:
 
             async def send(partition: int, batch: pa.RecordBatch) -> bool:
                 await box.send(partition, batch)
                 operation.rows_given += batch.num_rows
                 return True
 
-            await compute(inputs, send)
+            if hashing is None:
+                await compute(inputs, None, send)
+            else:
+                new_buffer = partial(_create_buffer, services, operation, stack)
+                await hashing.send_rows(partial(compute, inputs), send, new_buffer)
         return True
 
 
@@ -263,15 +267,33 @@ def _open_outbox(
     )
 
 
-def _open_top_k_peers(
-    phase: Phase, run: QueryContext, services: NodeServices, operation: Operation, stack: contextlib.ExitStack
-) -> RemoteTopKPeers:
-    """Set up the streams over which the nodes of a top-k phase exchange their sort keys."""
-    keys = {node: f"{stream_key(run.id, phase=phase.id, sender=node)}/keys" for node in phase.nodes}
-    own = keys.pop(services.node_id)
-    receivers = [stack.enter_context(contextlib.closing(services.streams.accept_stream(key))) for key in keys.values()]
-    opened = partial(_open_outbox, Broadcast(phase.id), list(keys), own, run, services, operation)
-    return RemoteTopKPeers(phase.nodes.index(services.node_id), opened, receivers)
+def _open_side_streams(
+    phase: Phase,
+    run: QueryContext,
+    services: NodeServices,
+    operation: Operation,
+    stack: contextlib.ExitStack,
+    target: Phase | None,
+    source: Phase | None,
+) -> SideStreams:
+    """Set up streams from this phase to the nodes of ``target``, and from the nodes of ``source`` to this phase.
+
+    If those are the phase itself, this node is left out.
+    """
+
+    def list_nodes(other: Phase) -> list[str]:
+        return [node for node in other.nodes if other is not phase or node != services.node_id]
+
+    def key_of(sender: Phase, node: str) -> str:
+        return f"{stream_key(run.id, phase=sender.id, sender=node)}/keys"
+
+    keys = [] if source is None else [key_of(source, node) for node in list_nodes(source)]
+    receivers = [stack.enter_context(contextlib.closing(services.streams.accept_stream(key))) for key in keys]
+    if target is None:
+        return SideStreams(None, receivers)
+    own = key_of(phase, services.node_id)
+    opened = partial(_open_outbox, Broadcast(target.id), list_nodes(target), own, run, services, operation)
+    return SideStreams(opened, receivers)
 
 
 def _count_delivered_rows(deliver: Deliver, operation: Operation) -> Deliver:
@@ -394,6 +416,7 @@ async def _run_fragment(
     inputs: Sequence[FragmentInput],
     operation: Operation,
     stack: contextlib.ExitStack,
+    partitioning: Partitioning | None,
     consume: ConsumeBatch,
 ) -> None:
     """Run the phase's fragment and pass its batches to ``consume``, until that returns False.
@@ -402,15 +425,17 @@ async def _run_fragment(
     is redone partition by partition through spill files, where that is possible.
     """
     context = run.plan.context
-    peers = _open_top_k_peers(phase, run, services, operation, stack) if exchanges_top_k_keys(phase, run.plan) else None
+    peers = None
+    if exchanges_top_k_keys(phase, run.plan):
+        streams = _open_side_streams(phase, run, services, operation, stack, phase, phase)
+        peers = RemoteTopKPeers(phase.nodes.index(services.node_id), streams)
     relation = with_remaining_scans(phase.relation, inputs)
     relation, inputs = await reduce_scans(
         relation, inputs, context, engine=services.engine, workers=services.workers, peers=peers
     )
     if peers is not None:
-        await peers.skip_exchange()
+        await peers.streams.skip_exchange()
     operation.rows_read = sum(given.row_count for given in inputs if not isinstance(given.files, FileChunks))
-    partitioning = _partitioning(phase, run)
     if partitioning is None:
         result = await run_operators(
             relation,
@@ -420,10 +445,7 @@ async def _run_fragment(
             workers=services.workers,
             inline_values_max=services.phase_inline_values_max,
         )
-        batches = result.batches
-        if result.rows is not None:
-            batches = [batch_of_rows(result.rows, output_columns(phase.relation))] if result.rows else []
-        if batches is not None:
+        if (batches := result.as_batches(output_columns(phase.relation))) is not None:
             for batch in batches:
                 if batch.num_rows > 0 and not await consume(0, batch):
                     return
@@ -448,16 +470,6 @@ async def _run_fragment(
         new_buffer = partial(_create_buffer, services, operation, stack)
         spilled = SpilledGroups(context, engine=services.engine, workers=services.workers, new_buffer=new_buffer)
         relation, inputs = await spilled.replace_aggregation(grouping, relation, inputs)
-
-
-def _partitioning(phase: Phase, run: QueryContext) -> Partitioning | None:
-    """Return how the phase's output is hash-partitioned, or None if it is not or there is only one receiver."""
-    if not isinstance(phase.output, HashPartition) or (count := len(run.phase(phase.output.phase).nodes)) == 1:
-        return None
-    # Both sides of a join have keys of the same kinds, so they choose the same hash function.
-    kinds = {column.type.kind for column in output_columns(phase.relation) if column.id in phase.output.keys}
-    is_engines = run.plan.engine_hash_and_top_k and TypeKind.TEXT in kinds and kinds <= IDENTICAL_KINDS
-    return Partitioning(phase.output.keys, count, by_engine=is_engines)
 
 
 def operation_name(relation: Relation) -> str:

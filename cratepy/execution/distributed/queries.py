@@ -5,11 +5,12 @@ sent as notifications. If a node cannot start because it no longer holds a shard
 is delivered, so that the statement can be recompiled and retried (see ``service``).
 
 A query with a single local phase and few rows skips all this: it runs in the caller's task and returns its batches
-directly.
+directly. A small query over several nodes needs no streams either (see ``small_queries``).
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -31,6 +32,7 @@ from cratepy.execution.distributed.query_context import QueryContext, QueryRegis
 from cratepy.execution.distributed.query_stream import OnEnd, QueryStream
 from cratepy.execution.distributed.remote_execution import RemoteExecution
 from cratepy.execution.distributed.remote_nodes import RemoteNodes
+from cratepy.execution.distributed.small_queries import SmallQueries, is_small_query
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.distributed.subqueries import evaluate_subqueries, materialize
 from cratepy.execution.distributed.unbinding import inline_bound_operands
@@ -79,6 +81,7 @@ class QueryRunner:
         self._nursery: trio.Nursery | None = None
         self._remote_nodes = RemoteNodes(cluster=cluster, runs=runs, name_of=services.name_of)
         self._remote_execution = RemoteExecution(cluster=cluster, copies=self._copies, services=services, runs=runs)
+        self._small_queries = SmallQueries(cluster=cluster, copies=self._copies, services=services, runs=runs)
         self._sleeps = Sleeps()
 
     def start(self, nursery: trio.Nursery) -> None:
@@ -87,6 +90,7 @@ class QueryRunner:
         self._key_reads.register()
         self._counts.register()
         self._remote_nodes.register()
+        self._small_queries.register()
         self._services.profiles.register(self._cluster)
         self._remote_execution.start(nursery)
 
@@ -126,7 +130,11 @@ class QueryRunner:
                     run = self._new_run(job, plan, context, materialized)
                     try:
                         await self._copies.wait_until_replicated(run.shards.values())
-                        result = await self._try_run_small_query(run)
+                        if is_small_query(run.plan):
+                            attempt = replace(run, id=job.next_run_id(), scope=trio.CancelScope())
+                            result = await self._small_queries.try_run(attempt, state_version)
+                        else:
+                            result = await self._try_run_local_query(run)
                     except (ShardFailed, ShardUnavailable) as failure:
                         raise shard_failure_error(failure, run.plan.phases, self._cluster.state) from failure
         except Exception as raised:
@@ -230,13 +238,17 @@ class QueryRunner:
             id=job.next_run_id(),
             handler_id=self._services.node_id,
             plan=RunPlan(
-                phases=phases, context=context, engine_hash_and_top_k=oldest >= Capability.ENGINE_HASH_AND_TOP_K
+                phases=phases,
+                context=context,
+                engine_hash_and_top_k=oldest >= Capability.ENGINE_HASH_AND_TOP_K,
+                has_key_summaries=oldest >= Capability.KEY_SUMMARIES,
+                has_small_queries=oldest >= Capability.SMALL_QUERIES,
             ),
             shards=shards,
             materialized=materialized,
         )
 
-    async def _try_run_small_query(self, run: QueryContext) -> OperatorResult:
+    async def _try_run_local_query(self, run: QueryContext) -> OperatorResult:
         """Try to run a query that is one small local phase in the caller's task.
 
         If the returned result has neither rows nor batches, the query must run as a stream. Inputs that were already

@@ -23,7 +23,6 @@ from cratepy.execution.distributed.messages import (
     CancelRun,
     RunFailed,
     RunOutcome,
-    RunPlan,
     RunStatus,
     Started,
     StartRun,
@@ -60,9 +59,7 @@ class RemoteNodes:
         """
         if not others:
             return
-        request = StartRun(
-            run_id=run.id, plan=messages.encode_plan(_plan_for_remote_nodes(run)), state_version=state_version
-        )
+        request = build_start_request(run, state_version)
         stale: dict[str, StaleRouting] = {}
 
         async def ask(node_id: str) -> None:
@@ -127,8 +124,8 @@ class RemoteNodes:
             run.fail(error_from_wire(request.name, request.message))
 
 
-def _plan_for_remote_nodes(run: QueryContext) -> RunPlan:
-    """Return the plan without the operators that only the handler node runs.
+def build_start_request(run: QueryContext, state_version: int) -> StartRun:
+    """Return the request with the query's plan, without the operators that only the handler node runs.
 
     Other nodes have no use for them, and a node of an earlier version could not decode all of them.
     """
@@ -138,4 +135,5 @@ def _plan_for_remote_nodes(run: QueryContext) -> RunPlan:
         else phase
         for phase in run.plan.phases
     )
-    return msgspec.structs.replace(run.plan, phases=phases)
+    plan = messages.encode_plan(msgspec.structs.replace(run.plan, phases=phases))
+    return StartRun(run_id=run.id, plan=plan, state_version=state_version)

@@ -1,8 +1,8 @@
 """Hash-partitions rows by key columns, so that equal keys go to the same partition on every node and in every process.
 
-Nodes must agree on the hash, so the one from the engine's hash tables is not used. It is either our own (xxHash64 of
-each value's bytes, mixed across columns) or Spark's. Keys that are compared with each other have the same type, because
-the planner casts them. NULLs hash equally, as do 0.0 and -0.0, and all NaNs.
+Nodes must agree on the hash, so the one from the engine's hash tables is not used. It is either our own (integers as
+they are and xxHash64 of other values, mixed across columns) or Spark's. Keys that are compared with each other have the
+same type, because the planner casts them. NULLs hash equally, as do 0.0 and -0.0, and all NaNs.
 """
 
 from __future__ import annotations
@@ -21,11 +21,16 @@ from cratepy.storage.segment import column_cache
 
 _NULL_HASH: Final = np.uint64(0x9E3779B97F4A7C15)
 _MULTIPLIER: Final = np.uint64(0xC2B2AE3D27D4EB4F)
+_HALF: Final = np.uint64(32)
 _SAMPLE_ROWS: Final = 1_024
+#: Up to this many partitions, looking for the rows of each is faster than sorting the rows by partition.
+_SCANNED_PARTITIONS_MAX: Final = 8
 
-
-#: Splits a batch into its non-empty partitions, as (partition number, batch).
-Split = Callable[[pa.RecordBatch], list[tuple[int, pa.RecordBatch]]]
+#: The non-empty partitions of a batch, as (partition number, batch).
+Parts = list[tuple[int, pa.RecordBatch]]
+Split = Callable[[pa.RecordBatch], Parts]
+#: Splits a batch, given the 32-bit hash of each row's keys. It may leave rows out, or put them in several partitions.
+Route = Callable[[pa.RecordBatch, np.ndarray], Parts]
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,9 +43,16 @@ class Partitioning:
     #: True if the engine's threads compute Spark's ``xxhash64`` as a last column, because our hash costs a Python call
     #: per string. With one partition that column stays in the output.
     by_engine: bool = False
+    #: Without a route, the partition is the remainder of a 64-bit hash, which is how earlier versions compute it.
+    route: Route | None = None
 
     def splitter(self, ids: Sequence[int]) -> Split:
         """Return a function that partitions batches whose columns have these ids."""
+        if (route := self.route) is not None:
+            if self.by_engine:
+                return lambda batch: route(*_take_engine_hashes(batch))
+            keys = tuple(map(ids.index, self.keys))
+            return lambda batch: route(batch, _hash_to_32_bits(batch, keys))
         if self.by_engine and self.count > 1:
             return partial(_split_by_last_column, count=self.count)
         return partial(partition_batch, keys=tuple(map(ids.index, self.keys)), count=self.count)
@@ -52,6 +64,24 @@ def hash_rows(batch: pa.RecordBatch, keys: tuple[int, ...]) -> np.ndarray[Any, A
     for key in keys:
         total = splitmix64((total * _MULTIPLIER) ^ _hash_column(batch.column(key)))
     return total
+
+
+def _hash_to_32_bits(batch: pa.RecordBatch, keys: tuple[int, ...]) -> np.ndarray:
+    """Return a 32-bit hash of each row's key columns, in a quarter of the passes over them that `hash_rows` takes."""
+    total: np.ndarray | None = None
+    for array in map(batch.column, keys):
+        if pa.types.is_integer(array.type) or pa.types.is_timestamp(array.type):
+            numbers, is_valid = column_cache.to_numpy(array)
+            words = numbers.astype(np.int64, copy=False).view(np.uint64)
+            words = words if is_valid is None else np.where(is_valid, words, _NULL_HASH)
+        else:
+            words = _hash_column(array)
+        total = words * _MULTIPLIER if total is None else ((total >> _HALF) + total + words) * _MULTIPLIER
+    assert total is not None
+    total ^= total >> _HALF
+    total *= _NULL_HASH
+    total >>= _HALF
+    return total.astype(np.uint32)
 
 
 def _hash_column(array: Any) -> np.ndarray[Any, Any]:
@@ -106,38 +136,52 @@ def _decimal_bytes(value: Any) -> bytes:
     return b"" if value is None else format(value.normalize() + 0, "f").encode()
 
 
-def partition_batch(batch: pa.RecordBatch, keys: tuple[int, ...], count: int) -> list[tuple[int, pa.RecordBatch]]:
+def partition_batch(batch: pa.RecordBatch, keys: tuple[int, ...], count: int) -> Parts:
     """Split a batch by the hash of its keys, and return the non-empty partitions. Row order is preserved."""
     if count == 1 or batch.num_rows == 0:
         return [(0, batch)] if batch.num_rows else []
-    return _split_by_hashes(batch, hash_rows(batch, keys), count)
+    return split_by_partition(batch, hash_rows(batch, keys) % np.uint64(count), count)
 
 
-def _split_by_last_column(batch: pa.RecordBatch, count: int) -> list[tuple[int, pa.RecordBatch]]:
-    """Split a batch by the hash in its last column, which is dropped.
+def _split_by_last_column(batch: pa.RecordBatch, count: int) -> Parts:
+    """Split a batch by the remainder of the engine's hash in its last column, which is dropped."""
+    batch, hashes = _take_engine_hashes(batch)
+    return split_by_partition(batch, hashes % np.uint32(count), count)
 
-    Only the high 32 bits are used, because the receiving node may partition its rows into spill files by the low bits.
+
+def _take_engine_hashes(batch: pa.RecordBatch) -> tuple[pa.RecordBatch, np.ndarray]:
+    """Return a batch without its last column, and the high 32 bits of the engine's hashes in that column.
+
+    The receiving node may partition its rows into spill files by the low bits.
     """
     last = batch.num_columns - 1
-    return _split_by_hashes(
-        batch.remove_column(last), batch.column(last).to_numpy().view(np.uint64) >> np.uint64(32), count
-    )
+    return batch.remove_column(last), (batch.column(last).to_numpy().view(np.uint64) >> _HALF).astype(np.uint32)
 
 
-def _split_by_hashes(batch: pa.RecordBatch, row_hashes: np.ndarray, count: int) -> list[tuple[int, pa.RecordBatch]]:
-    """Split a batch into its non-empty partitions, given the hash of each row."""
-    # NumPy uses radix sort for narrow integers.
-    targets = (row_hashes % np.uint64(count)).astype(np.min_scalar_type(count))
-    order = np.argsort(targets, kind="stable")
-    bounds: Any = np.searchsorted(targets[order], np.arange(count + 1))
-    found: list[tuple[int, pa.RecordBatch]] = []
-    for target in range(count):
-        start, end = int(bounds[target]), int(bounds[target + 1])
-        if end == batch.num_rows and start == 0:
-            return [(target, batch)]
-        if end > start:
-            found.append((target, take_rows(batch, order[start:end])))
-    return found
+def choose_partitions(hashes: np.ndarray, count: int) -> np.ndarray:
+    """Return the partition for each 32-bit hash. It depends on the high bits, and needs no division."""
+    scaled = hashes >> np.uint32(16)
+    scaled *= np.uint32(count)
+    scaled >>= np.uint32(16)
+    return scaled
+
+
+def split_by_partition(batch: pa.RecordBatch, targets: np.ndarray, count: int, rows: np.ndarray | None = None) -> Parts:
+    """Split a batch into its non-empty partitions, given the partition of each row, or of each of ``rows``."""
+    # NumPy compares narrow integers faster, and sorts them by radix.
+    targets = targets.astype(np.min_scalar_type(count))
+    if count <= _SCANNED_PARTITIONS_MAX:
+        members = [np.flatnonzero(targets == target) for target in range(count)]
+    else:
+        order = np.argsort(targets, kind="stable")
+        members = np.split(order, np.searchsorted(targets[order], np.arange(1, count)))
+    if rows is not None:
+        return [(target, take_rows(batch, rows[own])) for target, own in enumerate(members) if len(own)]
+    return [
+        (target, batch if len(own) == batch.num_rows else take_rows(batch, own))
+        for target, own in enumerate(members)
+        if len(own)
+    ]
 
 
 def take_rows(batch: pa.RecordBatch, rows: np.ndarray[Any, Any]) -> pa.RecordBatch:

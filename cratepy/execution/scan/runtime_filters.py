@@ -10,7 +10,6 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -22,6 +21,8 @@ from cratepy.execution.scan.dictionary_filters import RowTest, mask_by_codes
 from cratepy.functions.can_raise import may_fail
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, conjuncts
 from cratepy.model.plan.relations import (
+    DROPS_LEFT,
+    DROPS_RIGHT,
     Aggregation,
     ExchangeInput,
     Filter,
@@ -36,10 +37,6 @@ from cratepy.storage.operations import ColumnRange
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TEXT
 
-#: Join kinds that output nothing for an unmatched row of their left (right) side.
-_DROPS_LEFT: Final = frozenset({"inner", "right", "semi"})
-_DROPS_RIGHT: Final = frozenset({"inner", "left", "semi", "anti"})
-
 
 def runtime_filter_targets(join: Join, *, by_right: bool) -> Iterator[tuple[int, int, int]]:
     """Yield the scan columns that the keys of one side of the join can filter.
@@ -48,7 +45,7 @@ def runtime_filter_targets(join: Join, *, by_right: bool) -> Iterator[tuple[int,
     equal the key). ``by_right`` says that the right side supplies the keys.
     """
     one, other = (join.right, join.left) if by_right else (join.left, join.right)
-    if join.kind in (_DROPS_LEFT if by_right else _DROPS_RIGHT):
+    if join.kind in (DROPS_LEFT if by_right else DROPS_RIGHT):
         for key, partner in _equal_columns(join, one, other):
             yield from ((key, *found) for found in _trace_to_inputs(other, {partner}))
 
@@ -68,7 +65,7 @@ def _trace_to_inputs(relation: Relation, ids: set[int]) -> Iterator[tuple[int, i
         case Project(items=items) | Aggregation(keys=items):
             passed = [_key_column(item.expression) for item in items if item.id in ids]
             yield from _trace_to_inputs(relation.child, {one for one in passed if one is not None})
-        case Join(kind=kind, left=left, right=right) if kind in _DROPS_RIGHT:
+        case Join(kind=kind, left=left, right=right) if kind in DROPS_RIGHT:
             # In an outer join, a row whose partner was filtered out would remain, padded with NULLs.
             ids = ids if kind == "inner" else ids & _output_ids(left)
             ids = ids.union(*(pair for pair in _equal_columns(relation, left, right) if ids.intersection(pair)))

@@ -47,6 +47,7 @@ from cratepy.model.plan.relations import (
     Limit,
     MaterializedScan,
     OutputColumn,
+    Project,
     RecursiveQuery,
     Relation,
     Scan,
@@ -145,19 +146,26 @@ def _read_scan(scan: Scan, phase: Phase, context: StatementContext, sources: Loc
     if not all(map(reader.bypasses_index, shards)):
         return FragmentInput(columns, [_read_shards(scan, reader, shards, limit)])
     parents = _list_parents(scan, phase.relation)
-    is_left_to_peers = len(phase.nodes) > 1 and _is_wide_top_k(scan, parents, context)
+    is_left_to_peers = (count_late_values(phase, context) or 0) >= limits.TOP_K_PEER_VALUES_MIN
     blocks = None if is_left_to_peers else select_leading_rows(scan, parents, shards, ranges, context)
     if blocks is None:
         blocks = list_block_rows(scan, shards, ranges)
     return _read_blocks(scan, phase.relation, parents, blocks, ranges, context)
 
 
-def _is_wide_top_k(scan: Scan, parents: Sequence[Relation], context: StatementContext) -> bool:
-    """Return True if the scan feeds an ORDER BY … LIMIT with so many values that nodes should compare keys first."""
-    match parents:
-        case [Sort(), Limit() as limit, *_]:
-            return (limit_end(limit, context) or 0) * len(scan.columns) >= limits.TOP_K_PEER_VALUES_MIN
-    return False
+def count_late_values(phase: Phase, context: StatementContext) -> int | None:
+    """Return the number of values, other than keys, in one node's top k rows of a scan that runs on several nodes.
+
+    Return None for any other phase. With many such values, the nodes compare their sort keys before they read them.
+    """
+    relation = phase.relation
+    while isinstance(relation, Project):
+        relation = relation.child
+    match relation:
+        case Limit(Sort(Scan() as scan)) if len(phase.nodes) > 1:
+            if 0 < (count := limit_end(relation, context) or 0) <= limits.TOP_ROWS_MAX:
+                return count * (len(scan.columns) - len(referenced_column_ids(relation)))
+    return None
 
 
 def _read_blocks(

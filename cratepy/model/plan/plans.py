@@ -38,6 +38,34 @@ class Gather(msgspec.Struct, frozen=True, tag_field="$", tag="gather"):
     """An exchange that sends all rows to the single node of the receiving phase."""
 
     phase: int
+    #: True if the query is expected to read few rows, so that each node may send its rows in the reply to a request.
+    is_small: bool = False
+
+
+class JoinFilter(msgspec.Struct, frozen=True, tag_field="$", tag="filter"):
+    """The keys that phase ``source`` sends to a join filter the rows that phase ``target`` sends to it."""
+
+    source: int
+    target: int
+
+
+class SkewedKeys(msgspec.Struct, frozen=True, tag_field="$", tag="skew"):
+    """Phase ``source`` sends the rows of its frequent keys to any node of a join, and ``target`` to every node."""
+
+    source: int
+    target: int
+
+
+class TopGroups(msgspec.Struct, frozen=True, tag_field="$", tag="top"):
+    """Only the ``count`` groups with the largest counts in the column with the id ``column`` are needed."""
+
+    column: int
+    count: Expression
+
+
+#: What the senders of hash exchanges tell each other about their keys. Nodes of earlier versions ignore it, and the
+#: result is the same.
+KeySummary = JoinFilter | SkewedKeys | TopGroups
 
 
 class HashPartition(msgspec.Struct, frozen=True, tag_field="$", tag="hash"):
@@ -49,6 +77,7 @@ class HashPartition(msgspec.Struct, frozen=True, tag_field="$", tag="hash"):
 
     phase: int
     keys: tuple[int, ...]
+    summary: KeySummary | None = None
 
 
 class Broadcast(msgspec.Struct, frozen=True, tag_field="$", tag="broadcast"):

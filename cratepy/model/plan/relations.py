@@ -265,6 +265,11 @@ class WindowCalculation(msgspec.Struct, frozen=True, tag_field="$", tag="wnd"):
 ASOF: Final = "asof"
 
 
+#: The join kinds that output nothing for an unmatched row of their left (right) side.
+DROPS_LEFT: Final = frozenset({"inner", "right", "semi"})
+DROPS_RIGHT: Final = frozenset({"inner", "left", "semi", "anti"})
+
+
 class Join(msgspec.Struct, frozen=True, tag_field="$", tag="join"):
     """Joins two relations. ``kind`` is inner, left, right, full, cross, semi, anti or asof.
 

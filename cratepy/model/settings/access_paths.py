@@ -87,6 +87,10 @@ class AccessPath(StrEnum):
     COLOCATION = "colocation"
     #: The rows of a very frequent join key are spread over all nodes. If closed: one node joins them all.
     SKEWED_KEYS = "skewed_keys"
+    #: For ORDER BY count DESC with LIMIT, nodes exchange only the groups that may be among the largest.
+    TOP_GROUPS = "top_groups"
+    #: A query that reads few rows gets them from other nodes in the reply to one request. If closed: through streams.
+    SMALL_QUERIES = "small_queries"
     #: A single row is written as a tuple, without Arrow.
     SINGLE_WRITES = "single_writes"
     #: Objects that fit their column as it is are stored without a cast. If closed: every key is cast and fitted.

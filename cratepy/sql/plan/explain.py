@@ -30,7 +30,18 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.expressions import Call, Cast, Expression
 from cratepy.model.plan.external import ForeignQuery
-from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Phase, QueryPlan, direct_leaf
+from cratepy.model.plan.plans import (
+    Broadcast,
+    Gather,
+    HashPartition,
+    JoinFilter,
+    KeySummary,
+    Phase,
+    QueryPlan,
+    SkewedKeys,
+    TopGroups,
+    direct_leaf,
+)
 from cratepy.model.plan.relations import (
     ASOF,
     Aggregation,
@@ -303,11 +314,24 @@ def _output_text(phase: Phase) -> str:
             return f"gather to phase {phase.output.phase}"
         case HashPartition():
             names = {column.id: column.name for column in output_columns(phase.relation)}
-            return f"hash by {', '.join(names[key] for key in phase.output.keys)} to phase {phase.output.phase}"
+            keys = ", ".join(names[key] for key in phase.output.keys)
+            return f"hash by {keys} to phase {phase.output.phase}{_summary_text(phase.id, phase.output.summary)}"
         case Broadcast():
             return f"broadcast to phase {phase.output.phase}"
         case _:
             assert_never(phase.output)
+
+
+def _summary_text(phase: int, summary: KeySummary | None) -> str:
+    """Describe how a summary of keys changes the rows that a phase sends."""
+    match summary:
+        case JoinFilter(source) if source != phase:
+            return f", filtered by the keys of phase {source}"
+        case SkewedKeys(source):
+            return ", frequent keys to any node" if source == phase else ", frequent keys to all nodes"
+        case TopGroups():
+            return ", only candidates for the largest groups"
+    return ""
 
 
 def row_by_row_text(plan: QueryPlan) -> str:

@@ -36,7 +36,7 @@ EQUALITY_SELECTIVITY: Final = 0.1
 DEFAULT_SELECTIVITY: Final = 0.3
 #: Min/max come from a sample and cached plans outlive new rows, so no range is assumed to be empty.
 _RANGE_SELECTIVITY_MIN: Final = 0.001
-_SMALL_GROUP_ROWS: Final = 4
+SMALL_GROUP_ROWS: Final = 4
 _LOOKUP_SELECTIVITY_MAX: Final = 0.05
 
 
@@ -66,15 +66,15 @@ def estimate_cardinality(relation: Relation, estimates: Estimates) -> float | No
             return None if rows is None else max(1.0, float(rows))
 
 
-def has_small_groups(aggregation: Aggregation, estimates: Estimates) -> bool:
-    """Return True if one group key alone has nearly as many distinct values as there are rows.
+def has_small_groups(aggregation: Aggregation, estimates: Estimates, group_rows: float = SMALL_GROUP_ROWS) -> bool:
+    """Return True if one group key alone has a distinct value for every ``group_rows`` rows, or more.
 
     Combinations of keys are not considered, because they may be correlated.
     """
     columns = (key.expression for key in aggregation.keys if isinstance(key.expression, Column))
     values = max((_estimate_distinct(column, aggregation.child, estimates) or 0 for column in columns), default=0)
     rows = estimates.rows(aggregation.child)
-    return rows is not None and values * _SMALL_GROUP_ROWS >= rows
+    return rows is not None and values * group_rows >= rows
 
 
 def is_lookup(scan: Scan, estimates: Estimates) -> bool:

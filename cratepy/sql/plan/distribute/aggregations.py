@@ -7,6 +7,7 @@ key over the nodes that produced them.
 
 If an aggregate has no partial form, the raw rows are sent, and they are partitioned unless they are certain to be few.
 Raw rows are also sent when the groups have only a few rows each, since partial aggregation would barely reduce them.
+For ``ORDER BY count(…) DESC LIMIT k``, the nodes send only those partial groups that may be among the largest.
 """
 
 from __future__ import annotations
@@ -15,18 +16,24 @@ import itertools
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from typing import Final
 
 import msgspec
 
 from cratepy import limits
 from cratepy.functions.aggregate.partial import split_aggregate
-from cratepy.model.plan.expressions import Aggregate, Column
+from cratepy.model.plan.expressions import Aggregate, Column, Expression
+from cratepy.model.plan.plans import TopGroups
 from cratepy.model.plan.relations import Aggregation, Item, Project
+from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
-from cratepy.sql.plan.cost.cardinality import has_small_groups
+from cratepy.sql.plan.cost.cardinality import SMALL_GROUP_ROWS, has_small_groups
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, add_computed_columns, extend_fragment
 from cratepy.sql.plan.distribute.locality import group_apart_from_nulls
 from cratepy.sql.plan.join_keys import is_partitionable
+
+#: If only the largest groups are needed, raw rows are sent only for groups with up to this many rows on average.
+_RAW_TOP_GROUP_ROWS_MAX: Final = 1.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,8 +45,13 @@ class SplitAggregates:
     final: tuple[Item, ...]
 
 
-def distribute_aggregation(aggregation: Aggregation, fragment: Fragment, builder: FragmentBuilder) -> Fragment:
-    """Return the fragment that aggregates the rows of ``fragment``, adding exchanges where they are needed."""
+def distribute_aggregation(
+    aggregation: Aggregation, fragment: Fragment, builder: FragmentBuilder, top: TopGroups | None = None
+) -> Fragment:
+    """Return the fragment that aggregates the rows of ``fragment``, adding exchanges where they are needed.
+
+    ``top`` says that only the groups with the largest values in one of the aggregation's columns are needed.
+    """
     grouped = {item.expression.id for item in aggregation.keys if isinstance(item.expression, Column)}
     if fragment.has_whole_groups(grouped):
         return _aggregate_in_place(aggregation, fragment)
@@ -53,12 +65,21 @@ def distribute_aggregation(aggregation: Aggregation, fragment: Fragment, builder
         # DISTINCT often keeps most of its rows, whereas queries with aggregates usually reduce them.
         is_many = not (aggregation.aggregates or estimates.is_small(aggregation.child))
     is_spread = is_many and bool(_hash_keys(aggregation))
-    sends_rows = not can_split or (is_spread and has_small_groups(aggregation, estimates))
-    exchange = partial(
-        _exchange_then_aggregate if sends_rows else _aggregate_in_two_steps, builder=builder, is_spread=is_spread
-    )
+    counted = {item.id for item in aggregation.aggregates if _is_count(item.expression)}
+    if top is None or top.column not in counted or not is_open(AccessPath.TOP_GROUPS, builder.placement.settings):
+        top = None
+    # Only groups that differ in size have largest ones, which the nodes can find among their partial groups.
+    group_rows = SMALL_GROUP_ROWS if top is None else _RAW_TOP_GROUP_ROWS_MAX
+    if not can_split or (is_spread and has_small_groups(aggregation, estimates, group_rows)):
+        exchange = partial(_exchange_then_aggregate, builder=builder, is_spread=is_spread)
+    else:
+        exchange = partial(_aggregate_in_two_steps, builder=builder, is_spread=is_spread, top=top)
     apart = group_apart_from_nulls(aggregation, fragment, grouped, builder, exchange) if is_spread else None
     return apart or exchange(aggregation, fragment)
+
+
+def _is_count(aggregate: Expression) -> bool:
+    return isinstance(aggregate, Aggregate) and aggregate.function == "count"
 
 
 def _hash_keys(aggregation: Aggregation) -> tuple[int, ...]:
@@ -98,7 +119,7 @@ def pass_through_keys(aggregation: Aggregation) -> tuple[Item, ...]:
 
 
 def _aggregate_in_two_steps(
-    aggregation: Aggregation, fragment: Fragment, *, builder: FragmentBuilder, is_spread: bool
+    aggregation: Aggregation, fragment: Fragment, *, builder: FragmentBuilder, is_spread: bool, top: TopGroups | None
 ) -> Fragment:
     """Aggregate partially on each node, then merge the results: spread by their keys, or on the handler node."""
     parts = split_aggregates(aggregation.aggregates, builder.new_id)
@@ -108,6 +129,12 @@ def _aggregate_in_two_steps(
     )
     keys = _hash_keys(aggregation)
     moved = builder.repartition(first, keys, fragment.nodes) if is_spread else builder.move_to_handler(first)
+    if is_spread and top is not None:
+        # The copy of an aggregation for NULL routing values has other ids, and sends all its groups.
+        for item in aggregation.aggregates:
+            if item.id == top.column:
+                column = next(one.id for one in parts.partial if one.expression == item.expression)
+                builder.set_key_summary(TopGroups(column, top.count), len(builder.phases) - 1)
     passed = pass_through_keys(aggregation)
     merged = extend_fragment(
         moved, msgspec.structs.replace(aggregation, child=moved.relation, keys=passed, aggregates=parts.merged)

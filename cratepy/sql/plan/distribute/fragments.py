@@ -16,7 +16,7 @@ import msgspec
 
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Column, Expression
-from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output, Phase, ShardSource
+from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, KeySummary, Output, Phase, ShardSource
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, Item, Project, Relation, output_columns
 from cratepy.model.plan.walk import operators
 from cratepy.records import dataclass
@@ -130,7 +130,8 @@ class FragmentBuilder:
         """Send all rows to the handler node through an exchange, even if they are already there, so the fragment runs
         only once.
         """
-        return Fragment(relation=self._send(fragment, Gather(_UNASSIGNED_PHASE)), nodes=(self.handler_id,))
+        output = Gather(_UNASSIGNED_PHASE, is_small=self.placement.reads_few_rows)
+        return Fragment(relation=self._send(fragment, output), nodes=(self.handler_id,))
 
     def move_to_one_node(self, fragment: Fragment) -> Fragment:
         """Return a fragment with all rows on one node: the current one if there is only one, otherwise the handler
@@ -150,6 +151,13 @@ class FragmentBuilder:
         ids = [key.id if isinstance(key, Column) else self.new_id() for key in keys]
         items = [Item(new, "key", key) for new, key in zip(ids, keys, strict=True) if not isinstance(key, Column)]
         return self.repartition(add_computed_columns(fragment, items), ids, nodes)
+
+    def set_key_summary(self, summary: KeySummary, *phases: int) -> None:
+        """Make these hash-partitioned phases exchange a summary of their keys."""
+        for phase in (self.phases[number] for number in phases):
+            assert isinstance(phase.output, HashPartition)
+            output = msgspec.structs.replace(phase.output, summary=summary)
+            self.phases[phase.id] = msgspec.structs.replace(phase, output=output)
 
     def broadcast(self, fragment: Fragment) -> ExchangeInput:
         """Add an exchange that sends all rows to every node of the receiving fragment, and return its

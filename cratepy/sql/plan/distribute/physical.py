@@ -28,7 +28,8 @@ from cratepy.functions.shard_pruning import prune_phases
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.plans import QueryPlan, SubPlan
+from cratepy.model.plan.expressions import Column, SortKey
+from cratepy.model.plan.plans import QueryPlan, SubPlan, TopGroups
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
@@ -66,6 +67,7 @@ from cratepy.sql.plan.distribute.common_subplans import mark_common_aggregations
 from cratepy.sql.plan.distribute.eager_aggregation import apply_eager_aggregation
 from cratepy.sql.plan.distribute.exchanges import prune_exchange_columns
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, extend_fragment, merge_shard_sources
+from cratepy.sql.plan.distribute.join_exchanges import add_key_summary
 from cratepy.sql.plan.distribute.joins import distribute_join
 from cratepy.sql.plan.distribute.locality import derive_partitioning, mark_routing_filter
 from cratepy.sql.plan.distribute.mixed_distinct import split_mixed_distinct
@@ -137,7 +139,7 @@ def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
             return distribute_window(relation, distribute(relation.child, builder), builder)
         case Join():
             left, right = distribute(relation.left, builder), distribute(relation.right, builder)
-            return distribute_join(relation, left, right, builder)
+            return add_key_summary(relation, distribute_join(relation, left, right, builder), builder)
         case Sort():
             return _apply_on_single_node(relation, builder.move_to_one_node(distribute(relation.child, builder)))
         case Limit():
@@ -184,13 +186,17 @@ def _apply_on_single_node(relation: Relation, child: Fragment) -> Fragment:
 def _distribute_limit(limit: Limit, builder: FragmentBuilder) -> Fragment:
     """Place a LIMIT and the sort below it on one node, after a top-k on each node where that is possible."""
     sort = limit.child if isinstance(limit.child, Sort) else None
-    child = distribute(limit.child if sort is None else sort.child, builder)
+    wanted = max_input_rows(limit)
+    match sort:
+        case Sort(Aggregation() as groups, (SortKey(Column(id=first), is_descending=True), *_)) if wanted is not None:
+            child = distribute_aggregation(groups, distribute(groups.child, builder), builder, TopGroups(first, wanted))
+        case _:
+            child = distribute(limit.child if sort is None else sort.child, builder)
 
     def limited(below: Relation, wanted: Limit) -> Relation:
         ordered = below if sort is None else Sort(below, sort.keys)
         return msgspec.structs.replace(wanted, child=ordered)
 
-    wanted = max_input_rows(limit)
     if not child.is_single_node:
         if wanted is not None:
             # A row that is not among a node's first rows cannot be among the first rows overall.

@@ -10,7 +10,7 @@ allow it (:mod:`cratepy.sql.plan.distribute.locality`).
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Mapping, Sequence, Set
 from operator import attrgetter
 from typing import Final
@@ -25,7 +25,7 @@ from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.system_tables import PER_NODE_TABLES
 from cratepy.model.cluster.copy_selection import choose_copies_to_read
 from cratepy.model.cluster.state import ClusterState, TableState
-from cratepy.model.plan.expressions import Expression, Window
+from cratepy.model.plan.expressions import Window
 from cratepy.model.plan.plans import ShardSource
 from cratepy.model.plan.relations import Aggregation, Join, Relation, Scan, WindowCalculation
 from cratepy.model.plan.walk import column_ids, operators
@@ -53,11 +53,15 @@ class Placement:
         scans = [step for step in steps if isinstance(step, Scan) and step.table_uuid in state.tables]
         #: The tables that are read on as many nodes as possible.
         self._spread = {s.table_uuid for s in scans if estimates.should_spread(s) and not is_lookup(s, estimates)}
+        #: True if the query reads small tables, or looks up few rows of large ones, and nothing else.
+        self.reads_few_rows = bool(scans) and not self._spread
+        #: For each column id, the number of operators that join, group or partition their rows by it.
+        self.key_uses = Counter(column for step in steps for column in _find_key_ids(step))
         #: For the tables whose copies were chosen together, the numbers of the shards that each node reads.
         self._aligned: dict[str, dict[str, list[int]]] = {}
-        if is_open(AccessPath.COLOCATION, settings) and (keys := _find_key_ids(steps)):
+        if is_open(AccessPath.COLOCATION, settings) and self.key_uses:
             scans.sort(key=lambda scan: -(estimates.rows(scan) or 0))
-            self._align_copies([scan for scan in scans if _is_routed_by(scan, keys, state)], scans)
+            self._align_copies([scan for scan in scans if _is_routed_by(scan, self.key_uses.keys(), state)], scans)
 
     def choose_sources(self, scan: Scan) -> tuple[ShardSource, ...]:
         """Return the shards that a scan reads, like :func:`shard_sources`."""
@@ -119,19 +123,17 @@ class Placement:
         return replace(common, routing=tuple(routings))
 
 
-def _find_key_ids(steps: Sequence[Relation]) -> frozenset[int]:
-    """Return the ids of the columns by which the operators join, group or partition their rows."""
-    keys: list[Expression] = []
-    for step in steps:
-        match step:
-            case Join(condition=condition) if condition is not None:
-                keys.append(condition)
-            case Aggregation():
-                keys += [item.expression for item in step.keys]
-            case WindowCalculation():
-                windows = [item.expression for item in step.items if isinstance(item.expression, Window)]
-                keys += [key for window in windows for key in window.partition_by]
-    return column_ids(*keys)
+def _find_key_ids(step: Relation) -> frozenset[int]:
+    """Return the ids of the columns by which the operator joins, groups or partitions its rows."""
+    match step:
+        case Join(condition=condition) if condition is not None:
+            return column_ids(condition)
+        case Aggregation():
+            return column_ids(*(item.expression for item in step.keys))
+        case WindowCalculation():
+            windows = [item.expression for item in step.items if isinstance(item.expression, Window)]
+            return column_ids(*(key for window in windows for key in window.partition_by))
+    return frozenset()
 
 
 def _is_routed_by(scan: Scan, ids: Set[int], state: ClusterState) -> bool:
