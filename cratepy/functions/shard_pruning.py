@@ -97,7 +97,7 @@ def _find_routing_values(scan: Scan, context: StatementContext | None) -> set[st
         found = unwrap_key_column(operand)
         if found is None or found.id != column.id or len(items) > limits.ROUTING_VALUES_MAX:
             return None
-        values = []
+        values: list[object] = []
         for item in items:
             is_comparable = _have_same_key_strings(item.type.element if is_array else item.type, column.type)
             if not is_comparable or (known := constant_value(item, context)) is None:

@@ -62,12 +62,12 @@ class DeliveredRows:
         """Prepare for ``count`` rows. ``order`` is the result of :func:`find_order`."""
         self._columns = columns
         self._order = order
-        self._hashes = np.empty(count, dtype="S16")
+        self._hashes: np.ndarray = np.empty(count, dtype="S16")
         self._added = 0
         #: The hash of the sort key of the last row.
         self._last_key = b""
         #: How often each of the distinct, sorted ``_hashes`` is still missing, unless the order is unknown.
-        self._missing = np.empty(0, dtype=np.int64)
+        self._missing: np.ndarray = np.empty(0, dtype=np.int64)
         #: The number of rows that have not appeared yet.
         self.remaining = count
 
@@ -77,7 +77,7 @@ class DeliveredRows:
         self._hashes[start : self._added] = self._hash_rows(batch, range(len(self._columns)))
         if self._added == self.remaining and self._order is not None:
             self._hashes, self._missing = np.unique(self._hashes, return_counts=True)
-            self._last_key = self._hash_rows(batch.slice(batch.num_rows - 1), self._order)[0]
+            self._last_key = self._hash_rows(batch.slice(batch.num_rows - 1), self._order).item()
 
     def remove_from(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         """Return the next batch of the new result without the rows that the client has. Raise ResultChanged."""

@@ -94,10 +94,11 @@ def as_unnested_arrays(
         return None
     if items is None:
         items = tuple([Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in output_columns(source)])
-    columns = []
+    columns: list[tuple[Expression, DataType, Cast | None]] = []
     unused = set(arguments)
     for item in items:
-        column, needed = item.expression, None
+        column = item.expression
+        needed: Cast | None = None
         if isinstance(column, Cast) and _is_lossless_widening(column.type, column.argument.type):
             column = column.argument
         elif isinstance(column, Cast) and allows_casts and column.is_implicit and not column.is_try:

@@ -76,7 +76,9 @@ def find_array_collector(name: str, types: Types, result: DataType, constants: C
         case "median" if kind in _NUMBERS:
             return _median
         case "percentile_cont" | "percentile_disc" if kind in NATIVE_ORDER:
-            return partial(_find_percentiles, *constants, result, is_continuous=name == "percentile_cont")
+            return partial(
+                _find_percentiles, constants[0], constants[1], result, is_continuous=name == "percentile_cont"
+            )
         case "mode" if kind in NATIVE_ORDER:
             return partial(_find_modes, *constants)
         case "collect_set" if kind in _HASHED:
@@ -242,7 +244,7 @@ def _find_modes(is_descending: bool, lists: Any) -> Any:
     if not len(ordered):
         return pa.nulls(groups.count, ordered.type)
     keys = _to_hashable(ordered)
-    starts_run = np.append(True, to_mask(pc.not_equal(keys[1:], keys[:-1])))
+    starts_run: np.ndarray = np.append(True, to_mask(pc.not_equal(keys[1:], keys[:-1])))
     starts_run[groups.bounds[:-1][is_filled]] = True
     runs = np.flatnonzero(starts_run)
     # A run's score is its length, and then its place in the order.

@@ -81,7 +81,7 @@ class Buckets:
         """Return the number of each value's bucket. Raise RowOverflow for a value near the limits of 64 bits."""
         if values.min() <= -_MAGNITUDE_MAX or values.max() >= _MAGNITUDE_MAX:
             raise RowOverflow("The value is out of range for time_bucket")
-        local = (values if self.zone is None else self.zone.to_local(values, self.unit)) - self.offset
+        local: np.ndarray = (values if self.zone is None else self.zone.to_local(values, self.unit)) - self.offset
         if self.counts_months:
             local = map_by_day(lambda midnight: _month_of(midnight, self.unit), local, self.unit)
         numbers: np.ndarray = (local - self.origin) // self.width

@@ -35,7 +35,7 @@ def summarize_counters(time_lists: Any, value_lists: Any) -> Any:
     ignored, and readings of the same time are taken in ascending order.
     """
     count, times, values = len(time_lists), time_lists.flatten(), value_lists.flatten()
-    groups = np.repeat(np.arange(count), to_numbers(pc.list_value_length(time_lists)))
+    groups: np.ndarray = np.repeat(np.arange(count), to_numbers(pc.list_value_length(time_lists)))
     ticks, readings = to_numbers(times), to_numbers(values)
     order = np.lexsort((readings, ticks, groups))
     if (is_null := null_mask(times, values)) is not None:
@@ -57,9 +57,9 @@ def summarize_counters(time_lists: Any, value_lists: Any) -> Any:
         resets = np.bincount(groups[is_reset], minlength=count)[sizes > 0]
         elements = (delta, delta / seconds, seconds, last_delta, last_delta / last_seconds, resets, sizes[sizes > 0])
     # A rate is undefined if no time has passed.
-    is_undefined = np.zeros((len(lasts), len(_ACCESSORS)), np.bool_)
+    is_undefined: np.ndarray = np.zeros((len(lasts), len(_ACCESSORS)), np.bool_)
     is_undefined[:, 1], is_undefined[:, 4] = seconds == 0, last_seconds == 0
-    offsets = np.append(0, np.cumsum(sizes > 0) * len(_ACCESSORS))
+    offsets: np.ndarray = np.append(0, np.cumsum(sizes > 0) * len(_ACCESSORS))
     flat = pa.array(np.stack(elements, axis=1).ravel(), pa.float64(), mask=is_undefined.ravel())
     return pa.ListArray.from_arrays(pa.array(offsets, pa.int32()), flat, mask=pa.array(sizes == 0))
 

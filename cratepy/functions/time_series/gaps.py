@@ -54,7 +54,7 @@ def _make_gap_kernel(types: Types, result: DataType) -> Callable[..., Any]:
         firsts = np.stack((np.zeros_like(after), len(grid) + np.arange(len(own)), after), axis=1).ravel()
         before_count = np.where(to_mask(is_first), np.searchsorted(grid, starts), 0)
         sizes = np.stack((before_count, has_own, np.searchsorted(grid, ends) - after), axis=1).ravel()
-        offsets = np.append(0, np.cumsum(sizes))
+        offsets: np.ndarray = np.append(0, np.cumsum(sizes))
         positions = np.arange(offsets[-1]) + np.repeat(firsts - offsets[:-1], sizes)
         values = pa.array(np.concatenate((grid, starts))[positions]).cast(own.type)
         return pa.ListArray.from_arrays(pa.array(offsets[::3], pa.int32()), values).cast(arrow_type(result))

@@ -10,6 +10,7 @@ from __future__ import annotations
 import functools
 import json
 import re
+import types
 from typing import Any, Final
 
 import msgspec
@@ -46,6 +47,6 @@ def parse_with_object_texts(body: bytes) -> tuple[str, list[Any]] | None:
 @functools.lru_cache(limits.HTTP_ROW_DECODERS_MAX)
 def _make_decoder(are_objects: tuple[bool, ...]) -> msgspec.json.Decoder[Any]:
     """Return a decoder for requests whose rows have this length, which leaves the marked arguments undecoded."""
-    row = tuple[tuple(msgspec.Raw if is_object else Any for is_object in are_objects)]  # type: ignore[misc]
+    row = types.GenericAlias(tuple, tuple(msgspec.Raw if is_object else Any for is_object in are_objects))
     fields = [("stmt", str), ("bulk_args", list[row])]  # type: ignore[valid-type]
     return msgspec.json.Decoder(msgspec.defstruct("BulkRequest", fields, forbid_unknown_fields=True))

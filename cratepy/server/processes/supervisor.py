@@ -169,7 +169,7 @@ class Supervisor:
         candidates = self._slots[:1] if self._first is None else self._slots
         return [slot for slot in candidates if slot.running is None and not self._is_stopping]
 
-    def _wait_for_event(self, signals: socket.socket) -> list[Connection | socket.socket | int]:
+    def _wait_for_event(self, signals: socket.socket) -> Sequence[object]:
         """Wait for a signal, a report, the end of a process or the next deadline. Return what is readable."""
         sources: list[Connection | socket.socket | int] = [signals]
         sources += (one.process.sentinel if one.connection.closed else one.connection for one in self._list_running())

@@ -172,7 +172,7 @@ class AsofIndex:
                     pa.concat_arrays([*chunks, pa.nulls(1, chunks[0].type)]).cast(kind)
                     for chunks, kind in zip(columns, self._value_types, strict=True)
                 ]
-                bounds = np.append(0, sizes.cumsum())
+                bounds: np.ndarray = np.append(0, sizes.cumsum())
                 self._sorted = _SortedRows(
                     codes=codes.take(order), span=span, encode=encode, bounds=bounds, order=order, values=values
                 )

@@ -138,7 +138,7 @@ class GroupingSets:
             groups = Join("full", groups, totals, Call("op_=", (number, total), BOOLEAN))
             values[-1] = Call("coalesce", (number, total), INTEGER)
         values += (default_for_empty_group(_column_of(item), item.expression) for item in aggregates)
-        names = (*aggregation.keys, self.number, *aggregation.aggregates)
+        names: tuple[Item | Column, ...] = (*aggregation.keys, self.number, *aggregation.aggregates)
         return Project(groups, tuple(Item(one.id, one.name, value) for one, value in zip(names, values, strict=True)))
 
     def _mask_key(self, key_id: int, value: Column, number: Column) -> Expression:
