@@ -130,6 +130,14 @@ class NumericOverflow(SQLParseError):
     sqlstate = "22003"
 
 
+class InvalidDatetimeFormat(SQLParseError):
+    sqlstate = "22007"
+
+
+class DatetimeOverflow(SQLParseError):
+    sqlstate = "22008"
+
+
 class TypeMismatch(SQLParseError):
     sqlstate = "42804"
 

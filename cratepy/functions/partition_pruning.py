@@ -47,6 +47,8 @@ Pruner = Callable[[Sequence[PartitionEntry]], Sequence[PartitionEntry]]
 
 #: The type kinds that Python compares as SQL does, and whose equal values behave alike in every function.
 _PLAIN: Final = INTEGER_KINDS | DATETIME_KINDS | {TypeKind.TEXT, TypeKind.BOOLEAN}
+#: Earlier versions gave other results for some calls of these functions, and rows may be in partitions of those values.
+_REDEFINED: Final = frozenset({"to_char", "timezone", "_number_to_char", "_interval_times"})
 _COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "op_=": operator.eq,
     "op_<": operator.lt,
@@ -291,6 +293,8 @@ class _PrunerBuilder:
     def _is_generated_from(self, generated: Expression, column: Column) -> bool:
         """Return True if the generated expression is a deterministic function of this column alone."""
         named = {f"c{part.id}" for part in subexpressions(generated) if isinstance(part, Column)}
+        if any(isinstance(part, Call) and part.function in _REDEFINED for part in subexpressions(generated)):
+            return False
         return named == {self._sources.get(column.id)} and is_foldable(generated)
 
 

@@ -38,6 +38,14 @@ from cratepy.functions.scalar import (
 )
 from cratepy.functions.scalar.geo import functions
 from cratepy.functions.scalar.text import date_format, patterns, strings, urls
+from cratepy.functions.scalar.time import (
+    constructors,
+    interval_functions,
+    number_templates,
+    template_parsing,
+    templates,
+    zones,
+)
 from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, TableFunctionDeclaration, bind
 from cratepy.functions.time_series import buckets, counters, gaps
 from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
@@ -77,6 +85,12 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *buckets.DECLARATIONS,
     *gaps.DECLARATIONS,
     *counters.DECLARATIONS,
+    *zones.DECLARATIONS,
+    *constructors.DECLARATIONS,
+    *interval_functions.DECLARATIONS,
+    *templates.DECLARATIONS,
+    *number_templates.DECLARATIONS,
+    *template_parsing.DECLARATIONS,
     *arrays.DECLARATIONS,
     *objects.DECLARATIONS,
     *json_functions.DECLARATIONS,

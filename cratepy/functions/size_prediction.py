@@ -184,7 +184,6 @@ WORK_PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
     **dict.fromkeys(("array_unique", "array_difference", "array_overlap", "array_to_string"), _predict_array_objects),
     **dict.fromkeys(("_array_op_@>", "_array_op_<@"), _predict_array_objects),
     "date_format": lambda *values: OBJECT_BYTES * sum(len(value) for value in values if isinstance(value, str)),
-    "to_char": _objects_per_item(1, 2 * OBJECT_BYTES),
     "translate": _objects_per_item(1, 8),
     "decode": lambda text, form: 4 * len(text) + 2 * OBJECT_BYTES * text.count("\\"),
     "string_to_array": _predict_parts,

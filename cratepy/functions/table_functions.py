@@ -24,6 +24,7 @@ from cratepy.types.temporal import (
     MICROS_PER_DAY,
     TimeUnit,
 )
+from cratepy.types.time_zones import TimeZone, require_zone
 from cratepy.types.values import INTEGER_RANGES
 
 
@@ -70,7 +71,7 @@ def _generate_series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iter
                 "but requires long/int values for start and stop, or if used with timestamps, "
                 "it requires a third argument for the step (interval)"
             )
-        yield from _timestamp_series(start, stop, values[2], types[0].unit)
+        yield from _timestamp_series(start, stop, values[2], types[0].unit, *map(require_zone, values[3:]))
         return
     step = values[2] if len(values) > 2 else 1
     if step == 0:
@@ -81,8 +82,10 @@ def _generate_series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iter
         yield (value,)
 
 
-def _timestamp_series(start: int, stop: int, step: list[int], unit: TimeUnit) -> Iterator[Row]:
-    """Yield the timestamps from ``start`` to ``stop`` inclusive.
+def _timestamp_series(
+    start: int, stop: int, step: list[int], unit: TimeUnit, zone: TimeZone | None = None
+) -> Iterator[Row]:
+    """Yield the timestamps from ``start`` to ``stop`` inclusive. Months and days are those of the zone, or of UTC.
 
     Raise SQLParseError if the interval ``step`` is zero or less than a tick.
     """
@@ -95,7 +98,11 @@ def _timestamp_series(start: int, stop: int, step: list[int], unit: TimeUnit) ->
         yield (value,)
         try:
             # Add each step to the previous value, as PostgreSQL does: 31 January, 29 February, 29 March.
-            value = intervals.add_to_timestamp(value, step, unit)
+            if zone is None:
+                value = intervals.add_to_timestamp(value, step, unit)
+            elif value == (value := intervals.add_in_zone(value, (months, days, micros), unit, zone)):
+                # The zone skipped the whole day to which a step back leads.
+                value = intervals.add_to_timestamp(value, step, unit)
         except RowOverflow:
             return  # The next value is beyond every timestamp, and so beyond ``stop``.
 
@@ -150,6 +157,7 @@ TABLE_FUNCTIONS: Final[tuple[TableFunctionDeclaration, ...]] = (
             "timestamp,timestamp,interval -> timestamp",
             "timestamptz,timestamptz -> timestamptz",
             "timestamptz,timestamptz,interval -> timestamptz",
+            "timestamptz,timestamptz,interval,text -> timestamptz",
         ),
         columns=_single_column("generate_series"),
         rows=_generate_series,

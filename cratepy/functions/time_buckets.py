@@ -78,12 +78,18 @@ def as_time_bucket(expression: Expression) -> TimeBucket | None:
     """Describe the expression as a time bucket of a timestamp column, or return None if it is something else.
 
     A bucket is ``date_trunc`` or ``date_bin`` with constant arguments, a cast to date or bigint, the epoch, or a shift
-    by a constant interval without months.
+    by a constant interval without months or by the offset of a time zone.
     """
     has_zone, linear, unit_micros = False, None, expression.type.unit.micros
     match inner := _without_widening(expression):
         case Call("date_trunc", (Literal(str(unit)), *zone, argument)) if all(isinstance(z, Literal) for z in zone):
             width, has_zone = _UNIT_MICROS.get(unit.lower(), 0), bool(zone)
+        case Call("_date_trunc_in_zone", (Literal(str(unit)), argument, Literal())):
+            width, has_zone = _UNIT_MICROS.get(unit.lower(), 0), True
+        case Call("_cast_in_zone", (argument, *_)) if inner.type.kind in DATETIME_KINDS:
+            width, has_zone = MICROS.per_day if inner.type.kind == TypeKind.DATE else MICROS.per_millisecond, True
+        case Call("timezone", (Literal(), argument)):
+            width, has_zone = MICROS.per_millisecond, True
         case Call("date_bin", (Literal([0, *_] as step), argument, Literal(int()))):
             width = abs(intervals.length_micros(step))
         case Call("time_bucket", (Literal([months, *_] as step), argument, *rest)) if not any(map(has_columns, rest)):

@@ -13,7 +13,9 @@ import msgspec
 from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.plan.external import FileCall, FileTable
+from cratepy.model.settings.session_settings import TIME_ZONE
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
+from cratepy.types.time_zones import UTC, TimeZone, session_zone
 
 
 class SessionView(msgspec.Struct, frozen=True, kw_only=True):
@@ -29,6 +31,11 @@ class SessionView(msgspec.Struct, frozen=True, kw_only=True):
     #: The lowest protocol level of the cluster's nodes. It is not part of the cache's key, as a node that joins or
     #: leaves changes the cluster state.
     protocol_level: int = PROTOCOL_LEVEL
+
+    @property
+    def zone(self) -> TimeZone | None:
+        """The session's time zone, or None for UTC."""
+        return session_zone(str(self.settings.get(TIME_ZONE, UTC.name)))
 
     @property
     def fails_on_unknown_object_key(self) -> bool:

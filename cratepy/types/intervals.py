@@ -10,6 +10,11 @@ adding months clamps the day to the end of the month.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Any, Final
+
+import numpy as np
+
 from cratepy.errors import RowOverflow
 from cratepy.types.temporal import (
     DAYS_PER_MONTH,
@@ -20,8 +25,12 @@ from cratepy.types.temporal import (
     days_from_civil,
     days_of_month,
 )
+from cratepy.types.time_zones import TimeZone
 
 Interval = list[int]
+
+#: Arrow counts the time of an interval in 64 bits of nanoseconds, which last for 292 years.
+TIME_MICROS_MAX: Final = (2**63 - 1) // 1000
 
 
 def pack(months: int, days: int, micros: int) -> Interval:
@@ -60,6 +69,12 @@ def make_interval(months: int, days: int, micros: int) -> Interval:
     return pack(months, days, sign * rest)
 
 
+def keep_hours(months: int, days: int, micros: int) -> Interval:
+    """Build an interval like :func:`make_interval`, but carry days out of its time only if that is too long to hold."""
+    carried = make_interval(months, days, micros)
+    return pack(months, days, micros) if abs(micros) <= TIME_MICROS_MAX else carried
+
+
 def length_micros(interval: Interval) -> int:
     """Return an interval's length in microseconds, counting a month as 30 days. Intervals compare by it."""
     months, days, micros = unpack(interval)
@@ -87,19 +102,39 @@ def between(left: int, right: int, unit: TimeUnit = MILLIS) -> Interval:
     return make_interval(0, 0, (left - right) * unit.micros)
 
 
+def add_months(timestamps: Any, months: Any, unit: TimeUnit) -> Any:
+    """Add months to a timestamp, or to a NumPy array of them. A day that the month lacks becomes its last day."""
+    days = timestamps // unit.per_day
+    year, month, day = civil_from_days(days)
+    first, end = (days_from_civil(year + at // 12, at % 12 + 1, 1) for at in (month + months - 1, month + months))
+    excess = first + day - end
+    return timestamps + (first + day - 1 - excess * (excess > 0) - days) * unit.per_day
+
+
+def add_in_zone(timestamps: Any, fields: Sequence[Any], unit: TimeUnit, zone: TimeZone) -> Any:
+    """Add an interval's months and days to a timestamp by a zone's calendar, and then its microseconds.
+
+    The timestamp and the three ``fields`` may be NumPy arrays. The result is not checked for an overflow.
+    """
+    months, days, micros = fields
+    if np.any(months):
+        moved = zone.from_local(add_months(zone.to_local(timestamps, unit), months, unit), unit)
+        timestamps = timestamps + (months != 0) * (moved - timestamps)
+    if np.any(days):
+        moved = zone.from_local(zone.to_local(timestamps, unit) + days * unit.per_day, unit)
+        timestamps = timestamps + (days != 0) * (moved - timestamps)
+    return timestamps + micros // unit.micros
+
+
 def add_to_timestamp(timestamp: int, interval: Interval, unit: TimeUnit = MILLIS) -> int:
     """Add an interval to a timestamp: months first, clamping the day to the month, then days and time.
 
     The result is rounded down to a tick. Raises RowOverflow if it exceeds 64 bits.
     """
     months, days, micros = unpack(interval)
-    per_day = unit.per_day
-    if months:
-        day_number, time = divmod(timestamp, per_day)
-        year, month, day = civil_from_days(day_number)
-        year, month = year + (month - 1 + months) // 12, (month - 1 + months) % 12 + 1
-        timestamp = days_from_civil(year, month, min(day, days_of_month(year, month))) * per_day + time
-    result = timestamp + days * per_day + micros // unit.micros
+    result: int = (
+        (add_months(timestamp, months, unit) if months else timestamp) + days * unit.per_day + micros // unit.micros
+    )
     if not -(2**63) <= result < 2**63:
         raise RowOverflow("long overflow")
     return result

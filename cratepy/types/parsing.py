@@ -27,6 +27,7 @@ from cratepy.types.temporal import (
     days_from_civil,
     days_of_month,
 )
+from cratepy.types.time_zones import OFFSET_MAX_S, TimeZone, find_zone_or_abbreviation, offset_text
 
 
 class Unparsable(ValueError):
@@ -98,14 +99,13 @@ _ZONE: Final = r"\s*+(?P<zone>Z|z|UTC|[+-]\d{1,2}(?::?\d{2}){0,2})?"
 _TIMESTAMP: Final = re.compile(
     r"\s*+(?P<year>[+-]?(?P<year_digits>\d{1,9}))-(?P<month>\d{1,2})-(?P<day>\d{1,2})"
     r"(?:[T ]++(?P<hour>\d{1,2})(?::(?P<minute>\d{2})(?::(?P<second>\d{2})(?:[.,](?P<fraction>\d++))?)?)?)?"
-    rf"{_ZONE}\s*+(?P<era>BC|AD)?\s*+"
+    rf"(?P<end>)(?:\s++(?!BC\b|AD\b)(?P<zone_name>[A-Za-z][\w/+:-]*+)|{_ZONE})\s*+(?P<era>BC|AD)?\s*+"
 )
 _TIME: Final = re.compile(
     r"\s*+(?P<hour>\d{2}|\d(?=:\d)):?(?P<minute>\d{2})?(?::?(?P<second>\d{2})(?:\.(?P<fraction>\d++))?)?"
     rf"{_ZONE}\s*+"
 )
-_ZONE_MAX_S: Final = 18 * 3600
-_ZONE_MAX: Final = datetime.timedelta(seconds=_ZONE_MAX_S)
+_ZONE_MAX: Final = datetime.timedelta(seconds=OFFSET_MAX_S)
 _EPOCH: Final = datetime.datetime(1970, 1, 1)
 _PLAIN_TIMESTAMP: Final = re.compile(
     r"\d{4}-\d\d-\d\d(?:[T ](?:[01]\d|2[0-3]):\d\d:\d\d(?:\.\d{1,6})?(?:Z|[+-]\d\d(?::[0-5]\d)?)?)?\Z", re.ASCII
@@ -154,6 +154,8 @@ def parse_general_timestamp(text: str, *, keeps_zone: bool, is_lenient: bool = F
         return check_int64(int(text) * unit.per_millisecond)
     match = _TIMESTAMP.fullmatch(text)
     if match is None:
+        if text.strip().lower() == "epoch":
+            return 0
         raise Unparsable(text)
     year, month, day = int(match["year"]), int(match["month"]), int(match["day"])
     is_before_christ = match["era"] == "BC"
@@ -166,7 +168,24 @@ def parse_general_timestamp(text: str, *, keeps_zone: bool, is_lenient: bool = F
     ticks = days_from_civil(year, month, day) * unit.per_day + _time_micros(match, is_lenient) // unit.micros
     if unit is MICROS and (rest := (match["fraction"] or "")[MICROS.digits :].rstrip("0")):
         ticks += rest > "5" or (rest == "5" and ticks % 2 == 1)
+    if name := match["zone_name"]:
+        if (zone := find_zone_or_abbreviation(name)) is None:
+            raise Unparsable(text)
+        return check_int64(zone.from_local(ticks, unit) if keeps_zone else ticks)
     return check_int64(ticks - _zone_seconds(match, is_lenient) * unit.per_second if keeps_zone else ticks)
+
+
+def attach_offset(text: str, zone: TimeZone) -> str:
+    """Add a zone's offset to the text of a timestamp that has none. Return any other string unchanged."""
+    match = _TIMESTAMP.fullmatch(text)
+    if match is None or match["zone"] or match["zone_name"]:
+        return text
+    try:
+        local = parse_timestamp(text, keeps_zone=False, is_lenient=True)
+    except Unparsable:
+        return text
+    offset = offset_text((local - zone.from_local(local, MILLIS)) // MILLIS.per_second)
+    return f"{text[: match.end('end')]}{'' if match['hour'] else ' 00:00:00'}{offset}{text[match.end('end') :]}"
 
 
 def check_int64(value: int) -> int:
@@ -195,7 +214,7 @@ def _zone_seconds(match: re.Match[str], is_lenient: bool) -> int:
         digits = "0" + digits
     hours, minutes, seconds = int(digits[0:2]), int(digits[2:4] or 0), int(digits[4:6] or 0)
     total = hours * 3600 + minutes * 60 + seconds
-    if (minutes > 59 or total > _ZONE_MAX_S) and not is_lenient:
+    if (minutes > 59 or total > OFFSET_MAX_S) and not is_lenient:
         raise Unparsable(match.string)
     return -total if zone[0] == "-" else total
 

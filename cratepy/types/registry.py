@@ -361,6 +361,7 @@ _TIMESTAMPTZ: Final = replace(
     precedence=14,
     http_id=11,
     postgres=PostgresType("timestamptz", 1184, 1185, 8),
+    explicit_targets={TypeKind.TIME, TypeKind.TIMETZ},
     codec=_timestamp_codec(TIMESTAMPTZ),
 )
 _DATE: Final = TypeDefinition(
@@ -415,7 +416,7 @@ _TIMETZ: Final = TypeDefinition(
         decode=wire.decode_timetz,
         encode=wire.encode_timetz,
     ),
-    cast=scalar_casts.cast_from_parser(parsing.parse_time),
+    cast=scalar_casts.to_timetz,
     to_text=time_formatting.timetz_text,
     cast_from_text=_IMPLICIT,
     cast_to_text=_EXPLICIT,

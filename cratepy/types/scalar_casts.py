@@ -184,6 +184,15 @@ def to_time(value: Any, source: DataType, _target: DataType) -> str:
     raise Unparsable(str(value))
 
 
+def to_timetz(value: Any, source: DataType, _target: DataType) -> list[int]:
+    """Cast a string, a time or a timestamp with a time zone to a time of day with an offset."""
+    if source.kind == TypeKind.TIMESTAMPTZ:
+        return [value % source.unit.per_day * source.unit.micros, 0]
+    if not isinstance(value, str):
+        raise Unparsable(str(value))
+    return parsing.parse_time(value)
+
+
 def to_ip(value: Any, source: DataType, _target: DataType) -> str:
     """Cast a string, or a number that is read as an IPv4 address, to the text of an IP address."""
     if source.kind in NUMERIC_KINDS:

@@ -25,11 +25,14 @@ _DAYS_BEFORE_EPOCH: Final = 719_468
 
 
 def days_from_civil(year: int, month: int, day: int) -> int:
-    """Return the days since 1970-01-01 of a proleptic Gregorian date in any year (Hinnant's algorithm)."""
-    year -= month <= 2
+    """Return the days since 1970-01-01 of a proleptic Gregorian date in any year (Hinnant's algorithm).
+
+    Like :func:`civil_from_days`, it also works on NumPy arrays of integers.
+    """
+    year = year - (month <= 2)
     era = year // 400
     year_of_era = year - era * 400
-    day_of_year = (153 * (month + (-3 if month > 2 else 9)) + 2) // 5 + day - 1
+    day_of_year = (153 * (month - 3 + 12 * (month <= 2)) + 2) // 5 + day - 1
     day_of_era = year_of_era * 365 + year_of_era // 4 - year_of_era // 100 + day_of_year
     return era * 146_097 + day_of_era - _DAYS_BEFORE_EPOCH
 
@@ -39,12 +42,11 @@ def civil_from_days(days: int) -> tuple[int, int, int]:
 
     This is the inverse of :func:`days_from_civil`.
     """
-    days += _DAYS_BEFORE_EPOCH
-    era, day_of_era = divmod(days, 146_097)
+    era, day_of_era = divmod(days + _DAYS_BEFORE_EPOCH, 146_097)
     year_of_era = (day_of_era - day_of_era // 1460 + day_of_era // 36_524 - day_of_era // 146_096) // 365
     day_of_year = day_of_era - (365 * year_of_era + year_of_era // 4 - year_of_era // 100)
     shifted = (5 * day_of_year + 2) // 153
-    month = shifted + (3 if shifted < 10 else -9)
+    month = shifted + 3 - 12 * (shifted >= 10)
     return year_of_era + era * 400 + (month <= 2), month, day_of_year - (153 * shifted + 2) // 5 + 1
 
 

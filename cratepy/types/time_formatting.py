@@ -13,6 +13,7 @@ from __future__ import annotations
 from datetime import date
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy.types import intervals
@@ -29,6 +30,7 @@ from cratepy.types.temporal import (
     split_clock,
     unit_of_arrow,
 )
+from cratepy.types.time_zones import UTC, TimeZone, offset_text
 
 _EPOCH_ORDINAL: Final = date(1970, 1, 1).toordinal()
 _CLIENT_TIMESTAMP: Final = "%s %02d:%02d:%02d.%03d%s"
@@ -51,10 +53,22 @@ def _clock_text(ticks: int, unit: TimeUnit) -> str:
     return f"{hours:02d}:{minutes:02d}:{seconds:02d}{part}"
 
 
-def timestamptz_text(timestamp: int, unit: TimeUnit = MILLIS) -> str:
-    """Format a timestamp like :func:`timestamp_text`, with the offset, which is always ``+00``."""
-    text = timestamp_text(timestamp, unit)
-    return f"{text[:-3]}+00 BC" if text.endswith(" BC") else f"{text}+00"
+def timestamptz_text(timestamp: int, unit: TimeUnit = MILLIS, zone: TimeZone | None = None) -> str:
+    """Format a timestamp like :func:`timestamp_text`, in a time zone and with its offset. None stands for UTC."""
+    offset_s = 0 if zone is None else zone.offset_s(timestamp, unit)
+    text, offset = (
+        timestamp_text(timestamp + offset_s * unit.per_second, unit),
+        offset_text(offset_s) if offset_s else "+00",
+    )
+    return f"{text[:-3]}{offset} BC" if text.endswith(" BC") else text + offset
+
+
+def append_offsets(texts: Any, offsets_s: Any) -> Any:
+    """Append offsets such as ``+02`` to an Arrow array of strings, given as a NumPy array or as one number for all."""
+    distinct, places = np.unique(offsets_s, return_inverse=True)
+    offsets = pa.array(map(offset_text, distinct.tolist()), texts.type)
+    ends = offsets[0] if len(offsets) == 1 else offsets.take(places)
+    return pc.binary_join_element_wise(texts, ends, pa.scalar("", texts.type))
 
 
 def date_text(midnight: int) -> str:
@@ -82,12 +96,18 @@ def iso_timestamp_text(timestamp: int, unit: TimeUnit = MILLIS) -> str:
     return f"{iso_date_text(timestamp // unit.per_millisecond)} {_clock_text(timestamp % unit.per_day, unit)}"
 
 
-def iso_8601_text(value: int, data_type: DataType) -> str:
-    """Format a date or timestamp as ``2026-11-20T13:00:00.25``, with a ``Z`` if its type has a time zone."""
+def iso_8601_text(value: int, data_type: DataType, zone: TimeZone = UTC) -> str:
+    """Format a date or timestamp as ``2026-11-20T13:00:00.25``.
+
+    If its type has a time zone, it is the local time in ``zone``, followed by ``Z`` or an offset such as ``+01:00``.
+    """
     if data_type.kind == TypeKind.DATE:
         return iso_date_text(value)
-    zone = "Z" if data_type.kind == TypeKind.TIMESTAMPTZ else ""
-    return iso_timestamp_text(value, data_type.unit).replace(" ", "T") + zone
+    unit, offset = data_type.unit, "Z" if data_type.kind == TypeKind.TIMESTAMPTZ else ""
+    if offset and zone is not UTC:
+        offset_s = int(zone.offset_s(value, unit) / 60) * 60  # ISO 8601 has no seconds in an offset.
+        value, offset = value + offset_s * unit.per_second, f"{offset_text(offset_s)}:00"[:6]
+    return iso_timestamp_text(value, unit).replace(" ", "T") + offset
 
 
 def iso_timestamp_texts(array: Any) -> Any:

@@ -40,8 +40,8 @@ _SETTING_OFFSET: Final = re.compile(
 )
 _DAY_OF_RULE: Final = r"M(?:1[0-2]|0?[1-9])\.[1-5]\.[0-6]|J?[0-9]{1,3}"
 _POSIX_RULE: Final = re.compile(
-    rf"(?P<standard><[^<>]*>|[A-Z]*)(?P<offset>{_CLOCK})"
-    rf"(?:(?P<summer><[^<>]+>|[A-Z]+)(?P<summer_offset>{_CLOCK})?"
+    rf"(?P<standard><[A-Z0-9+:-]*>|[A-Z]*)(?P<offset>{_CLOCK})"
+    rf"(?:(?P<summer><[A-Z0-9+:-]+>|[A-Z]+)(?P<summer_offset>{_CLOCK})?"
     rf"(?:,(?P<start>{_DAY_OF_RULE})(?:/(?P<start_time>{_CLOCK}))?"
     rf",(?P<end>{_DAY_OF_RULE})(?:/(?P<end_time>{_CLOCK}))?)?)?"
 )
@@ -207,6 +207,11 @@ def parse_zone_setting(text: str) -> TimeZone:
     if zone is None:
         raise BadRequest(f'invalid value for parameter "TimeZone": "{text[: limits.TIME_ZONE_NAME_CHARS_MAX]}"')
     return zone
+
+
+def session_zone(name: str) -> TimeZone | None:
+    """Return the zone of a session whose setting ``timezone`` has this value, or None if that is the same as UTC."""
+    return None if name == UTC.name or (zone := parse_zone_setting(name)).is_utc else zone
 
 
 def fixed_zone(offset_s: int) -> TimeZone | None:

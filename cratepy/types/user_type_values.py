@@ -8,8 +8,10 @@ join it as a string. The parsers raise ValueError. The formats are in PostgreSQL
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
 
 from cratepy.errors import BadRequest
 from cratepy.types.casts import cast_json_value, cast_to_text, convert
@@ -61,6 +63,19 @@ def cast_to_user_type(value: Any, source: DataType, target: DataType, *, is_impl
         return format_composite(parse_composite(value, target), target)
     triples = zip(parse_composite(value, source), source.attributes, target.attributes, strict=True)
     return format_composite([convert(part, a.type, b.type, is_implicit=is_implicit) for part, a, b in triples], target)
+
+
+def map_component_strings(text: str, data_type: DataType, change: Callable[[str, DataType], str]) -> str:
+    """Apply ``change`` to the string and the type of each component in the text of a range or composite value.
+
+    Raise ValueError if the text has the wrong number of components.
+    """
+    assert data_type.named is not None
+    text, attributes = text.strip(), data_type.attributes
+    as_strings = replace(data_type.named, attributes=tuple(replace(one, type=TEXT) for one in attributes))
+    strings = replace(data_type, named=as_strings)
+    pairs = zip(_parse_fields(text[1:-1], strings), attributes, strict=True)
+    return text[0] + _format_fields([part and change(part, one.type) for part, one in pairs], strings) + text[-1]
 
 
 def user_type_order_key(value: str, data_type: DataType) -> Any:

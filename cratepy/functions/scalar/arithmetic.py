@@ -11,12 +11,14 @@ import functools
 import math
 import operator
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import RowDivisionByZero, RowOverflow
 from cratepy.functions.scalar.datetime_kernels import subtract_timestamps
 from cratepy.functions.scalar.numeric_kernels import checked_arithmetic, float_power
+from cratepy.functions.scalar.time.interval_functions import combine_and_carry, make_interval_kernel
 from cratepy.functions.signatures import ArrowMaker, Declaration, Signature, signatures
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types import intervals
@@ -248,6 +250,8 @@ def _arithmetic_arrow(symbol: str) -> ArrowMaker:
     def choose(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
         if result.kind == TypeKind.INTERVAL and all(argument.is_timestamp for argument in arguments):
             return subtract_timestamps
+        if result.kind == TypeKind.INTERVAL:
+            return make_interval_kernel(partial(combine_and_carry, _INTEGER[symbol]), arguments)
         return checked_arithmetic(symbol)(arguments, result)
 
     return choose

@@ -6,7 +6,6 @@ in the batch, and copy the results to the rows.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -28,17 +27,13 @@ from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind
 from cratepy.types.temporal import (
     DAYS_PER_MONTH,
     MICROS,
-    TICKS_PER_DAY,
-    TICKS_PER_HOUR,
-    TICKS_PER_MINUTE,
-    TICKS_PER_SECOND,
     TimeUnit,
     unit_of_arrow,
 )
 from cratepy.types.values import checked_integer
 
 #: Above this, sums of ticks could overflow.
-_TICKS_MAX: Final = 2**60
+TICKS_MAX: Final = 2**60
 #: The difference of two timestamps within this range fits in the days of an interval.
 _DIFFERENCE_TICKS_MAX: Final = 2**56
 #: An interval of up to this many days has a length that fits in 64 bits of microseconds.
@@ -47,18 +42,6 @@ _LENGTH_DAYS_MAX: Final = 10**8
 _INTERVAL: Final = np.dtype([("months", "<i4"), ("days", "<i4"), ("nanoseconds", "<i8")])
 #: Values within this span are indexed directly instead of hashed. Timestamps usually arrive nearly sorted.
 _SPAN_MAX: Final = 32
-_PATTERN_PARTS_MAX: Final = 64
-_PATTERN_CHARS_MAX: Final = 512
-
-#: The field of a timestamp that a pattern element shows: its unit and the next larger unit in milliseconds (0 for
-#: none).
-TimeField = tuple[int, int]
-DAY: Final[TimeField] = (TICKS_PER_DAY, 0)
-HOUR: Final[TimeField] = (TICKS_PER_HOUR, TICKS_PER_DAY)
-MINUTE: Final[TimeField] = (TICKS_PER_MINUTE, TICKS_PER_HOUR)
-SECOND: Final[TimeField] = (TICKS_PER_SECOND, TICKS_PER_MINUTE)
-SECOND_OF_DAY: Final[TimeField] = (TICKS_PER_SECOND, TICKS_PER_DAY)
-FRACTION: Final[TimeField] = (1, TICKS_PER_SECOND)
 
 
 def in_microseconds(compute: Callable[..., Any], *, takes_context: bool = False) -> RowMaker:
@@ -104,7 +87,7 @@ def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
             if None in others or times.null_count == len(times):
                 return None
             values = to_numbers(times.cast(unit.arrow))
-            found = compute(values, unit, *others) if values.min() > -_TICKS_MAX and values.max() < _TICKS_MAX else None
+            found = compute(values, unit, *others) if values.min() > -TICKS_MAX and values.max() < TICKS_MAX else None
             if found is None:
                 return None
             found = pa.array(found) if isinstance(found, np.ndarray) else found
@@ -122,7 +105,7 @@ def _constant_value(array: Any, kind: DataType) -> Any:
     return from_arrow(array[:1], kind)[0] if is_repeated(array) else None
 
 
-def _dictionary_encode(values: np.ndarray) -> tuple[list[int], np.ndarray]:
+def dictionary_encode(values: np.ndarray) -> tuple[list[int], np.ndarray]:
     """Return a dictionary of values and each row's index into it.
 
     If the values span a narrow range, the dictionary is that whole range, including integers that do not occur.
@@ -139,63 +122,15 @@ def map_by_day(compute: Callable[[int], int], values: np.ndarray, unit: TimeUnit
 
     ``compute`` is called once per day, possibly also for days in between that do not occur in ``values``.
     """
-    days, places = _dictionary_encode(values // unit.per_day)
+    days, places = dictionary_encode(values // unit.per_day)
     return np.array([compute(day * unit.per_day) for day in days])[places]
 
 
-def shift_timestamps(values: np.ndarray, shift: Callable[[int], int], unit: TimeUnit) -> np.ndarray:
-    """Apply the time zone conversion ``shift`` to an array of timestamps.
-
-    The offset is computed once per day, and once per row only on days when the clocks change.
-    """
-    offsets = map_by_day(lambda start: shift(start) - start, values, unit)
-    changing = np.flatnonzero(
-        offsets != map_by_day(lambda start: shift(start + unit.per_day) - start - unit.per_day, values, unit)
-    )
-    found = values + offsets
-    found[changing] = list(map(shift, values[changing].tolist()))
-    return found
-
-
-def _take_as_views(texts: Any, places: np.ndarray) -> Any:
+def take_as_views(texts: Any, places: np.ndarray) -> Any:
     """Take strings by index as a ``string_view`` array that shares their character data."""
     views = texts.cast(pa.string_view())
     chosen = value_codes(views).take(places)
     return pa.Array.from_buffers(pa.string_view(), len(places), [None, chosen.buffers()[1], *views.buffers()[2:]])
-
-
-def format_timestamps(
-    values: np.ndarray,
-    unit: TimeUnit,
-    pattern: str,
-    part: re.Pattern[str],
-    digits: Callable[[re.Match[str]], TimeField],
-    write: Callable[[str, int], str],
-) -> Any:
-    """Format an array of timestamps by a pattern. Return None if the pattern is too long or has no elements.
-
-    ``part`` finds the pattern's elements. ``digits`` gives the time unit that an element shows and the period after
-    which it repeats, if any. ``write`` formats one element for one timestamp in microseconds.
-    """
-    if len(pattern) > _PATTERN_CHARS_MAX or not 0 < len(parts := list(part.finditer(pattern))) <= _PATTERN_PARTS_MAX:
-        return None
-    finest = min(_field_ticks(digits(found), unit)[0] for found in parts)
-    moments, of_rows = _dictionary_encode(values // finest) if finest > 1 else (None, None)
-    values = values if moments is None else np.array(moments) * finest
-    texts, end = [], 0
-    for found in parts:
-        step, above = _field_ticks(digits(found), unit)
-        shown, places = _dictionary_encode((values % above if above else values) // step)
-        before = pattern[end : found.start()]
-        texts.append(pa.array([before + write(found[0], one * step * unit.micros) for one in shown]).take(places))
-        end = found.end()
-    joined = pc.binary_join_element_wise(*texts, pattern[end:], "")
-    return joined if of_rows is None else _take_as_views(joined, of_rows)
-
-
-def _field_ticks(field: TimeField, unit: TimeUnit) -> TimeField:
-    """Convert a field from milliseconds to ticks of ``unit``. The fraction of a second shows single ticks."""
-    return 1 if field == FRACTION else field[0] * unit.per_millisecond, field[1] * unit.per_millisecond
 
 
 def subtract_timestamps(left: Any, right: Any) -> PartialResult:
@@ -203,29 +138,37 @@ def subtract_timestamps(left: Any, right: Any) -> PartialResult:
     first, second, unit = to_numbers(left), to_numbers(right), unit_of_arrow(left.type)
     is_far = (np.minimum(first, second) < -_DIFFERENCE_TICKS_MAX) | (np.maximum(first, second) > _DIFFERENCE_TICKS_MAX)
     rest = np.fmod(between := np.where(is_far, 0, first - second), unit.per_day)
-    parts: np.ndarray = np.zeros(len(left), _INTERVAL)
-    parts["days"], parts["nanoseconds"] = (between - rest) // unit.per_day, rest * (1000 * unit.micros)
-    nulls = null_mask(left, right)
-    validity = None if nulls is None else pa.array(~nulls).buffers()[1]
-    buffers = [validity, pa.py_buffer(parts.view(np.uint8))]
-    return PartialResult(pa.Array.from_buffers(pa.month_day_nano_interval(), len(left), buffers), is_far)
+    found = build_intervals(0 * rest, (between - rest) // unit.per_day, rest * unit.micros, null_mask(left, right))
+    return PartialResult(found.values, is_far)
 
 
-def _interval_fields(intervals: Any) -> np.ndarray:
-    """Return an Arrow array of intervals as a NumPy array with the fields months, days and nanoseconds."""
-    return np.frombuffer(intervals.buffers()[1], _INTERVAL, len(intervals), intervals.offset * _INTERVAL.itemsize)
+def build_intervals(months: Any, days: Any, micros: Any, nulls: np.ndarray | None) -> PartialResult:
+    """Build an Arrow array of intervals from NumPy arrays of whole numbers, marking those that do not fit."""
+    fits = (np.abs(months) < 2**31) & (np.abs(days) < 2**30) & (np.abs(micros) < 2**53)
+    parts: np.ndarray = np.zeros(len(months), _INTERVAL)
+    parts["months"], parts["days"] = np.where(fits, months, 0), np.where(fits, days, 0)
+    parts["nanoseconds"] = np.where(fits, micros, 0).astype(np.int64) * 1000
+    buffers = [None if nulls is None else pa.array(~nulls).buffers()[1], pa.py_buffer(parts.view(np.uint8))]
+    return PartialResult(pa.Array.from_buffers(pa.month_day_nano_interval(), len(months), buffers), ~fits)
+
+
+def interval_fields(intervals: Any) -> tuple[Any, Any, Any]:
+    """Return the months, days and microseconds of an Arrow array of intervals as NumPy arrays. NULL gives zeros."""
+    parts = np.frombuffer(intervals.buffers()[1], _INTERVAL, len(intervals), intervals.offset * _INTERVAL.itemsize)
+    if (nulls := null_mask(intervals)) is not None:
+        parts = np.where(nulls, np.zeros(1, _INTERVAL), parts)
+    return parts["months"].astype(np.int64), parts["days"].astype(np.int64), parts["nanoseconds"] // 1000
 
 
 def interval_seconds(intervals: Any) -> PartialResult:
     """Return the length of each interval in seconds. Intervals with months are marked for fallback."""
-    parts = _interval_fields(intervals)
-    lengths = parts["days"] * 86_400.0 + parts["nanoseconds"] // 1000 / MICROS.per_second
-    return PartialResult(pa.array(lengths, mask=null_mask(intervals)), parts["months"] != 0)
+    months, days, micros = interval_fields(intervals)
+    return PartialResult(pa.array(days * 86_400.0 + micros / MICROS.per_second, mask=null_mask(intervals)), months != 0)
 
 
 def interval_lengths(intervals: Any) -> PartialResult:
     """Return the length of each interval in microseconds. Extremely long intervals are marked for fallback."""
-    parts = _interval_fields(intervals)
-    days = parts["months"].astype(np.int64) * DAYS_PER_MONTH + parts["days"]
-    lengths = days * MICROS.per_day + parts["nanoseconds"] // 1000
+    months, days, micros = interval_fields(intervals)
+    days += months * DAYS_PER_MONTH
+    lengths = days * MICROS.per_day + micros
     return PartialResult(pa.array(lengths, mask=null_mask(intervals)), np.abs(days) > _LENGTH_DAYS_MAX)

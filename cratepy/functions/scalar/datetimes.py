@@ -1,4 +1,4 @@
-"""Implements the date and time functions: extract, date_trunc, date_bin, time zones, age and the current time.
+"""Implements the date and time functions: extract, date_trunc, date_bin, age and the current time.
 
 ``extract(field from x)`` is a call of ``extract_<field>``. The row functions compute in microseconds, and the kernels
 in the unit of their argument. All functions that mean "now" read the statement's start time from the context. They
@@ -8,14 +8,9 @@ of the week are 1 to 7.
 
 from __future__ import annotations
 
-import datetime
 import functools
-import re
-import zoneinfo
 from collections.abc import Callable
 from typing import Any, Final
-
-import numpy as np
 
 from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.datetime_kernels import (
@@ -23,14 +18,14 @@ from cratepy.functions.scalar.datetime_kernels import (
     interval_lengths,
     interval_seconds,
     map_by_day,
-    shift_timestamps,
     time_kernel,
 )
-from cratepy.functions.scalar.numeric_kernels import truncate_timestamps
+from cratepy.functions.scalar.time.fields import iso_week
+from cratepy.functions.scalar.time.truncation import PERIODS, truncate, truncate_to_occurrence
 from cratepy.functions.signatures import Declaration, Signature, Volatility, signatures
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types import intervals
-from cratepy.types.data_types import INTERVAL, LONG_INTEGER, TIMESTAMPTZ, DataType, TypeKind, innermost
+from cratepy.types.data_types import INTERVAL, LONG_INTEGER, DataType, TypeKind, innermost
 from cratepy.types.scalar_casts import ticks_of_float
 from cratepy.types.temporal import (
     MICROS,
@@ -38,24 +33,17 @@ from cratepy.types.temporal import (
     MILLIS,
     TICKS_PER_DAY,
     TICKS_PER_MILLISECOND,
-    YEAR_1,
-    YEAR_10000,
     TimeUnit,
     civil_from_days,
     days_from_civil,
 )
+from cratepy.types.time_zones import find_iso_zone, require_iso_zone
+from cratepy.types.values import checked_integer
 
 _EPOCH_WEEKDAY: Final = 3  # 1970-01-01 was a Thursday; Monday is 0.
 _YEAR_S: Final = 31_557_600  # PostgreSQL's 365.25 days.
 _MONTH_S: Final = 2_592_000
 _TIMESTAMP_FIELDS: Final = ("timestamp -> integer", "timestamptz -> integer", "date -> integer")
-
-
-def iso_week(days: int) -> tuple[int, int]:
-    """Return the ISO year and week of a day counted from 1970-01-01."""
-    thursday = days - (days + _EPOCH_WEEKDAY) % 7 + 3
-    year = civil_from_days(thursday)[0]
-    return year, (thursday - days_from_civil(year, 1, 1)) // 7 + 1
 
 
 def _date_field(compute: Callable[[int, int, int, int], int]) -> Callable[[int], int]:
@@ -79,6 +67,9 @@ def _time_field(unit_micros: int, modulus: int) -> Callable[[int], int]:
 _FROM_TIMESTAMP: Final[dict[str, Callable[[int], int]]] = {
     "century": _date_field(lambda year, _m, _d, _n: year // 100 if year >= 0 else -(-year // 100)),
     "year": _date_field(lambda year, _m, _d, _n: year),
+    "decade": _date_field(lambda year, _m, _d, _n: year // 10),
+    "millennium": _date_field(lambda year, _m, _d, _n: (year + 999) // 1000 - (year <= 0)),
+    "isoyear": _date_field(lambda _y, _m, _d, number: iso_week(number)[0]),
     "quarter": _date_field(lambda _y, month, _d, _n: (month + 2) // 3),
     "month": _date_field(lambda _y, month, _d, _n: month),
     "week": _date_field(lambda _y, _m, _d, number: iso_week(number)[1]),
@@ -156,7 +147,9 @@ def _extract_sql(field: str) -> Callable[[tuple[DataType, ...], DataType], str |
     return choose
 
 
-_NOT_OF_INTERVALS: Final = frozenset({"century", "week", "day_of_week", "day_of_year"})
+_NOT_OF_INTERVALS: Final = frozenset(
+    {"century", "decade", "millennium", "isoyear", "week", "day_of_week", "day_of_year"}
+)
 
 
 def _epoch_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
@@ -203,83 +196,23 @@ def _declare_seconds(field: str, micros: int, result: str) -> Declaration:
 # --- truncating ------------------------------------------------------------------------------------------------------
 
 
-def _start_of_month(days: int, months: int) -> int:
-    """Return the timestamp at which the period of ``months`` months that contains this epoch day starts."""
-    year, month, _ = civil_from_days(days)
-    return days_from_civil(year, (month - 1) // months * months + 1, 1) * MICROS.per_day
+def _date_trunc(ticks: Any, unit: TimeUnit, period: str, zone: str | None = None) -> Any:
+    """Truncate a timestamp or an array of them, in UTC or in a time zone."""
+    return (
+        truncate(period, ticks, unit)
+        if zone is None
+        else truncate_to_occurrence(period, ticks, unit, require_iso_zone(zone))
+    )
 
 
-#: The length in microseconds of the units that are shorter than a day.
-_SUB_DAY_UNITS: Final = {
-    **dict.fromkeys(("microsecond", "microseconds"), 1),
-    **dict.fromkeys(("millisecond", "milliseconds"), MICROS.per_millisecond),
-    "second": MICROS.per_second,
-    "minute": MICROS.per_minute,
-    "hour": MICROS.per_hour,
-}
+def _date_trunc_row(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+    """Return the row function of ``date_trunc(period, [zone,] timestamp)``."""
+    return lambda *values: checked_integer(_date_trunc(values[-1], result.unit, *values[:-1]), result.kind)
 
 
-def _floor(width: int, value: int) -> int:
-    return value - value % width
-
-
-_TRUNCATE: Final[dict[str, Callable[[int], int]]] = {
-    **{unit: functools.partial(_floor, width) for unit, width in _SUB_DAY_UNITS.items()},
-    "day": lambda value: value - value % MICROS.per_day,
-    "week": lambda value: (value // MICROS.per_day - (value // MICROS.per_day + _EPOCH_WEEKDAY) % 7) * MICROS.per_day,
-    "month": lambda value: _start_of_month(value // MICROS.per_day, 1),
-    "quarter": lambda value: _start_of_month(value // MICROS.per_day, 3),
-    "year": lambda value: _start_of_month(value // MICROS.per_day, 12),
-}
-
-
-def _date_trunc(unit: str, *arguments: Any) -> int:
-    """Truncate a timestamp to ``unit``. The arguments are an optional time zone, then the timestamp."""
-    truncate = _TRUNCATE.get(unit.lower())
-    if truncate is None:
-        raise SQLParseError(f"invalid interval '{unit}' for scalar 'date_trunc'")
-    timestamp = arguments[-1]
-    if len(arguments) == 1:
-        return truncate(timestamp)
-    zone = time_zone(arguments[0], "invalid time zone value '{}'")
-    start = truncate(to_local(timestamp, zone, MICROS))
-    first = from_local(start, zone, MICROS)
-    if unit.lower() not in _SUB_DAY_UNITS:
-        return first
-    # When clocks go back an hour occurs twice. Use the occurrence that contains the timestamp.
-    second = from_local(start, zone, MICROS, is_second=True)
-    return second if first < second <= timestamp else first
-
-
-def _date_trunc_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
-    """Return the row function of ``date_trunc``, for which a bigint is a timestamp in milliseconds."""
-    return in_microseconds(_date_trunc)(as_time_arguments(arguments), result)
-
-
-def as_time_arguments(arguments: tuple[DataType, ...]) -> tuple[DataType, ...]:
-    """Return the argument types of a function that takes a bigint for a time, with a timestamp in its place."""
-    return tuple(TIMESTAMPTZ if one.kind == TypeKind.BIGINT else one for one in arguments)
-
-
-def _date_trunc_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
-    """Return the Arrow kernel of ``date_trunc``, with or without a time zone argument."""
-    return truncate_timestamps if len(arguments) == 2 else time_kernel(_truncate_in_zone, -1)(arguments, result)
-
-
-def _truncate_in_zone(values: Any, tick: TimeUnit, unit: str, name: str) -> Any:
-    """Apply date_trunc in the time zone ``name`` to a NumPy array of timestamps. Return None for an unknown unit."""
-    truncate = _TRUNCATE.get(unit.lower())
-    if truncate is None:
-        return None
-    zone = time_zone(name, "invalid time zone value '{}'")
-    local = shift_timestamps(values, functools.partial(to_local, zone=zone, unit=tick), tick)
-    back = functools.partial(from_local, zone=zone, unit=tick)
-    if unit.lower() not in _SUB_DAY_UNITS:
-        return map_by_day(lambda day: back(truncate(day * tick.micros) // tick.micros), local, tick)
-    starts = local - local % max(_SUB_DAY_UNITS[unit.lower()] // tick.micros, 1)
-    first = shift_timestamps(starts, back, tick)
-    second = shift_timestamps(starts, functools.partial(back, is_second=True), tick)
-    return np.where((first < second) & (second <= values), second, first)
+def _date_trunc_array(ticks: Any, unit: TimeUnit, period: str, zone: str | None = None) -> Any:
+    """Truncate an array of timestamps. Return None for an unknown period, which the row function reports."""
+    return _date_trunc(ticks, unit, period, zone) if period.lower() in PERIODS else None
 
 
 def _date_bins(values: Any, unit: TimeUnit, step: list[int], origin: int) -> Any:
@@ -303,69 +236,13 @@ def _date_bin(step: list[int], timestamp: int, origin: int) -> int:
 
 # --- time zones ------------------------------------------------------------------------------------------------------
 
-_OFFSET: Final = re.compile(r"(?:UTC|GMT|UT)?([+-])(\d{1,2})(?::?(\d{2}))?")
-_ZONES_CACHED: Final = 512
-#: Names the zone database has for fixed offsets and Java has not.
-_UNKNOWN_ZONES: Final = frozenset({"EST", "MST", "HST"})
-
-
-@functools.lru_cache(maxsize=_ZONES_CACHED)
-def time_zone(name: str, message: str) -> datetime.tzinfo:
-    """Return the time zone for a name or an offset, or raise SQLParseError with ``message`` formatted with the name.
-
-    As in CrateDB, Java's short names such as EST are not accepted.
-    """
-    if name in ("Z", "UTC", "GMT", "UT"):
-        return datetime.UTC
-    match = _OFFSET.fullmatch(name)
-    if match is not None:
-        minutes = int(match[2]) * 60 + int(match[3] or 0)
-        if minutes <= 18 * 60:
-            return datetime.timezone(datetime.timedelta(minutes=-minutes if match[1] == "-" else minutes))
-    if name not in _UNKNOWN_ZONES and ".." not in name and name != name.lower():
-        try:
-            return zoneinfo.ZoneInfo(name)
-        except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError) as error:
-            raise SQLParseError(message.format(name)) from error
-    raise SQLParseError(message.format(name))
-
-
-_EPOCH: Final = datetime.datetime(1970, 1, 1)
-#: Timestamps outside this range use the UTC offset at its nearest end.
-_FIRST_ZONED: Final = YEAR_1 + TICKS_PER_DAY
-_LAST_ZONED: Final = YEAR_10000 - 1 - TICKS_PER_DAY
-
-
-def to_local(timestamp: int, zone: datetime.tzinfo, unit: TimeUnit = MILLIS) -> int:
-    """Convert a UTC timestamp to the zone's wall-clock time, also in ticks since 1970."""
-    near = min(max(timestamp // unit.per_millisecond, _FIRST_ZONED), _LAST_ZONED)
-    moment = (_EPOCH + datetime.timedelta(milliseconds=near)).replace(tzinfo=datetime.UTC)
-    offset = moment.astimezone(zone).utcoffset()
-    assert offset is not None
-    return timestamp + offset // datetime.timedelta(microseconds=unit.micros)
-
-
-def from_local(local: int, zone: datetime.tzinfo, unit: TimeUnit = MILLIS, *, is_second: bool = False) -> int:
-    """Convert a wall-clock time in the zone to a UTC timestamp.
-
-    A time in a daylight-saving gap uses the offset before the gap. For a time that occurs twice, ``is_second`` selects
-    the later occurrence.
-    """
-    near = min(max(local // unit.per_millisecond, _FIRST_ZONED), _LAST_ZONED)
-    moment = (_EPOCH + datetime.timedelta(milliseconds=near)).replace(tzinfo=zone, fold=int(is_second))
-    offset = moment.utcoffset()
-    assert offset is not None
-    return local - offset // datetime.timedelta(microseconds=unit.micros)
-
 
 def offset_change_ms(name: str, timestamp: int) -> int:
     """Return by how much the zone's offset from UTC changes within two days of the timestamp; 0 for an unknown zone."""
-    try:
-        zone = time_zone(name, "{}")
-    except SQLParseError:
+    if (zone := find_iso_zone(name)) is None:
         return 0
     moments = range(timestamp - 2 * TICKS_PER_DAY, timestamp + 2 * TICKS_PER_DAY + 1, TICKS_PER_DAY)
-    offsets = [to_local(moment, zone) - moment for moment in moments]
+    offsets: list[int] = [zone.to_local(moment, MILLIS) - moment for moment in moments]
     return max(offsets) - min(offsets)
 
 
@@ -381,22 +258,6 @@ def _time_of_float(unit: TimeUnit, number: Any) -> Any:
     return min(max(ticks, -(2**63)), 2**63 - 1)
 
 
-def _timezone_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[str, int], int]:
-    """Return the row function of ``timezone``: to local time for a timestamptz, otherwise from local time."""
-    message, unit = 'time zone "{}" not recognized', arguments[1].unit
-    if arguments[1].kind == TypeKind.TIMESTAMPTZ:
-        return lambda zone, timestamp: to_local(timestamp, time_zone(zone, message), unit)
-    return lambda zone, timestamp: from_local(timestamp, time_zone(zone, message), unit)
-
-
-def _timezone_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
-    """Return the Arrow kernel of ``timezone``, which shifts timestamps to or from local time."""
-    row = _timezone_row(arguments, result)
-    return time_kernel(lambda values, unit, zone: shift_timestamps(values, functools.partial(row, zone), unit), 1)(
-        arguments, result
-    )
-
-
 # --- the statement's clock -------------------------------------------------------------------------------------------
 
 
@@ -405,9 +266,9 @@ def _now(context: Any, precision: int | None = None) -> int:
     now: int = context.now_ms * TICKS_PER_MILLISECOND
     if precision is None:
         return now
-    if not 0 <= precision <= 3:
-        raise SQLParseError("Precision must be between 0 and 3")
-    unit = 10 ** (3 - precision)
+    if not 0 <= precision <= MICROS.digits:
+        raise SQLParseError(f"Precision must be between 0 and {MICROS.digits}")
+    unit: int = 10 ** max(MILLIS.digits - precision, 0)
     return now - now % unit
 
 
@@ -478,7 +339,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="date_trunc",
         signatures=signatures(*_DATE_TRUNC_SIGNATURES),
         row_of=_date_trunc_row,
-        arrow=_date_trunc_arrow,
+        arrow=time_kernel(_date_trunc_array, -1),
         can_raise=_date_trunc_can_raise,
         monotonic_argument=-1,
     ),
@@ -490,14 +351,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=in_microseconds(_date_bin),
         arrow=time_kernel(_date_bins, 1),
         monotonic_argument=1,
-    ),
-    Declaration(
-        name="timezone",
-        signatures=signatures(
-            "text,timestamptz -> timestamp", "text,timestamp -> timestamptz", "text,bigint -> timestamptz"
-        ),
-        row_of=_timezone_row,
-        arrow=_timezone_arrow,
     ),
     Declaration(
         name="now",

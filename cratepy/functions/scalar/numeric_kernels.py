@@ -14,18 +14,10 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import RowOverflow
-from cratepy.functions.kernel_utils import PartialResult, constant_value_of, null_mask, to_mask, to_numbers
+from cratepy.functions.kernel_utils import PartialResult, null_mask, to_mask, to_numbers
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import DOUBLE, DataType, TypeKind
-from cratepy.types.temporal import (
-    TICKS_PER_DAY,
-    TICKS_PER_HOUR,
-    TICKS_PER_MINUTE,
-    TICKS_PER_SECOND,
-    TimeUnit,
-    unit_of_arrow,
-)
 from cratepy.types.values import INTEGER_RANGES, overflow_message
 
 #: Arrow's functions are listed by name, because looking up one of them loads them all.
@@ -98,60 +90,6 @@ _ROUND: Final[dict[str, Callable[[Any], Any]]] = {
     "trunc": np.trunc,
     "round": _round_half_up,
 }
-
-#: Units of a fixed length, in milliseconds, and where the first one starts (weeks start on Mondays).
-_FIXED_UNITS: Final = {
-    **dict.fromkeys(("millisecond", "milliseconds"), (1, 0)),
-    "second": (TICKS_PER_SECOND, 0),
-    "minute": (TICKS_PER_MINUTE, 0),
-    "hour": (TICKS_PER_HOUR, 0),
-    "day": (TICKS_PER_DAY, 0),
-    "week": (7 * TICKS_PER_DAY, 4 * TICKS_PER_DAY),
-}
-_MONTHS: Final = {"month": 1, "quarter": 3, "year": 12}
-
-
-#: Beyond this, the arithmetic could wrap around, where the row function reports an overflow.
-_TRUNCATED_MAX: Final = 2**60
-
-
-def truncate_timestamps(units: Any, timestamps: Any) -> Any | None:
-    """Apply date_trunc to an array of timestamps. Return None to leave them to the row function.
-
-    That happens if the unit is unknown or not constant, or a timestamp is extreme.
-    """
-    unit = constant_value_of(units)
-    if unit is None or (unit.lower() not in _FIXED_UNITS and unit.lower() not in _MONTHS):
-        return None
-    unit = unit.lower()
-    tick = unit_of_arrow(timestamps.type)
-    values = to_numbers(timestamps.cast(tick.arrow))
-    if len(values) and not (values.min() > -_TRUNCATED_MAX and values.max() < _TRUNCATED_MAX):
-        return None
-    if unit in _FIXED_UNITS:
-        width, origin = (millis * tick.per_millisecond for millis in _FIXED_UNITS[unit])
-        found = values - (values - origin) % width
-    else:
-        found = _month_starts(values // tick.per_day, _MONTHS[unit], tick)
-    return pa.array(found, mask=null_mask(timestamps)).cast(tick.arrow)
-
-
-def _month_starts(days: Any, step: int, unit: TimeUnit) -> Any:
-    """Return, for each epoch day, the timestamp at which its period of ``step`` months starts.
-
-    If there are fewer days in the range than rows, the calendar is consulted once per day: 12 ns per row instead of
-    150.
-    """
-    first, last = int(days.min()), int(days.max())
-    if last - first < len(days):
-        return _month_starts_of_days(np.arange(first, last + 1), step, unit)[days - first]
-    return _month_starts_of_days(days, step, unit)
-
-
-def _month_starts_of_days(days: Any, step: int, unit: TimeUnit) -> Any:
-    """Look up in the calendar, for each epoch day, the timestamp at which its period of ``step`` months starts."""
-    months = days.astype("datetime64[D]").astype("datetime64[M]").astype(np.int64)
-    return (months - months % step).astype("datetime64[M]").astype(f"datetime64[{unit.arrow.unit}]").astype(np.int64)
 
 
 def double_kernel(compute: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:

@@ -123,6 +123,10 @@ _DECLARATIONS: Final = (
         "Which shard copies may be moved to balance the cluster.",
     ),
     _declare(
+        "cluster.use_client_time_zone", "boolean", "false",
+        "Whether the start-up parameter TimeZone, which pgjdbc always sends, sets the time zone of a session.",
+    ),
+    _declare(
         "fdw.allow_local", "boolean", "false",
         "Shows the node setting of this name.", is_read_only=True,
     ),

@@ -136,6 +136,7 @@ UNENFORCED: Final = "unenforced"
 TIMESTAMP_PRECISION: Final = "default_timestamp_precision"
 CATALOG_TYPES: Final = "catalog_types"
 FORCE_OPTIMIZATIONS: Final = "force_optimizations"
+TIME_ZONE: Final = "timezone"
 SQL_DIALECT: Final = "sql_dialect"
 SQL_DIALECTS: Final = (
     "crate", "athena", "bigquery", "clickhouse", "databricks", "doris", "duckdb", "hive", "mysql", "oracle", "postgres",
@@ -196,6 +197,10 @@ _SILENT: Final = (
     _declare(
         SQL_DIALECT, SQL_DIALECTS, "crate",
         "The SQL dialect in which the session's statements are written. Other dialects are translated.",
+    ),
+    _declare(
+        TIME_ZONE, "text", "UTC",
+        "The time zone in which the session reads and shows timestamps, and in which its days begin.",
     ),
     _declare(
         "transaction_read_only", "text", "off",
@@ -260,10 +265,6 @@ _SILENT: Final = (
     _declare_without_effect(
         "row_security", "text", "on",
         "PostgreSQL's switch for row-level security.",
-    ),
-    _declare_without_effect(
-        "timezone", "text", "UTC",
-        "PostgreSQL's time zone of the session. Sessions are always in UTC.",
     ),
     _declare_without_effect(
         "transaction_isolation", "text", "read uncommitted",

@@ -24,6 +24,7 @@ from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind, innermo
 from cratepy.types.float_format import double_text
 from cratepy.types.registry import definition_of, http_type_id
 from cratepy.types.time_formatting import iso_8601_text
+from cratepy.types.time_zones import TimeZone
 from cratepy.types.wire_formats import are_plain_doubles, document_to_json, double_to_json
 
 Convert = Callable[[Any], Any]
@@ -168,12 +169,12 @@ def _to_surrogate_pair(match: re.Match[bytes]) -> bytes:
 class JsonRows:
     """Encodes the rows of one result as comma-separated JSON arrays, without the enclosing brackets.
 
-    Timestamps and dates are epoch milliseconds, or with ``has_iso_times`` ISO 8601 strings.
+    Timestamps and dates are epoch milliseconds, or ISO 8601 strings in ``iso_zone`` if that is given.
     """
 
-    def __init__(self, columns: Sequence[OutputColumn], *, has_iso_times: bool = False) -> None:
+    def __init__(self, columns: Sequence[OutputColumn], *, iso_zone: TimeZone | None = None) -> None:
         self._columns = tuple(columns)
-        self._converts = [_converter(column.type, has_iso_times=has_iso_times) for column in columns]
+        self._converts = [_converter(column.type, iso_zone=iso_zone) for column in columns]
         self._is_plain = not any(self._converts)
 
     def encode(self, rows: Sequence[Sequence[Any]]) -> bytes:
@@ -257,18 +258,18 @@ def _export_converter(data_type: DataType) -> Convert | None:
     return None if data_type.kind == TypeKind.BIT else _converter(data_type)
 
 
-def _converter(data_type: DataType, *, has_iso_times: bool = False) -> Convert | None:
+def _converter(data_type: DataType, *, iso_zone: TimeZone | None = None) -> Convert | None:
     """Return the function that prepares values of the type for orjson, or None if they need no conversion."""
-    if has_iso_times and data_type.kind in DATETIME_KINDS:
-        return partial(iso_8601_text, data_type=data_type)
-    if has_iso_times and data_type.kind == TypeKind.OBJECT and _has_times(data_type):
-        return lambda value: document_to_json(_with_iso_times(value, data_type))
+    if iso_zone is not None and data_type.kind in DATETIME_KINDS:
+        return partial(iso_8601_text, data_type=data_type, zone=iso_zone)
+    if iso_zone is not None and data_type.kind == TypeKind.OBJECT and _has_times(data_type):
+        return lambda value: document_to_json(_with_iso_times(value, data_type, iso_zone))
     if data_type.kind == TypeKind.ARRAY:
         assert data_type.element is not None
-        convert = _converter(data_type.element, has_iso_times=has_iso_times)
+        convert = _converter(data_type.element, iso_zone=iso_zone)
         return None if convert is None else lambda value: [None if v is None else convert(v) for v in value]
     if data_type.kind == TypeKind.RECORD:
-        converts = [_converter(field.type, has_iso_times=has_iso_times) for field in data_type.fields]
+        converts = [_converter(field.type, iso_zone=iso_zone) for field in data_type.fields]
         if not any(converts):
             return None
         return lambda value: [
@@ -284,12 +285,12 @@ def _has_times(data_type: DataType) -> bool:
     return leaf.kind in DATETIME_KINDS or any(_has_times(field.type) for field in leaf.fields)
 
 
-def _with_iso_times(value: Any, data_type: DataType) -> Any:
+def _with_iso_times(value: Any, data_type: DataType, zone: TimeZone) -> Any:
     """Return a part of an object with the values of its timestamp and date keys as ISO 8601 strings."""
     if isinstance(value, list) and data_type.element is not None:
-        return [_with_iso_times(item, data_type.element) for item in value]
+        return [_with_iso_times(item, data_type.element, zone) for item in value]
     if isinstance(value, dict):
         typed = (field for field in data_type.fields if field.name in value)
-        return value | {field.name: _with_iso_times(value[field.name], field.type) for field in typed}
+        return value | {field.name: _with_iso_times(value[field.name], field.type, zone) for field in typed}
     time = read_stored_value(value, data_type) if data_type.kind in DATETIME_KINDS else None
-    return value if time is None else iso_8601_text(time, data_type)
+    return value if time is None else iso_8601_text(time, data_type, zone)

@@ -11,7 +11,7 @@ arrays, records) are encoded value by value.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -19,6 +19,7 @@ import pyarrow as pa
 
 from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.rows import RowEncoder
+from cratepy.protocols.postgres.styles import Styles
 from cratepy.protocols.postgres.text import text_encoder
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, is_text
@@ -28,6 +29,8 @@ from cratepy.types.temporal import (
     POSTGRES_EPOCH_DAYS,
     TICKS_PER_DAY,
 )
+from cratepy.types.time_formatting import append_offsets
+from cratepy.types.time_zones import TimeZone
 from cratepy.types.wire_formats import encode_timestamp
 
 #: The kinds whose wire bytes, in both formats, are their string in Arrow.
@@ -40,15 +43,13 @@ _INTEGERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER
 def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"D") -> bytes | memoryview:
     """Encode a batch as DataRow messages or, with ``kind=b"d"``, as binary CopyData messages.
 
-    The two differ only in that letter. ``kind`` is ignored if the encoder has columns and date or interval styles.
+    The two differ only in that letter.
     """
     count = batch.num_rows
     if count == 0:
         return b""
     if not encoder.columns:
         return (kind + b"\0\0\0\x06\0\0") * count
-    if encoder.styles is not None:
-        return encoder.encode(zip(*map(from_arrow, batch.columns, (c.type for c in encoder.columns)), strict=True))
     packed = _pack_rows(encoder, batch, kind)
     if packed is not None:
         return packed
@@ -56,7 +57,9 @@ def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"
     lengths = np.empty((width, count), dtype=np.int32)
     data: list[pa.Array] = []
     for position, column in enumerate(encoder.columns):
-        array = wire_column(batch.column(position), column.type, is_binary=bool(encoder.formats[position]))
+        array = wire_column(
+            batch.column(position), column.type, is_binary=bool(encoder.formats[position]), styles=encoder.styles
+        )
         sizes = pc.fill_null(pc.binary_length(array), -1)
         lengths[position] = sizes.to_numpy(zero_copy_only=False)
         data.append(array)
@@ -129,7 +132,7 @@ def fixed_array(data: bytes, count: int, width: int) -> pa.Array:
     return pa.BinaryArray.from_buffers(pa.binary(), count, [None, pa.py_buffer(offsets), pa.py_buffer(data)])
 
 
-def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool) -> pa.Array:
+def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool, styles: Styles | None = None) -> pa.Array:
     """Encode a column as an Arrow binary array of its wire bytes. NULLs stay NULL."""
     kind = data_type.kind
     if kind in _PLAIN_TEXT and data_type not in (ANY_JSON, INET):
@@ -140,14 +143,19 @@ def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool) -> pa.
             fixed = _fixed_values(array, data_type).astype(code)
             wire = fixed_array(fixed.tobytes(), len(array), fixed.dtype.itemsize)
             return wire if array.null_count == 0 else pc.if_else(pc.is_valid(array), wire, pa.scalar(None, pa.binary()))
-        return _encode_each_value(array, data_type, is_binary=True)
-    text = _text_column(array, data_type)
-    return _encode_each_value(array, data_type, is_binary=False) if text is None else text.cast(pa.binary())
+        return _encode_each_value(array, data_type, binary_encoder(data_type))
+    if styles is None or styles.writer(data_type) is None:
+        text = _text_column(array, data_type)
+    else:
+        is_iso = styles.date == "ISO" and data_type.is_timestamp
+        text = _temporal_text(array, data_type, styles.zone) if is_iso else None
+    if text is None:
+        return _encode_each_value(array, data_type, text_encoder(data_type, styles))
+    return text.cast(pa.binary())
 
 
-def _encode_each_value(array: pa.Array, data_type: DataType, *, is_binary: bool) -> pa.Array:
+def _encode_each_value(array: pa.Array, data_type: DataType, encode: Callable[[Any], bytes]) -> pa.Array:
     """Encode the values one by one in Python into a binary array, keeping NULLs."""
-    encode = binary_encoder(data_type) if is_binary else text_encoder(data_type)
     values = from_arrow(array, data_type)
     return pa.array([None if value is None else encode(value) for value in values], type=pa.binary())
 
@@ -186,8 +194,13 @@ def _float_text(array: pa.Array) -> pa.Array | None:
     return pc.if_else(has_point, text, pc.binary_join_element_wise(text, "0", "."))
 
 
-def _temporal_text(array: pa.Array, data_type: DataType) -> pa.Array | None:
+def _temporal_text(array: pa.Array, data_type: DataType, zone: TimeZone | None = None) -> pa.Array | None:
     """Format dates or timestamps with Arrow, or return None if one lies outside the years 1 to 9999."""
+    offsets_s = 0
+    if zone is not None and len(array):
+        moments = array.cast(pa.int64()).fill_null(0).to_numpy()
+        offsets_s = zone.offset_s(moments, data_type.unit)
+        array = pc.add(array, pa.array(0 * moments + offsets_s, pa.duration("s")))
     ticks = (
         array.cast(pa.int64())
         if data_type.is_timestamp
@@ -201,7 +214,7 @@ def _temporal_text(array: pa.Array, data_type: DataType) -> pa.Array | None:
         text = pc.utf8_rtrim(pc.utf8_rtrim(text, characters="0"), characters=".")
     if data_type.kind != TypeKind.TIMESTAMPTZ:
         return text
-    return pc.binary_join_element_wise(text, "+00", "")
+    return append_offsets(text, offsets_s)
 
 
 def _numeric_text(array: pa.Array, data_type: DataType) -> pa.Array | None:

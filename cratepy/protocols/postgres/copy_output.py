@@ -19,9 +19,11 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.postgres.batches import concat_rows, encode_batch, fixed_array, wire_column
 from cratepy.protocols.postgres.copy_input import BINARY_SIGNATURE
 from cratepy.protocols.postgres.rows import RowEncoder
+from cratepy.protocols.postgres.styles import Styles
 from cratepy.protocols.postgres.text import text_encoder
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow
+from cratepy.types.time_zones import TimeZone
 
 _CONTROLS: Final = {b"\b": b"\\b", b"\f": b"\\f", b"\n": b"\\n", b"\r": b"\\r", b"\t": b"\\t", b"\v": b"\\v"}
 _BINARY_HEADER: Final = BINARY_SIGNATURE + bytes(8)
@@ -31,9 +33,11 @@ _FRAME_BYTES: Final = 5
 _INT4 = struct.Struct(">i").pack
 
 
-def copy_output(copy_format: CopyFormat, columns: Sequence[OutputColumn]) -> BinaryOutput | LineOutput:
-    """Return the encoder of a COPY format for one result."""
-    return BinaryOutput(columns) if copy_format.name == "binary" else LineOutput(copy_format, columns)
+def copy_output(
+    copy_format: CopyFormat, columns: Sequence[OutputColumn], zone: TimeZone | None = None
+) -> BinaryOutput | LineOutput:
+    """Return the encoder of a COPY format for one result, whose timestamps are written in ``zone`` or UTC."""
+    return BinaryOutput(columns) if copy_format.name == "binary" else LineOutput(copy_format, columns, zone)
 
 
 def _message(data: bytes) -> bytes:
@@ -79,13 +83,14 @@ class BinaryOutput:
 class LineOutput:
     """The encoder for the text and CSV formats, with one line per row."""
 
-    def __init__(self, copy_format: CopyFormat, columns: Sequence[OutputColumn]) -> None:
+    def __init__(self, copy_format: CopyFormat, columns: Sequence[OutputColumn], zone: TimeZone | None = None) -> None:
         self.formats = (0,) * len(columns)
         self._format = copy_format
         self._delimiter = copy_format.delimiter.encode()
         self._null = copy_format.null.encode()
         self._columns = tuple(columns)
-        self._encoders = [text_encoder(column.type) for column in columns]
+        self._styles = Styles(zone=zone)
+        self._encoders = [text_encoder(column.type, self._styles) for column in columns]
         self._cells = [_CellEscaper(copy_format, column.name) for column in columns]
 
     def header(self) -> bytes:
@@ -148,7 +153,9 @@ class LineOutput:
         """Return the cells of each column, each followed by the delimiter or the line end."""
         parts: list[Any] = []
         for position, (column, cells) in enumerate(zip(self._columns, self._cells, strict=True)):
-            texts = cells.escape_column(wire_column(batch.column(position), column.type, is_binary=False))
+            texts = cells.escape_column(
+                wire_column(batch.column(position), column.type, is_binary=False, styles=self._styles)
+            )
             separator = self._delimiter if position + 1 < len(self._columns) else b"\n"
             parts += (pc.fill_null(texts, self._null), pa.scalar(separator, pa.binary()))
         return parts

@@ -7,6 +7,7 @@ An invalid value raises ConversionError. A binary value of the wrong length rais
 
 from __future__ import annotations
 
+import contextlib
 import math
 import re
 import struct
@@ -16,6 +17,7 @@ from typing import Any, Final
 
 import msgspec
 import numpy as np
+import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError, ProtocolViolation, UnsupportedFeature
 from cratepy.model.plan.parameter_columns import ParameterColumn
@@ -37,11 +39,13 @@ from cratepy.types.registry import codec_of, definition_of, type_oid
 from cratepy.types.temporal import (
     MICROS,
 )
+from cratepy.types.time_zones import TimeZone
 from cratepy.types.user_type_values import EMPTY, Bounds, cast_to_user_type, format_composite, format_range
 from cratepy.types.wire_formats import (
     PARAMETER_RANGES,
     check_range,
 )
+from cratepy.types.zoned_casts import attach_offsets, holds_moments, resolve_local_times
 
 Decoder = Callable[[bytes], Any]
 ColumnDecoder = Callable[[Sequence[bytes | None] | RepeatedColumn], ParameterColumn]
@@ -106,6 +110,36 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
         return numbers.tolist() if kind == TypeKind.REAL else numbers
 
     return decode_column
+
+
+def reads_local_times(data_type: DataType, *, is_binary: bool) -> bool:
+    """Return True if a parameter may have timestamps without an offset, which are in the session's time zone."""
+    return holds_moments(data_type) and (not is_binary or data_type.kind == TypeKind.OBJECT)
+
+
+def decode_in_zone(decode: Decoder, data_type: DataType, zone: TimeZone, data: bytes) -> Any:
+    """Decode a parameter for which :func:`reads_local_times` holds, in a time zone."""
+    return decode(_with_offsets(data, data_type, zone))
+
+
+def decode_column_in_zone(
+    decode: ColumnDecoder, data_type: DataType, zone: TimeZone, column: Sequence[bytes | None] | RepeatedColumn
+) -> ParameterColumn:
+    """Decode a column of such parameters."""
+    items = column.items() if isinstance(column, RepeatedColumn) else column
+    if data_type.is_timestamp:
+        with contextlib.suppress(pa.ArrowInvalid):  # The decoder reports invalid UTF-8.
+            return decode(attach_offsets(pa.array(items, pa.string()), zone).cast(pa.binary()).to_pylist())
+    return decode([item and _with_offsets(item, data_type, zone) for item in items])
+
+
+def _with_offsets(data: bytes, data_type: DataType, zone: TimeZone) -> bytes:
+    """Add the zone's offset to the timestamps that have none in the text of a parameter."""
+    try:
+        text: str = resolve_local_times(data.decode(), TEXT, data_type, zone)
+    except UnicodeDecodeError:
+        return data
+    return text.encode()
 
 
 def is_vectorized_column(data_type: DataType, declared_oid: int, column: RepeatedColumn, *, is_binary: bool) -> bool:

@@ -13,7 +13,8 @@ from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.temporal import (
     MICROS,
 )
-from cratepy.types.time_formatting import timestamp_text
+from cratepy.types.time_formatting import timestamp_text, timestamptz_text
+from cratepy.types.time_zones import UTC, TimeZone
 
 DATE_STYLES: Final = {"iso": "ISO", "sql": "SQL", "postgres": "Postgres", "german": "German"}
 DATE_ORDERS: Final = {
@@ -27,22 +28,28 @@ _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep",
 
 
 class Styles(NamedTuple):
-    """A session's DateStyle (output format and field order) and IntervalStyle."""
+    """A session's DateStyle (output format and field order) and IntervalStyle, and its time zone unless UTC."""
 
     date: str = "ISO"
     order: str = "MDY"
     interval: str = "postgres"
+    zone: TimeZone | None = None
 
     def writer(self, data_type: DataType) -> Callable[[Any], str] | None:
         """Return the formatter for values of the type in these styles, or None if the default format applies."""
         if data_type.kind == TypeKind.INTERVAL:
             return INTERVAL_STYLES[self.interval]
         is_styled = self.date != "ISO" and (data_type.is_timestamp or data_type.kind == TypeKind.DATE)
-        return partial(_format_datetime, self, data_type) if is_styled else None
+        if is_styled:
+            return partial(_format_datetime, self, data_type)
+        is_zoned = self.zone is not None and data_type.kind == TypeKind.TIMESTAMPTZ
+        return partial(timestamptz_text, unit=data_type.unit, zone=self.zone) if is_zoned else None
 
 
 def _format_datetime(styles: Styles, data_type: DataType, value: int) -> str:
     """Format a date or timestamp in the SQL, Postgres or German DateStyle."""
+    setting = (styles.zone or UTC).setting_at(value, data_type.unit) if data_type.kind == TypeKind.TIMESTAMPTZ else None
+    value += setting.offset_s * data_type.unit.per_second if setting else 0
     date, time, *era = timestamp_text(value, data_type.unit).split()
     year, month, day = date.split("-")
     time = time.rstrip("0").rstrip(".") if "." in time else time
@@ -54,7 +61,7 @@ def _format_datetime(styles: Styles, data_type: DataType, value: int) -> str:
     else:
         words = [{"SQL": "/", "Postgres": "-", "German": "."}[styles.date].join((*pair, year))]
         words += [time] if data_type.is_timestamp else []
-    return " ".join((*words, *(["UTC"] if data_type.kind == TypeKind.TIMESTAMPTZ else []), *era))
+    return " ".join((*words, *([setting.abbreviation] if setting else []), *era))
 
 
 def _split_interval(interval: list[int]) -> tuple[float, ...]:

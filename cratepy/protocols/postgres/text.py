@@ -33,7 +33,7 @@ def text_encoder(data_type: DataType, styles: Styles | None = None) -> TextEncod
         encode_element = text_encoder(element, styles)
         return lambda value: format_array(value, encode_element)
     if data_type.kind == TypeKind.RECORD:
-        encoders = [text_encoder(field.type) for field in data_type.fields]
+        encoders = [text_encoder(field.type, styles) for field in data_type.fields]
         return lambda value: _encode_record(value, encoders)
     if styles is not None and (write := styles.writer(data_type)) is not None:
         return lambda value: write(value).encode()

@@ -39,6 +39,8 @@ from cratepy.types.data_types import (
     innermost,
 )
 from cratepy.types.float_format import double_text
+from cratepy.types.time_zones import TimeZone
+from cratepy.types.zoned_casts import holds_moments, resolve_local_times
 
 #: The non-array kinds whose values may be JSON arrays, and the kinds whose values are JSON objects.
 _KINDS_OF_LISTS: Final = frozenset({TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR, TypeKind.OIDVECTOR})
@@ -65,6 +67,16 @@ def get_target_types(compiled: CompiledStatement, suggested: Sequence[DataType |
     raw = {i for i, kind in enumerate(suggested) if kind is None or innermost(kind).kind != TypeKind.NUMERIC}
     raw &= compiled.raw_parameters
     return tuple(UNDEFINED if i in raw else kind for i, kind in enumerate(compiled.parameter_types))
+
+
+def attach_offsets(arguments: Sequence[Any], types: Sequence[DataType], zone: TimeZone | None) -> Sequence[Any]:
+    """Add the offset of the session's time zone to the timestamps that have none, for parameters of these types."""
+    if zone is None:
+        return arguments
+    pairs = zip(arguments, types, strict=False)
+    return [
+        resolve_local_times(value, UNDEFINED, kind, zone) if holds_moments(kind) else value for value, kind in pairs
+    ]
 
 
 def convert_arguments(
@@ -128,6 +140,14 @@ class BulkArguments:
     def decode_objects(self) -> None:
         """Decode the objects that are still JSON texts. Raises SQLParseError."""
         self.columns = [column.values if isinstance(column, ObjectTexts) else column for column in self.columns]
+
+    def attach_offsets(self, types: Sequence[DataType], zone: TimeZone) -> None:
+        """Apply :func:`attach_offsets` to all rows."""
+        for index, (column, kind) in enumerate(zip(self.columns, types, strict=False)):
+            if holds_moments(kind):
+                self.columns[index] = [
+                    resolve_local_times(one, UNDEFINED, kind, zone) for one in values_of_column(column)
+                ]
 
     def matches_types(self, inferred: Sequence[DataType]) -> bool:
         """Return True if the values already have the inferred types, so that :meth:`convert` has nothing to do."""

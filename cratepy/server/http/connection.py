@@ -41,6 +41,7 @@ from cratepy.server.console.serving import console_reply, is_for_console
 from cratepy.server.http.arguments import (
     BulkArguments,
     argument_types,
+    attach_offsets,
     convert_arguments,
     find_cut_keys,
     get_target_types,
@@ -54,6 +55,7 @@ from cratepy.server.net.slices import rows_per_slice
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.session.session import BULK_PLANS, Session, SessionServices
 from cratepy.types.memory_checks import nested_too_deeply
+from cratepy.types.time_zones import UTC
 
 _log = logging.getLogger(__name__)
 
@@ -309,6 +311,7 @@ class HttpConnection:
             started=started,
         )
         try:
+            session.settings.use_request_zone(request.headers.get("time-zone"))
             if request.path.startswith(UPLOAD_PATH):
                 await reply.write_result(await upload(session, request))
                 session.finish()
@@ -410,7 +413,11 @@ class _SqlReply:
         compiled = await session.compile(pieces[0][1], types)
         result = await session.execute(
             compiled,
-            convert_arguments(request.arguments, types, get_target_types(compiled, types)),
+            convert_arguments(
+                attach_offsets(request.arguments, compiled.parameter_types, session.settings.zone),
+                types,
+                get_target_types(compiled, types),
+            ),
             is_refreshed=self.is_refreshed,
         )
         if compiled.key_parameters:
@@ -440,6 +447,8 @@ class _SqlReply:
             raise UnsupportedFeature(f"Bulk operation not supported for {type(compiled.plan).__name__}")
         if arguments.needs_decoding(compiled):
             await trio.to_thread.run_sync(arguments.decode_objects)
+        if session.settings.zone is not None:
+            await trio.to_thread.run_sync(arguments.attach_offsets, compiled.parameter_types, session.settings.zone)
         inferred = get_target_types(compiled, arguments.types)
         if arguments.value_count <= limits.BULK_INLINE_VALUES or arguments.matches_types(inferred):
             values = arguments.convert(inferred)
@@ -469,7 +478,9 @@ class _SqlReply:
             count, warnings = result.rowcount, _collect_warnings(result)
             self._reply(replies.count_body(count, self._duration_ms(), with_types=self.with_types, warnings=warnings))
             return True
-        encoder = replies.JsonRows(columns, has_iso_times=self.has_iso_times)
+        encoder = replies.JsonRows(
+            columns, iso_zone=(self.session.settings.zone or UTC) if self.has_iso_times else None
+        )
         early_warnings = _collect_warnings(result) if self.with_early_warnings else ()
         parts = [replies.rows_head(columns, with_types=self.with_types, early_warnings=early_warnings)]
         if result.rows is not None:

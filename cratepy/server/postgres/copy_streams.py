@@ -36,7 +36,7 @@ async def copy_to_client(plan: CopyStreamPlan, session: Session, client: ClientS
     try:
         if result.columns is None:
             raise ProtocolViolation("COPY TO STDOUT needs a query that returns rows")
-        output = copy_output(plan.format, result.columns)
+        output = copy_output(plan.format, result.columns, session.settings.zone)
         client.write(encoder.copy_response(b"H", output.formats))
         client.write(output.header())
         count = await _send_rows(result, output, client)

@@ -78,13 +78,16 @@ class ExtendedQuery:
         """Return the reply to Bind, and to Describe if ``frames`` (from :func:`peek_execution_frames`) include one."""
         return self._described if frames is _DESCRIBE_EXECUTE_SYNC else self._head
 
-    def encode_result(self, answer: Answer, status: str) -> bytes:
+    def encode_result(self, answer: Answer, session: Session) -> bytes:
         """Return the reply to Execute and Sync, for a result of rows or a row count. Raises CrateError."""
         if isinstance(answer, int):
             rows, count = b"", answer
         else:
             assert self._rows is not None, "rows without columns"
             rows, count = self._rows.encode(answer), len(answer)
+        for name, value in session.settings.take_unreported_styles():  # The statement called set_config.
+            rows += encoder.parameter_status(name, value)
+        status = session.transaction_status
         end = _ENDS.get((self.compiled.tag, count, status))
         if end is None:
             tag = command_tag(self.compiled, count, status)
@@ -98,7 +101,7 @@ class ExtendedQuery:
         try:
             if isinstance(answer, CrateError):
                 raise answer
-            reply = self.encode_result(answer, session.transaction_status)
+            reply = self.encode_result(answer, session)
         except CrateError as error:
             session.fail()
             return encoder.error_response(error) + encoder.READY_FOR_QUERY[session.transaction_status]

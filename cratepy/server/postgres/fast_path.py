@@ -137,7 +137,7 @@ class ExtendedFastPath:
         try:
             outcome = session.start(compiled, parameters, reply_later)
             if not isinstance(outcome, Unanswered):
-                self._client.write(head + query.encode_result(outcome, session.transaction_status))
+                self._client.write(head + query.encode_result(outcome, session))
         except CrateError:
             self._client.write(head)
             raise

@@ -30,8 +30,11 @@ from cratepy.protocols.postgres.parameters import (
     ColumnDecoder,
     Decoder,
     column_decoder,
+    decode_column_in_zone,
+    decode_in_zone,
     is_vectorized_column,
     parameter_decoder,
+    reads_local_times,
 )
 from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.protocols.postgres.rows import RowEncoder
@@ -149,7 +152,9 @@ class PreparedStatement:
         state = session.services.cluster.state
         # An enum may have gained labels.
         self.declared_types = tuple(parameter_type(oid, state) for oid in self.type_oids)
-        self._styles = session.settings.styles
+        if self._styles != session.settings.styles:
+            self._styles = session.settings.styles
+            self._decoders.clear()
         fresh = await session.compile(self.text, self.declared_types)
         if compiled is not None:
             if _get_client_visible_shape(fresh.columns) != _get_client_visible_shape(self._columns):
@@ -189,6 +194,7 @@ class PreparedStatement:
                 or parameter_decoder(data_type, self._declared_oid(i), is_binary=is_binary)
                 for i, (data_type, is_binary) in enumerate(self._wire_forms(formats))
             ]
+            found = self._in_zone(found, formats, decode_in_zone)
             self._watch_keys(found, formats)
             self._decoders[formats] = found
         return found
@@ -225,6 +231,7 @@ class PreparedStatement:
             else partial(_decode_each, raw)
             for i, (data_type, is_binary) in enumerate(self._wire_forms(formats))
         ]
+        found = self._in_zone(found, formats, decode_column_in_zone)
         self._watch_keys(found, formats)
         return found
 
@@ -245,6 +252,15 @@ class PreparedStatement:
             self._cut_keys.add(name)
             self.warnings.append(cut_key_warning(name))
         return decode(data)
+
+    def _in_zone(self, decoders: list[Any], formats: tuple[int, ...], wrapper: Callable[..., Any]) -> list[Any]:
+        """Wrap the decoders of the parameters that depend on the session's time zone, unless that is UTC."""
+        if self._styles is None or (zone := self._styles.zone) is None:
+            return decoders
+        return [
+            partial(wrapper, decode, data_type, zone) if reads_local_times(data_type, is_binary=is_binary) else decode
+            for decode, (data_type, is_binary) in zip(decoders, self._wire_forms(formats), strict=True)
+        ]
 
     def has_vectorized_decoders(self, formats: tuple[int, ...], columns: Sequence[RepeatedColumn]) -> bool:
         """Return True if all of these parameter columns have a fast, vectorized decoder."""

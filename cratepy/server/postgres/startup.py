@@ -13,6 +13,7 @@ from cratepy import CRATEDB_VERSION, POSTGRES_VERSION
 from cratepy.errors import CrateError, NotJoined, ProtocolViolation, Unauthorized
 from cratepy.model.catalog.names import CATALOG_NAME, SUPERUSER, quoted_name
 from cratepy.model.catalog.passwords import MECHANISM
+from cratepy.model.settings.session_settings import TIME_ZONE
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import (
@@ -161,8 +162,12 @@ def open_session(message: StartupMessage, services: SessionServices, user: str, 
         session.settings.set("search_path", [quoted_name(database)])
     parameters.pop("replication", None)
     _apply_options(parameters.pop("options", ""), session.settings)
+    # pgjdbc sends the zone of its JVM without being asked, and programs that use it must keep their answers.
+    uses_zone = services.cluster.state.setting("cluster.use_client_time_zone") is True
     for name, value in parameters.items():
-        session.settings.set(name, value)
+        if uses_zone or name.lower() != TIME_ZONE:
+            session.settings.set(name, value)
+    session.settings.keep_zone_as_default()
     return session
 
 

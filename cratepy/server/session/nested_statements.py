@@ -36,8 +36,8 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.sql.analyze.expression.coercion import to_exact_numeric
 from cratepy.types.cast_rules import can_cast
-from cratepy.types.casts import convert
 from cratepy.types.data_types import TEXT, TypeKind
+from cratepy.types.zoned_casts import convert_in_zone
 
 if TYPE_CHECKING:
     from cratepy.server.session.session import Session
@@ -97,7 +97,8 @@ async def execute(session: Session, compiled: CompiledStatement, parameters: Seq
         if not can_cast(given.type, wanted, explicit=given.type == TEXT):
             raise TypeMismatch(f"parameter ${number} of type {given.type.name} cannot be cast to {wanted.name}")
         exact = to_exact_numeric(given) if isinstance(given, Literal) and wanted.kind == TypeKind.NUMERIC else given
-        values.append(convert(evaluate_expression(exact, NO_COLUMNS, context), exact.type, wanted, is_implicit=True))
+        value = evaluate_expression(exact, NO_COLUMNS, context)
+        values.append(convert_in_zone(value, exact.type, wanted, session.settings.zone, is_implicit=True))
     return await session.execute(inner, values)
 
 

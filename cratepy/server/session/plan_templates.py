@@ -46,7 +46,9 @@ from cratepy.types.data_types import (
     DataType,
     TypeKind,
 )
+from cratepy.types.time_zones import TimeZone
 from cratepy.types.values import INTEGER_RANGES
+from cratepy.types.zoned_casts import convert_in_zone
 
 #: A string without backslashes, or a number without an exponent that is no part of a name or of a parameter.
 _LITERAL: Final = re.compile(
@@ -219,12 +221,17 @@ def _kind_of(literal: str) -> tuple[str, bool]:
 
 
 def make_template(
-    split: SplitText, varied: frozenset[int], compiled: CompiledStatement, state: ClusterState, compile_text: Compile
+    split: SplitText,
+    varied: frozenset[int],
+    compiled: CompiledStatement,
+    state: ClusterState,
+    compile_text: Compile,
+    zone: TimeZone | None = None,
 ) -> PlanTemplate | None:
     """Make a plan template by compiling the text with parameters for the literals at the ``varied`` indexes.
 
-    ``compiled`` is what the compiler made of the text itself. Return None if the statement is unsuitable, or if filling
-    the template with the text's own literals does not give an equivalent plan.
+    ``compiled`` is what the compiler made of the text itself, in the time zone ``zone``. Return None if the statement
+    is unsuitable, or if filling the template with the text's own literals does not give an equivalent plan.
     """
     indexes = sorted(varied)
     kinds = [_kind_of(split.literals[index])[0] for index in indexes]
@@ -243,7 +250,7 @@ def make_template(
         template = PlanTemplate(
             replace(generic, parameter_types=()),
             state,
-            tuple((index, _choose_converter(kind, data_type), data_type) for index, kind, data_type in slots),
+            tuple((index, _choose_converter(kind, data_type, zone), data_type) for index, kind, data_type in slots),
             tuple((index, split.literals[index]) for index in _find_operands(split.pieces) if index not in varied),
             build_plan,
             _can_prune(generic.plan),
@@ -267,7 +274,7 @@ class _Unsuitable(Exception):
     """The query cannot have a template."""
 
 
-def _choose_converter(kind: str, target: DataType) -> _Converter:
+def _choose_converter(kind: str, target: DataType, zone: TimeZone | None) -> _Converter:
     """Return the converter from a kind of literal to a parameter's type.
 
     The converter returns None for a literal that the compiler must handle itself. Raise _Unsuitable for a pair of types
@@ -276,7 +283,7 @@ def _choose_converter(kind: str, target: DataType) -> _Converter:
     if kind == "text" and target == TEXT:
         return _unquote
     if kind == "text" and target.kind in TIMESTAMP_KINDS | INTEGER_KINDS | {TypeKind.DATE, TypeKind.IP}:
-        return lambda literal: convert(_unquote(literal), TEXT, target, is_implicit=True)
+        return lambda literal: convert_in_zone(_unquote(literal), TEXT, target, zone, is_implicit=True)
     if kind == "double" and target == DOUBLE:
         return lambda literal: float(literal) if number_literal(literal.lstrip("-")).written is None else None
     if kind in ("integer", "bigint") and target.kind in INTEGER_KINDS:

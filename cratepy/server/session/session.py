@@ -72,11 +72,12 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.plan.scanned_tables import find_scanned_tables, is_by_key
-from cratepy.model.settings.access_paths import CLOSED_PATHS, close_inline_paths
+from cratepy.model.settings.access_paths import CLOSED_PATHS, AccessPath, close_inline_paths
 from cratepy.model.settings.session_settings import (
     CATALOG_TYPES,
     READ_OWN_WRITES,
     SQL_DIALECT,
+    TIME_ZONE,
     TIMESTAMP_PRECISION,
     UNENFORCED,
 )
@@ -126,6 +127,7 @@ _PLANNING_SETTINGS: Final = frozenset(
         UNENFORCED,
         CATALOG_TYPES,
         TIMESTAMP_PRECISION,
+        TIME_ZONE,
     }
 )
 
@@ -258,6 +260,7 @@ class Session:
         role = services.cluster.state.roles.get(user)
         for name, value in {} if role is None else role.settings.items():
             self.settings.set(name, value)
+        self.settings.keep_zone_as_default()
 
     def on_deallocate(self, deallocate: Callable[[str | None], bool]) -> None:
         """Register the callback that removes a protocol-level prepared statement by name, or all of them for None."""
@@ -288,6 +291,8 @@ class Session:
                 for name, value in changed.items()
                 if name in _PLANNING_SETTINGS or name.startswith("optimizer_")
             }
+            if self.settings.zone is not None:  # Plan templates read their literals in UTC.
+                planning[CLOSED_PATHS] = f"{AccessPath.PLAN_TEMPLATES},{planning.get(CLOSED_PATHS, '')}"
             self._view = SessionView(
                 user=self.user,
                 search_path=self.settings.search_path,

@@ -20,8 +20,10 @@ from cratepy.model.settings.session_settings import (
     DEFINITIONS,
     SETTINGS,
     SILENT_SETTINGS,
+    TIME_ZONE,
 )
 from cratepy.protocols.postgres.styles import DATE_ORDERS, DATE_STYLES, INTERVAL_STYLES, Styles
+from cratepy.types.time_zones import UTC, TimeZone, parse_zone_setting, session_zone
 
 _TRUE: Final = frozenset({"true", "on", "t", "yes", "y", "1"})
 _FALSE: Final = frozenset({"false", "off", "f", "no", "n", "0"})
@@ -31,10 +33,6 @@ _DURATION_MS: Final[dict[str, float]] = {
     "": 1, "ms": 1, "msec": 1, "millisecond": 1, "s": 1000, "sec": 1000, "second": 1000,
     "m": 60_000, "min": 60_000, "minute": 60_000, "h": 3_600_000, "hour": 3_600_000, "d": 86_400_000, "day": 86_400_000,
 }  # fmt: skip
-#: The time zone names that mean UTC.
-_UTC_NAMES: Final = frozenset(
-    {"utc", "gmt", "z", "zulu", "etc/utc", "default", "local", "0", "00:00", "+00:00", "-00:00"}
-)
 
 
 class SessionSettings:
@@ -45,9 +43,15 @@ class SessionSettings:
         IntervalStyle.
         """
         self._has_styles = has_styles
-        #: The date and interval styles, or None for the defaults.
+        #: The date and interval styles and the time zone of output, or None for the defaults.
         self.styles: Styles | None = None
-        self._reported_styles: Styles | None = None
+        #: The time zone, or None if it is UTC.
+        self.zone: TimeZone | None = None
+        #: The zone that the session started with, to which RESET returns, and the zone of the current HTTP request.
+        self._initial_zone = UTC.name
+        self._request_zone: str | None = None
+        self._reported: dict[str, str] = _report_styles(Styles(), UTC.name)
+        self._reported_version = 0
         self._values: dict[str, str] = {}
         #: The values that SET LOCAL overrides until the transaction block ends. None stands for the default.
         self._overridden: dict[str, str | None] = {}
@@ -62,8 +66,8 @@ class SessionSettings:
     def set(self, name: str, value: Any) -> str | None:
         """Validate and store a setting, and return a notice for the client or None.
 
-        ``value`` is a SQL value, a list of them, or None for DEFAULT. Unknown names are accepted. ``timezone`` is
-        ignored, because sessions are always in UTC, and ``optimizer`` sets all ``optimizer_*`` settings.
+        ``value`` is a SQL value, a list of them, or None for DEFAULT. Unknown names are accepted. ``optimizer`` sets
+        all ``optimizer_*`` settings.
         """
         name = name.lower()
         if value is None:
@@ -79,10 +83,9 @@ class SessionSettings:
         notice = None
         if name == "optimizer":
             self._set_optimizer(text)
-        elif name == "timezone":
-            # Sessions have no time zone and values are in UTC. A notice is better than silently wrong times.
-            if text.strip().lower().strip("'") not in _UTC_NAMES:
-                notice = f"time zone {text} is ignored, sessions are always in UTC"
+        elif name == TIME_ZONE:
+            is_default = text.lower() in ("default", "local")
+            self._values[name] = self._initial_zone if is_default else parse_zone_setting(text).name
         elif name == "datestyle" and self._has_styles:
             self._values[name] = _parse_date_style(text, self.styles or Styles())
         elif name == "intervalstyle" and self._has_styles:
@@ -116,13 +119,27 @@ class SessionSettings:
             self._on_change()
 
     def take_unreported_styles(self) -> tuple[tuple[str, str], ...]:
-        """Return DateStyle and IntervalStyle as (name, value) pairs if they have changed since the last call, and mark
-        them as reported.
-        """
-        if self.styles == self._reported_styles:
+        """Return the names and values of DateStyle, IntervalStyle and TimeZone, if changed since the last call."""
+        if self._reported_version == self.version:
             return ()
-        self._reported_styles, styles = self.styles, self.styles or Styles()
-        return ("DateStyle", f"{styles.date}, {styles.order}"), ("IntervalStyle", styles.interval)
+        before, self._reported = self._reported, _report_styles(self.styles or Styles(), self._zone_name)
+        self._reported_version = self.version
+        return tuple(pair for pair in self._reported.items() if pair not in before.items())
+
+    def keep_zone_as_default(self) -> None:
+        """Make the current time zone the one to which RESET returns. A session calls this when it has started."""
+        self._initial_zone = self._values.get(TIME_ZONE, self._initial_zone)
+
+    def use_request_zone(self, text: str | None) -> None:
+        """Override the time zone for an HTTP request, or stop doing so for None. Raise BadRequest if it is unknown."""
+        name = None if text is None else parse_zone_setting(text).name
+        if name != self._request_zone:
+            self._request_zone = name
+            self._on_change()
+
+    @property
+    def _zone_name(self) -> str:
+        return self._request_zone or self._values.get(TIME_ZONE, self._initial_zone)
 
     def use_temporary_schema(self, name: str) -> None:
         """Make ``name`` the session's temporary schema, which puts it first in the search path."""
@@ -149,6 +166,8 @@ class SessionSettings:
     def show(self, name: str) -> str | None:
         """Return a setting's value as SHOW prints it, or None if it has none. Raises SettingUnknown."""
         lowered = name.lower()
+        if lowered == TIME_ZONE:
+            return self._zone_name
         if lowered in self._values:
             return self._values[lowered]
         if lowered in DEFINITIONS:
@@ -178,22 +197,30 @@ class SessionSettings:
                 found[name] = int(text)
             else:
                 found[name] = text
+        if self._zone_name != found.get(TIME_ZONE, UTC.name):
+            found[TIME_ZONE] = self._zone_name
         return found
 
     def _on_change(self) -> None:
-        """Increase ``version`` and recompute the search path, styles, read-only flag and statement timeout."""
+        """Increase ``version`` and recompute the search path, zone, styles, read-only flag and statement timeout."""
         self.version += 1
         self.search_path = _parse_search_path(self._values.get("search_path"))
         if self.temporary_schema is not None:
             self.search_path = (self.temporary_schema, *self.search_path)
         date, _, order = self._values.get("datestyle", "ISO").partition(", ")
-        styles = Styles(date, order or "MDY", self._values.get("intervalstyle", "postgres"))
+        self.zone = session_zone(self._zone_name)
+        styles = Styles(date, order or "MDY", self._values.get("intervalstyle", "postgres"), self.zone)
         self.styles = styles if self._has_styles and styles != Styles() else None
         by_default = self._values.get("default_transaction_read_only", "off")
         self.is_read_only = self._values.get("transaction_read_only", by_default).lower() in _TRUE
         timeout = self._values.get("statement_timeout")
         milliseconds = duration_ms(timeout) if timeout else 0
         self.statement_timeout_s = milliseconds / 1000 if milliseconds else None
+
+
+def _report_styles(styles: Styles, zone_name: str) -> dict[str, str]:
+    """Return the parameters that tell a PostgreSQL client how times are written."""
+    return {"DateStyle": f"{styles.date}, {styles.order}", "IntervalStyle": styles.interval, "TimeZone": zone_name}
 
 
 def _format_value(value: Any) -> str:

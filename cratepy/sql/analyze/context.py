@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
@@ -39,6 +40,8 @@ class Context:
     ) -> None:
         self.catalog = catalog
         self.session = session
+        #: The time zone in which expressions are analyzed, or None for UTC.
+        self.zone = session.zone
         self.fold = fold
         self.new_uuid = new_id
         self.parameter_types = list(parameter_types)
@@ -81,6 +84,15 @@ class Context:
         self._expansions = 0
         self._ids = 0
         self._untyped = 0
+
+    @contextmanager
+    def in_utc(self) -> Iterator[None]:
+        """Analyze expressions without the session's time zone, as those of a table's definition must be."""
+        zone, self.zone = self.zone, None
+        try:
+            yield
+        finally:
+            self.zone = zone
 
     def next_id(self) -> int:
         """Allocate a column id that is unique within the statement."""

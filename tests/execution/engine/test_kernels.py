@@ -6,7 +6,8 @@ import pytest
 import trio
 
 from cratepy.execution.engine.inputs import rows_input
-from cratepy.functions.scalar.text.date_format import _MYSQL, _POSTGRES
+from cratepy.functions.scalar.text.date_format import _MYSQL
+from cratepy.functions.scalar.time.templates import _SPELLINGS
 from cratepy.model.plan.expressions import Call, Column, Literal
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.types.data_types import INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ
@@ -44,7 +45,7 @@ def check(engine, expression, values):
             call("date_format", TEXT, " %".join(["a", *_MYSQL, "%", "q", ""]), zone, TIME)
             for zone in (*ZONES, "nowhere")
         ),
-        *(call("to_char", TEXT, TIME, "th/".join([*_POSTGRES][half::2]) + '"HH" x') for half in (0, 1)),
+        *(call("to_char", TEXT, TIME, "th/".join(_SPELLINGS[part::4]) + '"HH" x') for part in range(4)),
         *(
             call("date_trunc", TIMESTAMPTZ, unit, zone, TIME)
             for unit in ("minute", "hour", "day", "week", "year")

@@ -109,8 +109,8 @@ def test_settings_are_derived_reset_and_unknown_until_set() -> None:
     assert settings.statement_timeout_s == 0.1
     assert settings.search_path == ("pg_catalog", "x")
     assert settings.changed_values["optimizer_merge_filters"] is False
-    assert "ignored" in (settings.set("timezone", "Europe/Vienna") or "")
-    assert settings.show("timezone") == "UTC"
+    assert settings.set("timezone", "europe/vienna") is None
+    assert settings.show("timezone") == "Europe/Vienna"
     settings.reset(None)
     assert settings.changed_values == {}
     assert settings.statement_timeout_s is None

@@ -18,13 +18,14 @@ from cratepy.execution.external.files.encodings import codec_name
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.plan.external import BUCKET_OPTIONS
 from cratepy.records import dataclass
+from cratepy.types.time_zones import TimeZone, parse_zone_setting
 
 _OPTIONS: Final = frozenset(
     {
         "bulk_size", "fail_fast", "wait_for_completion", "shared", "num_readers", "compression", "overwrite_duplicates",
         "empty_string_as_null", "delimiter", "format", "header", "skip", "encoding", "decimal_separator", "date_order",
         "null_string", "comment", "escape", "auto_detect", "ignore_errors", "filename", "hive_partitioning",
-        "unquoted_empty_as_null", "validation", *BUCKET_OPTIONS,
+        "unquoted_empty_as_null", "validation", "timezone", *BUCKET_OPTIONS,
     }
 )  # fmt: skip
 _FORMATS: Final = ("json", "csv", "parquet")
@@ -65,6 +66,8 @@ class CopyOptions:
     #: Per-column values of those two options, inferred from the column's data where the statement does not set them.
     inferred_separators: Mapping[str, str] = field(default_factory=dict)
     inferred_orders: Mapping[str, str] = field(default_factory=dict)
+    #: The time zone of the timestamps that have no offset, or None for UTC.
+    zone: TimeZone | None = None
     #: The strings that mean NULL in CSV files.
     null_strings: tuple[str, ...] = ()
     #: Whether an empty cell is NULL unless it is quoted.
@@ -121,6 +124,7 @@ def parse_copy_options(options: Mapping[str, SettingValue], format: str | None) 
         given=frozenset(options),
         encoding=None if encoding is None else codec_name(str(encoding)),
         decimal_separator=_choice_option(options, "decimal_separator", ".", ","),
+        zone=None if options.get("timezone") is None else parse_zone_setting(str(options["timezone"])),
         date_order=_choice_option(options, "date_order", "ymd", "dmy", "mdy"),
         null_strings=_null_strings(options),
         unquoted_empty_as_null=_boolean_option(options, "unquoted_empty_as_null", default=False),

@@ -25,7 +25,7 @@ from cratepy.model.catalog.schema import SettingValue, ViewDefinition
 from cratepy.model.cluster.commands import AlterRole, ChangePrivileges, Command, CreateRole, DropRole, GrantRoles
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import CommandPlan, RolePlan
-from cratepy.model.settings.session_settings import DEFINITIONS
+from cratepy.model.settings.session_settings import DEFINITIONS, TIME_ZONE
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -34,6 +34,7 @@ from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import TEXT
+from cratepy.types.time_zones import parse_zone_setting
 
 _PERMISSIONS: Final[dict[str, Permission]] = {permission.lower(): permission for permission in PERMISSIONS}
 _JWT_FIELDS: Final = ("iss", "username", "aud")
@@ -121,6 +122,8 @@ def _analyze_options(
             jwt = _parse_jwt_option(evaluate_constant(context, node))
         else:
             value = evaluate_constant(context, node)
+            if name == TIME_ZONE and value is not None:
+                value = parse_zone_setting(str(value)).name
             settings[name] = value if value is None or isinstance(value, bool | int | float) else str(value)
     return password, jwt, settings
 
@@ -128,7 +131,7 @@ def _analyze_options(
 def _check_option(name: str) -> None:
     """Raise SQLParseError unless the name is ``password``, ``jwt`` or a writable session setting."""
     definition = DEFINITIONS.get(name)
-    if name not in ("password", "jwt") and (definition is None or definition.is_read_only):
+    if name not in ("password", "jwt", TIME_ZONE) and (definition is None or definition.is_read_only):
         raise SQLParseError(f"Setting '{name}' is not supported")
 
 

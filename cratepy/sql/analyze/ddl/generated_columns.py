@@ -39,7 +39,8 @@ def analyze_generated_columns(
             continue
         tree_node, text = written.generated
         a = ExpressionAnalyzer(context, scope, clause="a generated column")
-        expression = a.analyze(tree_node)
+        with context.in_utc():
+            expression = a.analyze(tree_node)
         for part in subexpressions(expression):
             if isinstance(part, Column) and names.get(part.id) in generated:
                 raise ColumnValidation(

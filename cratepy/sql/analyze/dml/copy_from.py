@@ -21,12 +21,14 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_values
+from cratepy.sql.analyze.expression.session_zone import zone_argument
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import (
     AnalyzedCopyFrom,
 )
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import BIGINT, OBJECT, TEXT, TypeKind
+from cratepy.types.zoned_casts import holds_moments
 
 
 def analyze_copy_from(context: Context, node: statement_tree.CopyFromNode) -> AnalyzedCopyFrom:
@@ -49,6 +51,8 @@ def analyze_copy_from(context: Context, node: statement_tree.CopyFromNode) -> An
     if node.columns is not None:
         targets = target_names(table, tuple(tree.Name((name,)) for name in node.columns))
     options = {name: evaluate_constant(context, value) for name, value in node.options}
+    if context.zone is not None and any(holds_moments(column.type) for column in table.columns):
+        options.setdefault("timezone", zone_argument(context).value)
     chosen = options.pop("format", None)
     waits = boolean_value(options.pop("wait_for_completion", True))
     if node.returns_summary and not waits:

@@ -29,6 +29,7 @@ from cratepy.sql.analyze.dml.targets import (
     has_fraction,
     highest_oid,
     keep_raw_value,
+    needs_zone,
     returned_columns,
     returning_items,
     target_names,
@@ -44,7 +45,7 @@ from cratepy.sql.analyzed_statements import (
 )
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.cast_rules import stored_common_type
-from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind, innermost, is_undetermined
+from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind, innermost, is_undetermined, with_micros
 
 
 def analyze_insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
@@ -352,6 +353,8 @@ def _analyze_source_query(
         if cuts_digits(table, name):
             _watch_key_digits(context, name, plain)
         wanted = _source_cast_type(table.column(name), kind, column.type)
+        if wanted == column.type and needs_zone(context, wanted, kind):
+            wanted = with_micros(kind)
         if column.type == wanted:
             items.append(Item(column.id, name, plain))
             continue

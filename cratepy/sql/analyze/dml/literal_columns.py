@@ -21,6 +21,7 @@ from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, NUMERIC, 
 from cratepy.types.parsing import parse_iso_timestamp
 from cratepy.types.temporal import MICROS
 from cratepy.types.values import INTEGER_RANGES
+from cratepy.types.zoned_casts import holds_moments, resolve_local_times
 
 _LONG_MAX: Final = 2**63 - 1
 
@@ -43,6 +44,8 @@ def convert_literal_columns(
             raise NotNullViolation("A primary key value must not be NULL")
         if cuts_digits(table, name) and has_finer_digits(_raw_column(values, kinds, kind)):
             context.notices.append(cut_key_warning(name))
+        if context.zone is not None and "s" in kinds and holds_moments(kind):
+            values = [resolve_local_times(value, TEXT, kind, context.zone) for value in values]
         column = table.column(name)
         if column is None or takes_raw_values(column):
             columns.append(_raw_column(values, kinds, kind))

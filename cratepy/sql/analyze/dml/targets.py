@@ -51,7 +51,9 @@ from cratepy.types.data_types import (
     decimal_digits,
     innermost,
     is_undetermined,
+    with_micros,
 )
+from cratepy.types.zoned_casts import depends_on_zone
 
 #: A decimal with at most this many digits survives a round trip through double precision.
 _DOUBLE_DIGITS: Final = 15
@@ -126,6 +128,12 @@ def has_fraction(expression: Expression) -> bool:
     return element.is_numeric and not element.is_integer
 
 
+def needs_zone(context: Context, source: DataType, guessed: DataType) -> bool:
+    """Return True if values for a column of a guessed type must be cast first, because the writer works in UTC."""
+    is_typed = innermost(source).kind != TypeKind.UNDEFINED and innermost(guessed).kind == TypeKind.TIMESTAMPTZ
+    return context.zone is not None and is_typed and depends_on_zone(source, guessed)
+
+
 def keep_raw_value(context: Context, expression: Expression, guessed: DataType) -> Expression:
     """Prepare a value for a column or key whose type, ``guessed``, was inferred from data, without casting it.
 
@@ -133,6 +141,8 @@ def keep_raw_value(context: Context, expression: Expression, guessed: DataType) 
     """
     if innermost(guessed).has_micros:
         expression = keep_micros(context, expression)
+    if needs_zone(context, expression.type, guessed):
+        expression = cast_to(context, expression, with_micros(guessed))
     if isinstance(expression, Parameter):
         if not (innermost(guessed).has_micros or innermost(expression.type).has_micros):
             context.guessed_parameters.add(expression.index)  # A raw integer would be milliseconds.

@@ -34,7 +34,7 @@ from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_c
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.statistics import STATISTICS_OF_PAIRS, expand_statistic
-from cratepy.sql.analyze.expression.timestamp_precision import widen_for_intervals
+from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_interval_fields
 from cratepy.sql.analyze.expression.user_calls import analyze_user_call
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS, rewrite_size_call
 from cratepy.sql.analyzed_statements import SESSION_CALLS
@@ -140,7 +140,8 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
         field, operand = node.arguments
         if isinstance(field, tree.StringLiteral):
             return _analyze_extract(a, field.value, operand, node)
-    arguments = [a.analyze(argument) for argument in node.arguments]
+    written = order_interval_fields(node.arguments) if plain == "make_interval" else node.arguments
+    arguments = [a.analyze(argument) for argument in written]
     if plain in ("trim", "ltrim", "rtrim") and len(arguments) == 2:
         name = "btrim" if plain == "trim" else plain
     _refuse_unknown_elements(plain, arguments)
@@ -401,7 +402,7 @@ def _analyze_set_returning(a: ExpressionAnalyzer, name: str, node: tree.Function
     """Analyze a set-returning function in the select list, and return the ProjectSet column that holds its result."""
     if "set" not in a.allows:
         raise SQLParseError(f"Table functions are not allowed in {a.clause}")
-    arguments = widen_for_intervals(a.context, [a.analyze(argument) for argument in node.arguments])
+    arguments = adapt_table_call(a.context, name, [a.analyze(argument) for argument in node.arguments])
     types = [argument.type for argument in arguments]
     try:
         chosen = registry.resolve(name, types)

@@ -21,6 +21,7 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.model.plan.walk import has_columns
 from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name, to_exact_numeric
+from cratepy.sql.analyze.expression.session_zone import build_cast
 from cratepy.sql.analyze.expression.timestamp_precision import cast_target
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import (
@@ -93,7 +94,7 @@ def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression,
     if target == NUMERIC:
         number = to_exact_numeric(operand) if isinstance(operand, Literal) else operand
         target = bounded_argument(NUMERIC, number.type)
-    return Cast(operand, _merge_object_fields(operand.type, target), is_try=node.is_try)
+    return build_cast(a.context, operand, _merge_object_fields(operand.type, target), is_try=node.is_try)
 
 
 #: Pseudo-types that are only a notation for an oid or a name, with the function that converts in both directions.

@@ -13,8 +13,9 @@ import msgspec
 
 from cratepy.errors import ConversionError, CrateError, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
-from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal, Parameter
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.session_zone import build_cast, prefer_moments
 from cratepy.sql.analyze.expression.timestamp_precision import keep_micros, resolve_precision
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tree import TypeName
@@ -45,6 +46,7 @@ from cratepy.types.data_types import (
 from cratepy.types.literal_format import literal_text
 from cratepy.types.registry import TYPE_NAMES
 from cratepy.types.values import INTEGER_RANGES
+from cratepy.types.zoned_casts import convert_in_zone
 
 #: The maximum precision of a decimal in columns and in the engine.
 NUMERIC_DIGITS_MAX: Final = 38
@@ -171,12 +173,12 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
         # A parameter that the client declares as JSON need not be an object.
         return context.override_parameter_type(expression, target)
     if isinstance(expression, Literal):
-        return _cast_literal(expression, target)
+        return _cast_literal(context, expression, target)
     if not registry.can_cast(source, target, explicit=_is_untyped_string(expression, target)):
         raise SQLParseError(f"Cannot cast expressions from type `{source.name}` to type `{target.name}`")
     if _is_wider(source, target):
         return _relabel_column(expression, target)
-    return Cast(expression, target, is_implicit=True)
+    return build_cast(context, expression, target, is_implicit=True)
 
 
 def _is_untyped_string(expression: Expression, target: DataType) -> bool:
@@ -257,7 +259,7 @@ def _relabel_column(expression: Expression, target: DataType) -> Expression:
     return msgspec.structs.replace(expression, type=target) if isinstance(expression, Column) else expression
 
 
-def _cast_literal(literal: Literal, target: DataType) -> Expression:
+def _cast_literal(context: Context, literal: Literal, target: DataType) -> Expression:
     """Convert a literal to the target type during analysis, or raise if no implicit cast succeeds."""
     if literal.value is None:
         return Literal(None, target)
@@ -267,7 +269,7 @@ def _cast_literal(literal: Literal, target: DataType) -> Expression:
         raise SQLParseError(f"bit string length {len(literal.value)} does not match type {target.name}")
     exact = to_exact_numeric(literal) if literal.written is not None and target.kind == TypeKind.NUMERIC else literal
     try:
-        value = convert(exact.value, exact.type, target, is_implicit=True)
+        value = convert_in_zone(exact.value, exact.type, target, context.zone, is_implicit=True)
     except UnsupportedFeature:
         raise
     except CrateError as error:
@@ -339,6 +341,11 @@ def find_common_type(types: Sequence[DataType]) -> DataType:
     return result
 
 
+def choose_common_type(context: Context, types: Sequence[DataType]) -> DataType:
+    """Return the type that :func:`find_common_type` finds, adjusted for the session's time zone."""
+    return prefer_moments(context, find_common_type(types), types)
+
+
 def cast_to_common_type(
     context: Context, expressions: Sequence[Expression], *, keeps_column: bool = False
 ) -> tuple[Expression, ...]:
@@ -348,7 +355,7 @@ def cast_to_common_type(
     that meet a ``character(n)`` are padded to its length.
     """
     expressions = floats_to_numerics(expressions)
-    target = find_common_type([expression.type for expression in expressions])
+    target = choose_common_type(context, [expression.type for expression in expressions])
     if target.kind == TypeKind.UNDEFINED:
         return tuple(map(default_to_any_json, expressions))
     filled = pad_character_operands(context, expressions) if keeps_column else None
@@ -401,7 +408,7 @@ def coerce_for_comparison(context: Context, left: Expression, right: Expression)
         return cast_to(context, left, right.type), right
     if {left.type, right.type} == {TEXT, INTERVAL} and any(_is_untyped_string(e, INTERVAL) for e in (left, right)):
         return cast_to(context, left, INTERVAL), cast_to(context, right, INTERVAL)
-    target = merge_types(left.type, right.type)
+    target = prefer_moments(context, merge_types(left.type, right.type), (left.type, right.type))
     if ANY_JSON not in (left.type, right.type) and not (
         registry.can_cast(left.type, target, explicit=False) and registry.can_cast(right.type, target, explicit=False)
     ):

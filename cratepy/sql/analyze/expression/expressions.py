@@ -71,6 +71,7 @@ from cratepy.sql.analyze.expression.subscripts import (
     analyze_subscript,
     build_attribute_access,
 )
+from cratepy.sql.analyze.expression.time_calls import as_moments, build_time_call
 from cratepy.sql.analyze.expression.time_comparisons import align_with_time
 from cratepy.sql.analyze.expression.timestamp_precision import widen_for_intervals
 from cratepy.sql.analyze.query.scope import Scope
@@ -167,6 +168,10 @@ class ExpressionAnalyzer:
         return cast_to(self.context, condition, BOOLEAN)
 
     def call(self, name: str, arguments: list[Expression], node: Node) -> Expression:
+        """Return the call of a scalar function or operator. ``node`` is its syntax, for error messages."""
+        return build_time_call(self.context, partial(self._bind, node), name, arguments)
+
+    def _bind(self, node: Node, name: str, arguments: list[Expression]) -> Call:
         """Resolve the overload of a scalar function, and return a call with the arguments cast to its signature."""
         arguments = widen_for_intervals(self.context, arguments)
         types = [argument.type for argument in arguments]
@@ -181,6 +186,8 @@ class ExpressionAnalyzer:
                 chosen = registry.resolve(name, loose)
             except FunctionUnknown:
                 raise self.unknown_function(error, types, node) from None
+        if self.context.zone is not None and (moments := as_moments(self.context, arguments, chosen.argument_types)):
+            return self._bind(node, name, moments)
         if chosen.function in _KEEPS_PADDING:
             arguments = [
                 Call("_with_blanks", (e,), TEXT) if e.type.kind == TypeKind.CHARACTER else e for e in arguments

@@ -11,6 +11,7 @@ import math
 from typing import TYPE_CHECKING, Final
 
 from cratepy.errors import (
+    ColumnUnknown,
     ConversionError,
     CrateError,
     SQLParseError,
@@ -23,7 +24,6 @@ from cratepy.model.plan.expressions import (
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.parse import tree
 from cratepy.types import intervals
-from cratepy.types.casts import convert
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -39,6 +39,8 @@ from cratepy.types.data_types import (
 from cratepy.types.temporal import (
     MICROS,
 )
+from cratepy.types.time_zones import TimeZone
+from cratepy.types.zoned_casts import convert_in_zone
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -104,7 +106,7 @@ def analyze_interval(a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expre
         raise SQLParseError("Startfield must be less significant than Endfield")
     if node.unit is not None and node.end is None and text.strip().lstrip("+-").replace(".", "", 1).isdigit():
         text = f"{text.strip()} {node.unit}"
-    value = _parse_interval(text)
+    value = _parse_interval(text, a.context.zone)
     last = node.end or node.unit
     if last is not None and last in _INTERVAL_FIELD_ORDER:
         value = _truncate_interval(value, last)
@@ -114,10 +116,10 @@ def analyze_interval(a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expre
     return Literal(value if is_exact else intervals.without_micros(value), INTERVAL)
 
 
-def _parse_interval(text: str) -> list[int]:
+def _parse_interval(text: str, zone: TimeZone | None) -> list[int]:
     """Parse the text of an interval. Raises ConversionError if it is invalid."""
     try:
-        value: list[int] = convert(text, TEXT, INTERVAL)
+        value: list[int] = convert_in_zone(text, TEXT, INTERVAL, zone)
     except CrateError as error:
         raise ConversionError(f"Cannot cast `'{text}'` of type `text` to type `interval`") from error
     return value
@@ -155,7 +157,13 @@ def analyze_column_name(a: ExpressionAnalyzer, node: tree.Name) -> Expression:
     parts = node.parts
     if len(parts) > 4:
         raise SQLParseError(f'Column reference "{".".join(parts)}" has too many parts')
-    return a.scope.resolve(parts)
+    try:
+        return a.scope.resolve(parts)
+    except ColumnUnknown:
+        # These words are not reserved, so that columns may have them as names.
+        if parts not in (("localtimestamp",), ("localtime",)):
+            raise
+        return a.call(parts[0], [], node)
 
 
 def reject_star(_a: ExpressionAnalyzer, _node: tree.Star) -> Expression:

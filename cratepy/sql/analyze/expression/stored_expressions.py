@@ -151,12 +151,16 @@ def _parse_expression(text: str) -> tree.Node:
     return query.body.items[0].expression
 
 
-def _analyze_stored(a: ExpressionAnalyzer, text: str) -> Expression:
-    """Analyze a stored expression. A user of the table needs no privilege on the functions and types in it."""
+def _analyze_stored(a: ExpressionAnalyzer, text: str, target: DataType) -> Expression:
+    """Analyze a stored expression in UTC, and cast it to a type.
+
+    A user of the table needs no privilege on the functions and types in it.
+    """
     catalog = a.context.catalog
     catalog.is_in_stored_expression = True
     try:
-        return a.analyze(_parse_expression(text))
+        with a.context.in_utc():
+            return cast_to(a.context, a.analyze(_parse_expression(text)), target)
     finally:
         catalog.is_in_stored_expression = False
 
@@ -176,7 +180,7 @@ def table_scope(context: Context, definition: TableDefinition, alias: str | None
 def default_expression(context: Context, text: str, target: DataType) -> Expression:
     """Analyze the stored SQL text of a DEFAULT, and cast it to the column's type."""
     a = ExpressionAnalyzer(context, Scope(), clause="DEFAULT")
-    return cast_to(context, _analyze_stored(a, text), target)
+    return _analyze_stored(a, text, target)
 
 
 def analyze_defaults(context: Context, definition: TableDefinition, targets: tuple[str, ...]) -> tuple[Item, ...]:
@@ -221,7 +225,7 @@ def analyze_generated(context: Context, definition: TableDefinition) -> tuple[It
     for column in definition.columns:
         if column.generated_sql is not None:
             a = ExpressionAnalyzer(context, scope, clause="a generated column")
-            expression = cast_to(context, _analyze_stored(a, column.generated_sql), column.type)
+            expression = _analyze_stored(a, column.generated_sql, column.type)
             items.append(Item(column.oid, column.name, expression))
     return tuple(items)
 
@@ -246,7 +250,7 @@ def analyze_checks(context: Context, definition: TableDefinition) -> tuple[Item,
     scope, _ = table_scope(context, definition)
     for check in definition.checks:
         a = ExpressionAnalyzer(context, scope, clause="CHECK")
-        items.append(Item(context.next_id(), check.name, cast_to(context, _analyze_stored(a, check.sql), BOOLEAN)))
+        items.append(Item(context.next_id(), check.name, _analyze_stored(a, check.sql, BOOLEAN)))
     for path in definition.required_parts:
         base, keys = split_path(path)
         a = ExpressionAnalyzer(context, scope, clause="CHECK")

@@ -72,11 +72,13 @@ def keep_micros(context: Context, expression: Expression) -> Expression:
     match expression:
         case Parameter():
             return context.override_parameter_type(expression, finer)
-        case Cast(Literal() | Parameter() as constant) if innermost(constant.type).kind == TypeKind.TEXT:
+        case Cast(Literal() | Parameter() as constant) | Call(
+            "_cast_in_zone", (Literal() | Parameter() as constant, *_)
+        ) if innermost(constant.type).kind == TypeKind.TEXT:
             return replace(expression, type=finer)
         case Cast(Parameter() as parameter) if innermost(parameter.type).is_timestamp:
             return replace(expression, argument=keep_micros(context, parameter), type=finer)
-        case Call("op_+" | "op_-" | "_array" | "coalesce", arguments):
+        case Call("op_+" | "op_-" | "date_add" | "date_subtract" | "_array" | "coalesce", arguments):
             return replace(expression, arguments=tuple(_as_micros(context, one) for one in arguments), type=finer)
         case _:
             return expression

@@ -15,6 +15,7 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
+from cratepy.sql.analyze.expression.session_zone import zone_argument
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.type_names import parse_type
@@ -77,6 +78,8 @@ def _parse_file_call(context: Context, node: tree.Function) -> FileCall:
     if not all(isinstance(uri, str) for uri in uris):
         raise SQLParseError(f"The first argument of {name} is a path or address, or an array of them, and no parameter")
     options: dict[str, Any] = {"format": FILE_FUNCTIONS[name]}
+    if context.zone is not None:
+        options["timezone"] = zone_argument(context).value
     for argument in node.arguments[1:]:
         match argument:
             case tree.Binary("=>" | "=", tree.Name((option,)), value):

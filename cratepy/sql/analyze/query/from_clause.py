@@ -48,7 +48,7 @@ from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, compare
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
-from cratepy.sql.analyze.expression.timestamp_precision import widen_for_intervals
+from cratepy.sql.analyze.expression.time_calls import adapt_table_call
 from cratepy.sql.analyze.query.asof_joins import build_asof_join
 from cratepy.sql.analyze.query.file_functions import FILE_FUNCTIONS, file_scan, split_hidden_columns
 from cratepy.sql.analyze.query.lateral import analyze_lateral_function, column_names
@@ -336,7 +336,7 @@ def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: 
     if not isinstance(call, tree.Function) or not registry.is_table_function(".".join(call.name)):
         return _scalar_table(context, table, a)
     name = ".".join(call.name)
-    arguments = widen_for_intervals(context, [a.analyze(argument) for argument in call.arguments])
+    arguments = adapt_table_call(context, name, [a.analyze(argument) for argument in call.arguments])
     if a.applies:
         raise UnsupportedFeature("Subqueries are not supported in the arguments of a table function")
     types = [argument.type for argument in arguments]

@@ -25,7 +25,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to, find_common_type
+from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to, choose_common_type
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.query.from_clause import empty_row, with_applies
@@ -116,7 +116,7 @@ def _analyze_values(
     for written in node.rows:
         rows.append([a.analyze(value) for value in written])
         apply_offsets.append(len(a.applies))
-    types = [find_common_type([row[index].type for row in rows]) for index in range(width)]
+    types = [choose_common_type(context, [row[index].type for row in rows]) for index in range(width)]
     cast = tuple(tuple(cast_to(context, value, kind) for value, kind in zip(row, types, strict=True)) for row in rows)
     columns = tuple(OutputColumn(context.next_id(), f"col{index + 1}", kind) for index, kind in enumerate(types))
     if not a.applies:
@@ -173,7 +173,7 @@ def build_set_operation(context: Context, kind: str, results: list[QueryRelation
     width = len(results[0].columns)
     if any(len(result.columns) != width for result in results):
         raise UnsupportedFeature(f"Number of output columns must be the same for all parts of a {shown.upper()}")
-    types = [find_common_type([result.columns[index].type for result in results]) for index in range(width)]
+    types = [choose_common_type(context, [result.columns[index].type for result in results]) for index in range(width)]
     first = results[0].columns
     columns = tuple(OutputColumn(context.next_id(), c.name, kind_) for c, kind_ in zip(first, types, strict=True))
     children = tuple(cast_columns(context, result, types) for result in results)

@@ -25,10 +25,18 @@ def parse_create_role(cursor: Cursor) -> Statement:
 
 
 def parse_alter_role(cursor: Cursor) -> Statement:
-    """Parse ``name SET (option = value, …) | RESET option | RESET (option, …) | RESET ALL`` after ALTER USER."""
+    """Parse ``name SET (option = value, …) | RESET option | RESET (option, …) | RESET ALL`` after ALTER USER.
+
+    As in PostgreSQL, a single option needs no parentheses.
+    """
     name = cursor.name()
     if cursor.take("set"):
-        return statement_tree.AlterRoleNode(name=name, options=parse_settings(cursor))
+        if cursor.key == "(":
+            return statement_tree.AlterRoleNode(name=name, options=parse_settings(cursor))
+        option = "timezone" if cursor.take_words("time", "zone") else parse_setting_name(cursor)
+        if not cursor.take("="):
+            cursor.take("to")
+        return statement_tree.AlterRoleNode(name=name, options=((option, parse_setting_value(cursor)),))
     cursor.expect("reset")
     if cursor.take("all"):
         return statement_tree.AlterRoleNode(name=name, resets_all=True)

@@ -50,8 +50,9 @@ def _parse_time_zone(cursor: Cursor) -> tuple[Node, ...] | None:
     if cursor.key == "interval":
         cursor.advance()
         text = cursor.string()
-        cursor.take_words("hour", "to", "minute")
-        return (tree.StringLiteral(text),)
+        if cursor.take("hour"):
+            cursor.take_words("to", "minute")
+        return (tree.StringLiteral(f"INTERVAL '{text}'"),)
     return (parse_setting_value(cursor),)
 
 

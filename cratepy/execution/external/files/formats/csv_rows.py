@@ -128,6 +128,8 @@ def _parse_with_arrow(
             or mode == "texts"
             or data_type.precision not in (None, MICROS.digits)  # Arrow would not round.
             or (mode == "stamps" and data_type.is_timestamp)
+            # Arrow would read a time without an offset as UTC.
+            or (options.zone is not None and data_type.kind == TypeKind.TIMESTAMPTZ)
             # Arrow would read 1.200 as a fraction.
             or (options.separator_of(name) == "," and data_type.is_numeric)
             # Arrow reads 01067 as 1067, and rounds long numbers.

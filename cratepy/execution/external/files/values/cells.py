@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -40,12 +41,15 @@ from cratepy.types.data_types import (
     DATETIME_KINDS,
     JSON_TEXT_KINDS,
     NUMERIC_KINDS,
+    UNDEFINED,
     DataType,
     TypeKind,
     innermost,
 )
 from cratepy.types.parsing import Unparsable, parse_array
 from cratepy.types.temporal import MILLIS
+from cratepy.types.time_zones import TimeZone
+from cratepy.types.zoned_casts import attach_offsets, holds_moments, resolve_local_times
 
 #: The type kinds for which files use more notations than a cast accepts.
 _NORMALIZED_KINDS: Final = (
@@ -74,6 +78,8 @@ def convert_strings(
         column, values = layout.find(name), parsed.columns[index]
         if column is None or column.type.kind == TypeKind.TEXT:
             continue
+        if options.zone is not None and holds_moments(column.type):
+            parsed.columns[index] = values = _attach_offsets(values, column, options, options.zone)
         if column.is_guessed and not is_csv and column.type.kind not in DATETIME_KINDS:
             if isinstance(values, pa.Array) and pa.types.is_string(values.type):
                 parsed.columns[index] = values.to_pylist()
@@ -107,6 +113,25 @@ def convert_strings(
             parsed.columns[index] = [_parse_vector(value) for value in values]
         elif _is_array_of_documents(column.type) and not column.is_guessed:
             parsed.columns[index] = [_parse_array_elements(value) for value in values]
+
+
+def _attach_offsets(values: Any, column: ColumnDefinition, options: CopyOptions, zone: TimeZone) -> Any:
+    """Return a column's values with the zone's offset on each timestamp string that has none."""
+    if not column.type.is_timestamp:
+        if not isinstance(values, list) and not pa.types.is_string(values.type):
+            return values
+        items = values if isinstance(values, list) else values.to_pylist()
+        return [resolve_local_times(item, UNDEFINED, column.type, zone) for item in items]
+    normalize = partial(_make_normalizer, column=column, options=options)
+    if (texts := _as_string_array(values)) is not None:
+        texts = attach_offsets(texts, zone, normalize)
+        return texts.to_pylist() if isinstance(values, list) else texts
+    if not isinstance(values, list):
+        return values
+    texts = attach_offsets(
+        pa.array([one if type(one) is str else None for one in values], pa.string()), zone, normalize
+    )
+    return [one if text is None else text for one, text in zip(values, texts.to_pylist(), strict=True)]
 
 
 def _cast_all(texts: pa.Array, column: ColumnDefinition) -> pa.Array | None:
