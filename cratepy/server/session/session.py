@@ -292,7 +292,7 @@ class Session:
                 if name in _PLANNING_SETTINGS or name.startswith("optimizer_")
             }
             if self.settings.zone is not None:  # Plan templates read their literals in UTC.
-                planning[CLOSED_PATHS] = f"{AccessPath.PLAN_TEMPLATES},{planning.get(CLOSED_PATHS, '')}"
+                planning[CLOSED_PATHS] = f"{AccessPath.PLAN_TEMPLATES}, {planning.get(CLOSED_PATHS, '')}"
             self._view = SessionView(
                 user=self.user,
                 search_path=self.settings.search_path,
