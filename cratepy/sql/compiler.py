@@ -97,6 +97,7 @@ def compile_text(
                 parameter_types=analysis.parameter_types,
                 raw_parameters=analysis.raw_parameters,
                 key_parameters=analysis.key_parameters,
+                cuts_intervals=lacks_micros and INTERVAL in analysis.parameter_types,
                 tag=analysis.tag,
                 is_cacheable=analysis.is_cacheable,
                 state_version=state.version,

@@ -305,7 +305,7 @@ def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit:
 
 def _cast_object_field(part: Any, source: DataType | None, target: DataType, *, is_implicit: bool) -> Any:
     """Cast the value of one object key to its target type, in the form in which an object holds it."""
-    if source is not None and (innermost(source).has_micros or innermost(source).kind == TypeKind.INTERVAL):
+    if source is not None and has_time_form(source):
         part = cast_json_value(part, source)
     if (
         source is not None
@@ -353,6 +353,11 @@ def to_json_value(value: Any, data_type: DataType) -> Any:
         raise conversion_error(value, TEXT, data_type) from error
 
 
+def to_document_value(value: Any, data_type: DataType) -> Any:
+    """Convert the value of a column to the form that it has in ``_doc`` and ``_raw``."""
+    return to_json_value(value, data_type) if has_time_form(data_type) else value
+
+
 def _micros_in_object(micros: int, data_type: DataType) -> int | float | str:
     """Return a timestamp as epoch milliseconds with a fraction if there is one, or else as ISO 8601 text.
 
@@ -379,11 +384,16 @@ def read_epoch_millis(value: Any) -> Any:
     return round(value * MICROS.per_millisecond) if type(value) in (int, decimal.Decimal) else value
 
 
+def has_time_form(data_type: DataType) -> bool:
+    """Return True for intervals, timestamps with microseconds and arrays of them, whose form in objects differs."""
+    leaf = innermost(data_type)
+    return leaf.has_micros or leaf.kind == TypeKind.INTERVAL
+
+
 @functools.cache
 def _has_other_form(data_type: DataType) -> bool:
     """Return True if values of this type are represented differently inside an object."""
-    leaf = innermost(data_type)
-    return leaf.kind in (TypeKind.INTERVAL, TypeKind.JSON, TypeKind.JSONB) or leaf.has_micros
+    return has_time_form(data_type) or innermost(data_type).kind in JSON_TEXT_KINDS
 
 
 def cast_json_value(value: Any, target: DataType, *, is_implicit: bool = False) -> Any:

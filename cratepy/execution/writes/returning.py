@@ -19,6 +19,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item, OutputColumn
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow, to_arrow
+from cratepy.types.casts import to_document_value
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,5 +106,5 @@ def _documents(piece: WrittenRows, layout: TableLayout) -> list[dict[str, Any]]:
             continue
         for document, value in zip(documents, from_arrow(array, column.type), strict=True):
             if value is not None:
-                document[column.name] = value
+                document[column.name] = to_document_value(value, column.type)
     return documents

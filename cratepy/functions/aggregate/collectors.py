@@ -17,7 +17,7 @@ from typing import Any, Final
 from cratepy.errors import CardinalityViolation, NumericOverflow, SQLParseError
 from cratepy.functions.scalar.arithmetic import decimal_quotient, truncated_division
 from cratepy.types import intervals
-from cratepy.types.casts import to_json_value
+from cratepy.types.casts import to_document_value, to_json_value
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.ordering import order_key
 from cratepy.types.values import DECIMAL_CONTEXT, decimal_of, exact_sum, numeric_text
@@ -382,7 +382,7 @@ def format_topk_item(value: Any, data_type: DataType) -> Any:
     """Convert a value to its form in the result of ``topk``: a numeric becomes a float, the rest is as in objects."""
     if data_type.kind == TypeKind.NUMERIC:
         return float(value)
-    return to_json_value(value, data_type) if data_type.kind == TypeKind.INTERVAL or data_type.has_micros else value
+    return to_document_value(value, data_type)
 
 
 def _lttb(types: Types, _result: DataType) -> Collector:

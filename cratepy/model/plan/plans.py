@@ -678,6 +678,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     raw_parameters: frozenset[int] = frozenset()
     #: The names of the primary key columns with milliseconds to which parameters are written, by parameter.
     key_parameters: dict[int, str] = {}
+    #: True if intervals among the parameters must lose their microseconds, because the cluster has older nodes.
+    cuts_intervals: bool = False
     is_cacheable: bool = True
     #: The plan is valid while the cluster state has this version, since it depends on routing and schema.
     state_version: int = 0

@@ -30,6 +30,7 @@ from cratepy.storage.segment.shredding import extract_subcolumn, shred
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
+from cratepy.types.casts import has_time_form, to_json_value
 from cratepy.types.data_types import innermost
 
 #: The number of documents held in memory as Python objects at a time.
@@ -276,7 +277,8 @@ def _documents(live: LiveSegment, index: int, selection: np.ndarray | None, layo
             array = array if selection is None else array.take(pa.array(selection))
             has_nulls = has_nulls or array.null_count > 0
             names.append(name)
-            columns.append(from_arrow(array, layout.types[source]))
+            values = from_arrow(array, kind := layout.types[source])
+            columns.append([to_json_value(value, kind) for value in values] if has_time_form(kind) else values)
     rows = block.row_count if selection is None else len(selection)
     cells: Iterator[tuple[Any, ...]] = zip(*columns, strict=True) if columns else iter([()] * rows)
     parts = []

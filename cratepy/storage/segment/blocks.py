@@ -19,6 +19,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source, subcolumns_of
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.types.arrow import stored_type
+from cratepy.types.casts import to_document_value
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, DataType, innermost
 
 ID: Final = "_id"
@@ -218,8 +219,12 @@ class ReadableBlock(Protocol):
 
 def read_document(block: ReadableBlock, row: int, layout: Layout) -> dict[str, Any]:
     """Return a row as a dict of its non-NULL columns, which is the value of ``_doc``."""
-    values = ((name, block.reader(source, layout.types[source])(row)) for name, source in layout.columns)
-    return {name: value for name, value in values if value is not None}
+    document = {}
+    for name, source in layout.columns:
+        data_type = layout.types[source]
+        if (value := block.reader(source, data_type)(row)) is not None:
+            document[name] = to_document_value(value, data_type)
+    return document
 
 
 def to_raw_json(document: dict[str, Any]) -> str:

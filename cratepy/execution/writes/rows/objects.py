@@ -33,7 +33,7 @@ from cratepy.model.catalog.schema import Keys, too_many_columns
 from cratepy.records import dataclass
 from cratepy.types.canonical_strings import spell_non_finite
 from cratepy.types.cast_rules import stored_common_type
-from cratepy.types.casts import cast_json_value, format_for_message, to_json_value
+from cratepy.types.casts import cast_json_value, format_for_message, has_time_form, to_json_value
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -407,7 +407,7 @@ class _Fitter:
                         raise _Mismatch
                     return value if type(value) is not float else spell_non_finite(value)
                 try:
-                    if innermost(shape).has_micros or innermost(shape).kind == TypeKind.INTERVAL:
+                    if has_time_form(shape):
                         return to_json_value(
                             cast_json_value(float(value) if type(value) is Decimal else value, shape), shape
                         )
