@@ -22,6 +22,7 @@ KEYS = {
 }  # fmt: skip
 _TYPES = {"int32": "int", "int64": "bigint", "double": "double", "date32[day]": "date"}
 _TEXTS = """import duckdb, glob, json
+duckdb.sql("SET enable_progress_bar = false")
 duckdb.sql(f"LOAD '{glob.glob('**/tpch.duckdb_extension', recursive=True)[0]}'")
 print(json.dumps({f"Q{number}": text for number, text in duckdb.sql("FROM tpch_queries()").fetchall()}))"""
 

@@ -956,6 +956,16 @@ STATISTICS_SAMPLE: Final = 32
 GATHERED_GROUPS_MAX: Final = 100_000
 #: Blocks whose sketches are merged for one column.
 SKETCHES_MAX: Final = 512
+#: Columns whose statistics a node requests from other nodes at once.
+REMOTE_STATISTICS_COLUMNS_MAX: Final = 256
+#: Columns whose statistics from other nodes a node keeps.
+REMOTE_STATISTICS_KEPT_MAX: Final = 16_384
+#: How long a statement waits for statistics from another node before it runs without them.
+REMOTE_STATISTICS_WAIT_S: Final = 0.25
+#: Statistics from another node are requested again when a plan uses them after this time.
+REMOTE_STATISTICS_AGE_S: Final = 60.0
+#: The pause before statistics are requested again in the background.
+REMOTE_STATISTICS_DELAY_S: Final = 1.0
 #: An OR with more conditions in its branches is not split.
 SPLIT_DISJUNCTION_PARTS_MAX: Final = 64
 #: A scan of more rows is deferred until it is known which rows are needed.

@@ -359,6 +359,7 @@ class _Node:
             await self._serve_clients(nursery, self._metrics.render)
         await nursery.start(self._execution.run)
         nursery.start_soon(self._statements.row_counts.run)
+        nursery.start_soon(self._statements.statistics.run)
         nursery.start_soon(self._metrics.watch_event_loop)
         nursery.start_soon(self._execution.load_history.run)
         nursery.start_soon(release_memory_periodically, self._statements.engine)

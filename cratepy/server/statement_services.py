@@ -37,6 +37,7 @@ from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.server.session.compiling import Compiler
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session, SessionServices
+from cratepy.shards.lifecycle.planner_statistics import PlannerStatistics
 from cratepy.shards.lifecycle.row_counts import RowCounts
 from cratepy.shards.service import ShardServices
 from cratepy.shards.snapshots.locations import NO_LOCATIONS, RepositoryLocations
@@ -61,7 +62,10 @@ def engine_memory_bytes(memory: int) -> int:
 
 
 class StatementServices:
-    """A node's statement services. The caller must run ``execution`` and ``row_counts``, and close ``store``."""
+    """A node's statement services.
+
+    The caller must run ``execution``, ``row_counts`` and ``statistics``, and close ``store``.
+    """
 
     def __init__(
         self,
@@ -107,14 +111,18 @@ class StatementServices:
             sequences=sequences,
         )
         self.row_counts = RowCounts(cluster=cluster, store=self.store)
+        self.statistics = PlannerStatistics(
+            cluster=cluster, store=self.store, row_counts=self.row_counts, workers=self.shards.workers, clock=clock
+        )
         self._described: tuple[int, dict[RelationName, tuple[tuple[str, DataType], ...]]] = (-1, {})
         compiler = Compiler(
-            partial(compile_text, statistics=self.row_counts.statistics),
+            partial(compile_text, statistics=self.statistics.look_up),
             cluster=cluster,
             fold=fold,
             clock=clock,
             check_syntax=parse,
             row_counts=self.row_counts,
+            fetch_statistics=self.statistics.fetch_missing,
             protocol_level=partial(lowest_protocol_level, cluster),
             chars_max=statement_chars_max,
         )
@@ -204,7 +212,7 @@ class StatementServices:
             new_id=self._clock.new_id,
             now_ms=self._clock.wall_ms(),
             estimates=self.row_counts.rows,
-            statistics=self.row_counts.statistics,
+            statistics=self.statistics.look_up,
             busy_nodes=self.row_counts.busy_nodes,
         )
 

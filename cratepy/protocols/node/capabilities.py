@@ -23,6 +23,7 @@ class Capability(IntEnum):
     MICROSECONDS = 6  # Has timestamps and intervals with microseconds, and columns of intervals.
     ADDED_FUNCTIONS = 6  # Has the built-in functions that release 0.1.0 lacks.
     COMPRESSED_PUBLICATIONS = 6  # Reads the packet ``publish_compressed``.
+    COLUMN_STATISTICS = 6  # Answers ``rows/column_statistics``.
     ANALYTICAL_SQL = 6  # Runs ASOF joins, TABLESAMPLE and partial covariances.
     KEY_SUMMARIES = 6  # Partitions rows by 32-bit hashes, and exchanges summaries of their keys.
     SMALL_QUERIES = 6  # Answers ``job/collect``.

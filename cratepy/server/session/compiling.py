@@ -109,6 +109,7 @@ class Compiler:
         clock: Clock,
         check_syntax: Callable[[str], Any] | None = None,
         row_counts: RowEstimates | None = None,
+        fetch_statistics: Callable[[], Awaitable[bool]] | None = None,
         protocol_level: Callable[[], int] = lambda: PROTOCOL_LEVEL,
         entries_max: int = limits.PLAN_CACHE_ENTRIES_MAX,
         chars_max: int = limits.STATEMENT_CHARS_MAX,
@@ -120,6 +121,8 @@ class Compiler:
         self._clock = clock
         self._check_syntax = check_syntax
         self._row_counts = row_counts
+        #: Fetches the statistics that plans have lacked from other nodes, and returns True if any have arrived.
+        self._fetch_statistics = fetch_statistics
         #: Returns the lowest protocol level of the cluster's nodes.
         self._protocol_level = protocol_level
         self._entries_max = entries_max
@@ -171,8 +174,11 @@ class Compiler:
         if (level := self._protocol_level()) != view.protocol_level:
             view = msgspec.structs.replace(view, protocol_level=level)
         compile_text = partial(self._compile_uncached, view=view, state=state)
+        work = partial(compile_text, text, parameter_types)
         try:
-            compiled = _only_statement(await self.run(text, partial(compile_text, text, parameter_types), off_loop))
+            compiled = _only_statement(await self.run(text, work, off_loop))
+            if self._fetch_statistics is not None and await self._fetch_statistics():
+                compiled = _only_statement(await self.run(text, work, off_loop))
         except CrateError as error:
             if origin is not None and origin[1]:
                 _shift_error_position(error, *origin)

@@ -1,8 +1,8 @@
 """Estimates column statistics from the block metadata of segments. No row is read, and the result is as of the last
 refresh.
 
-Rows are distributed by hash, so this node's shards are a sample of the table. A node without shards of a table has no
-statistics for it.
+Rows are distributed by hash, so this node's shards are a sample of the table. Idle shards are left out of the sample
+as long as another one has rows.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.model.plan.statistics import ColumnStatistics
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.segment import Segment
@@ -29,14 +30,19 @@ _SATURATION_RATIO: Final = 0.87
 
 
 def estimate_column_statistics(
-    shards: Sequence[Shard], source: str, table_rows: int | None = None
+    shards: Sequence[Shard], source: str, table_rows: int | None = None, *, may_wake: bool = True
 ) -> ColumnStatistics | None:
     """Estimate a column's min/max, null fraction, distinct count and stored bytes per row from sampled blocks.
 
     ``source`` is the name under which the column is stored. ``table_rows`` is the table's row count across all nodes,
-    if known. Return None if no sampled block has the column.
+    if known. If only idle shards have rows, one of them is opened, unless ``may_wake`` is False. Return None if no
+    sampled block has the column.
     """
-    all_segments = [segment for shard in _sample(shards) for segment in shard.segments()]
+    sampled = list(filter(has_rows, _sample([shard for shard in shards if not shard.is_idle])))
+    if not sampled and may_wake and (other := next(filter(has_rows, shards), None)):
+        leave_event_loop()
+        sampled = [other]
+    all_segments = [segment for shard in sampled for segment in shard.segments()]
     blocks = _sample([block for segment in _sample(all_segments) for block in _sample(segment.blocks)])
     pieces = [(piece, block.row_count) for block in blocks if (piece := block.chunk_metadata(source))]
     if not pieces:
@@ -50,7 +56,8 @@ def estimate_column_statistics(
     distinct = sketched or distinct
     ends = [end for piece, _ in filled for end in (piece.minimum, piece.maximum)]
     numbers = [end for end in ends if isinstance(end, int | float) and math.isfinite(end)]
-    bounds = (min(numbers), max(numbers)) if numbers else None
+    # The ranges of partitions differ, so those of a few say nothing about the table's.
+    bounds = (min(numbers), max(numbers)) if numbers and not _are_most_partitions_idle(shards) else None
     if bounds and isinstance(bounds[0], int):
         is_date = any(block.schema.field(source).type == pa.date32() for block in blocks[-1:] if block.has(source))
         span = (bounds[1] - bounds[0]) // (TICKS_PER_DAY if is_date else 1) + 1
@@ -61,6 +68,17 @@ def estimate_column_statistics(
         distinct=max(distinct, len(set(ends) - {None})),
         stored_bytes=sum(piece.size for piece, _ in pieces) / rows,
     )
+
+
+def has_rows(shard: Shard) -> bool:
+    """Return True if the shard copy is healthy and had rows at its last refresh. An idle copy stays idle."""
+    return shard.failure is None and not shard.is_closed and shard.row_count() > 0
+
+
+def _are_most_partitions_idle(shards: Sequence[Shard]) -> bool:
+    """Return True if the shards are of several partitions, and fewer than half of those have an open shard."""
+    partitions = {shard.table_uuid for shard in shards}
+    return len(partitions) > 1 and 2 * len({s.table_uuid for s in shards if not s.is_idle}) < len(partitions)
 
 
 def _estimate_distinct_from_sketches(segments: Sequence[Segment], source: str, table_rows: int) -> float | None:

@@ -18,10 +18,9 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 import trio
 
+from cratepy import limits
 from cratepy.model.cluster.partitions import tables_with_shards
-from cratepy.model.plan.statistics import ColumnStatistics
 from cratepy.shards.lifecycle.busy_nodes import BusyNodes, LoadMeter
-from cratepy.shards.lifecycle.column_statistics import estimate_column_statistics
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -106,29 +105,33 @@ class RowCounts:
         """The nodes that are much busier than the others."""
         return self._busy.nodes
 
-    def statistics(self, table_uuid: str, source: str) -> ColumnStatistics | None:
-        """Estimate a column's statistics from this node's shards, or return None if they lack its data.
+    def invalidate_plans(self) -> None:
+        """Increase ``version``, so that cached plans are compiled again."""
+        self.version += 1
 
-        ``source`` is the name under which the column is stored.
+    def list_holders(self, table_uuid: str) -> list[str]:
+        """Return the ids of the other nodes that have reported rows of a table, with the most rows first.
+
+        Only the newest partitions count, which are the least likely to be idle.
         """
-        state = self._cluster.state
-        parts = sorted(tables_with_shards(state, table_uuid)) if table_uuid in state.tables else ()
-        return estimate_column_statistics(
-            [shard for uuid in parts for shard in self._store.shards_of(uuid)],
-            source,
-            self._estimate_total(table_uuid),
-        )
+        entries = list(tables_with_shards(self._cluster.state, table_uuid))[-limits.STATISTICS_SAMPLE :]
+        rows = {
+            node_id: sum(counts[uuid][0] for uuid in entries if uuid in counts)
+            for node_id, counts in self._reported.items()
+            if node_id != self._cluster.node_id
+        }
+        return sorted(filter(rows.get, rows), key=lambda node_id: (-rows[node_id], node_id))
 
     def _look_up_for_plan(self, table_uuid: str) -> int | None:
         """Return a table's estimated row count, or None if none has been reported.
 
         The first answer since plans were last invalidated is remembered as the count that plans are based on.
         """
-        rows = self._estimate_total(table_uuid)
+        rows = self.estimate_total(table_uuid)
         self._planned.setdefault(table_uuid, rows)
         return rows
 
-    def _estimate_total(self, table_uuid: str) -> int | None:
+    def estimate_total(self, table_uuid: str) -> int | None:
         """Estimate a table's rows over all of its partitions, or return None if none has been reported."""
         table = self._cluster.state.tables.get(table_uuid)
         if table is None or not table.definition.partitioned_by:
@@ -231,7 +234,7 @@ class RowCounts:
     def _invalidate_stale_plans(self) -> None:
         """Increase ``version`` if a count that plans are based on has changed by an order of magnitude."""
         for uuid, planned in self._planned.copy().items():
-            now = self._estimate_total(uuid)
+            now = self.estimate_total(uuid)
             if now is not None and _needs_replanning(planned, now):
                 self._planned.clear()
                 self.version += 1

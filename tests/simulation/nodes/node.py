@@ -118,6 +118,7 @@ class Process:
                 async with trio.open_nursery() as nursery:
                     await nursery.start(self.statements.execution.run)
                     nursery.start_soon(self.statements.row_counts.run)
+                    nursery.start_soon(self.statements.statistics.run)
                     await nursery.start(self.cluster.run)
                     await self.cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))
                     self.is_ready = True
