@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import math
+import random
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -70,13 +71,26 @@ def same(left: Any, right: Any, data_type: DataType) -> bool:
     return bool(left == right)
 
 
+def combinations(types: tuple[DataType, ...]) -> list[tuple[Any, ...]]:
+    """Return all combinations of edge values, or a sample for the six fields of a timestamp, which have millions.
+
+    Half of the integers in a sample are 1, so that some of its rows are valid.
+    """
+    choices = [values_of(kind) for kind in types]
+    if len(types) < 6:
+        return list(itertools.product(*choices))
+    choices = [values + [1] * len(values) * (kind == INTEGER) for values, kind in zip(choices, types, strict=True)]
+    chance = random.Random(len(types))
+    return [tuple(map(chance.choice, choices)) for _ in range(500)]
+
+
 def compare(engine: Engine, expression: Expression, types: tuple[DataType, ...]) -> None:
     """Assert that the engine agrees with Python.
 
     Rows that succeed are evaluated together, and each failing row alone.
     """
     columns = tuple(OutputColumn(number, f"x{number}", kind) for number, kind in enumerate(types, 1))
-    rows = list(itertools.product(*(values_of(kind) for kind in types)))
+    rows = combinations(types)
     wanted = [expected(expression, dict(enumerate(row, 1))) for row in rows]
     good = [(row, value) for row, value in zip(rows, wanted, strict=True) if not isinstance(value, type)]
     bad = [(row, value) for row, value in zip(rows, wanted, strict=True) if isinstance(value, type)]
