@@ -94,7 +94,8 @@ from cratepy.server.session.temporary_relations import TemporaryRelations
 from cratepy.server.session.transactions import TransactionBlock
 from cratepy.server.session.unrefreshed_writes import UnrefreshedWrites
 from cratepy.sql.session_view import SessionView
-from cratepy.types.data_types import DataType
+from cratepy.types import intervals
+from cratepy.types.data_types import INTERVAL, DataType
 
 _T = TypeVar("_T")
 
@@ -578,6 +579,9 @@ class Session:
         has_secrets = not compiled.is_cacheable or isinstance(compiled.plan, _PLANS_WITH_SECRETS)
         text, secrets = split_secrets(compiled.text, parameters) if has_secrets else (compiled.text, ())
         self.last_statement = text
+        if compiled.cuts_intervals:
+            typed = zip(parameters, compiled.parameter_types, strict=False)
+            parameters = [intervals.without_micros(one) if one and kind == INTERVAL else one for one, kind in typed]
         return StatementContext(
             job_id=job_id,
             session_id=self.id,
