@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from cratepy.model.settings.access_paths import AccessPath
 from tests.corpus.configurations import READ_STEPS
+from tests.fuzz import times
 from tests.fuzz.analytical import AnalyticalQueries
 from tests.fuzz.databases import Database, Refused, Rows, fill
 from tests.fuzz.differences import is_intended_refusal
@@ -23,7 +24,8 @@ from tests.fuzz.tables import NAMES, random_rows
 SEEDS_PER_TABLES = 200
 #: The generator of each grammar. The grammar "all" rotates through them.
 GENERATORS = {"expressions": Queries, "nested": NestedQueries, "analytical": AnalyticalQueries}
-GRAMMARS = ("all", *GENERATORS)
+#: The grammar "time" has a table and a session time zone of its own, so "all" gives it every fourth set of tables.
+GRAMMARS = ("all", "time", *GENERATORS)
 _SMALLER_TRIES_MAX = 400
 _WRITE_SHARE = 0.04
 _ERROR = " fails: "
@@ -114,22 +116,22 @@ class Checker:
         self.databases = [*ours, duckdb, *([postgres] if postgres else [])]
         #: The number of statements, and the outcomes of their comparisons.
         self.counts: Counter[str] = Counter()
-        self._tables = -1
+        #: The number of the tables that are loaded and whether they are for the grammar "time", and their rows.
+        self._tables: tuple[int, bool] | None = None
+        self._rows: list[tuple[str, str]] = []
         self._kinds_seen: set[str] = set()
 
     def check(self, seed: int, grammar: str = "all", *, shrinks: bool = True) -> Failure | None:
         """Generate the statement for this seed and compare its answers. Return the failure, if any."""
         self.counts["statements"] += 1
-        if self._tables != seed // SEEDS_PER_TABLES:
-            self._fill(seed // SEEDS_PER_TABLES)
-        chance = random.Random(seed)
-        queries = GENERATORS[[*GENERATORS][seed % len(GENERATORS)] if grammar == "all" else grammar](chance)
-        is_nested = isinstance(queries, NestedQueries)
-        if chance.random() < _WRITE_SHARE:
-            text, templates = queries.write("written"), []
+        number = seed // SEEDS_PER_TABLES
+        is_time = grammar == "time" or (grammar == "all" and number % 4 == 3)
+        if self._tables != (number, is_time):
+            self._fill(number, is_time=is_time)
+        if is_time:
+            text, templates = times.TimeQueries(random.Random(seed), number).statement(), []
         else:
-            text, kinds = queries.statement()
-            templates = [] if self.postgres and (is_nested or seed % 5) else [forms(chance, kinds)]
+            text, templates = self._generate(seed, grammar)
         for comparison in self._comparisons(seed, self.duckdb if " ASOF " in text else self.postgres, templates):
             if (difference := comparison.difference(text, self.counts)) is not None:
                 if shrinks:
@@ -137,13 +139,28 @@ class Checker:
                 return Failure(seed, difference, plain(text), comparison.form, (), is_shrunk=False)
         return None
 
-    def _fill(self, number: int) -> None:
+    def _generate(self, seed: int, grammar: str) -> tuple[str, list[str]]:
+        """Return a statement over the ordinary tables, and the templates of rewritten forms to compare it with."""
+        chance = random.Random(seed)
+        queries = GENERATORS[[*GENERATORS][seed % len(GENERATORS)] if grammar == "all" else grammar](chance)
+        if chance.random() < _WRITE_SHARE:
+            return queries.write("written"), []
+        text, kinds = queries.statement()
+        return text, [] if self.postgres and (isinstance(queries, NestedQueries) or seed % 5) else [
+            forms(chance, kinds)
+        ]
+
+    def _fill(self, number: int, *, is_time: bool) -> None:
         """Fill the tables, and close some access paths in all sessions but the first.
 
         Those sessions always use the engine, because tables this small would often go to the Python executor.
         """
-        self._tables = number
-        fill(self.databases, random_rows(random.Random(number)))
+        self._tables = number, is_time
+        self._rows = times.random_rows(number) if is_time else random_rows(random.Random(number))
+        zoned = [database for database in self.databases if database is not self.duckdb]
+        for database in zoned:
+            database.do(f"SET TIME ZONE '{times.setting(number)[0] if is_time else 'UTC'}'")
+        fill(zoned if is_time else self.databases, self._rows, (times.TABLE,) if is_time else NAMES)
         chance = random.Random(number)
         for database in self.ours[1:]:
             closed = {AccessPath.FEW_ROWS, *chance.choice(READ_STEPS)}
@@ -164,15 +181,16 @@ class Checker:
         """Shrink the statement. For the first failure of a kind, also shrink the tables, which takes much longer."""
         text = self._smaller_text(comparison, text)
         difference = comparison.difference(text) or f"{difference}\n  (the difference does not come back)"
-        names = {name for name in NAMES if name in plain(text)} | ({NAMES[0]} if _WRITE.search(text) else set())
-        rows = [(name, row) for name, row in random_rows(random.Random(self._tables)) if name in names]
+        names = {name for name in (*NAMES, times.TABLE) if name in plain(text)}
+        names |= {NAMES[0]} if _WRITE.search(text) else set()
+        rows = [(name, row) for name, row in self._rows if name in names]
         kind = Failure(seed, difference, plain(text), comparison.form, ()).kind
-        if kind not in self._kinds_seen:
+        if kind not in self._kinds_seen and names:
             self._kinds_seen.add(kind)
-            self._tables = -1
+            self._tables = None
             for row in list(rows):
                 fewer = [one for one in rows if one != row]
-                fill([comparison.database, comparison.other], fewer)
+                fill([comparison.database, comparison.other], fewer, sorted(names))
                 if (found := comparison.difference(text)) is not None:
                     rows, difference = fewer, found
         inserts = [f"INSERT INTO {name} VALUES {row}" for name, row in rows]

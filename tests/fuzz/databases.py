@@ -14,7 +14,8 @@ from typing import Any, Final
 import duckdb
 import psycopg
 
-from tests.fuzz import tables
+from tests.fuzz import tables, times
+from tests.fuzz.marks import written_for
 
 SHARDS: Final = (1, 4)
 _EXCEPTION: Final = re.compile(
@@ -53,6 +54,7 @@ class Database:
         self._ask(sql)
 
     def _ask(self, sql: str) -> Rows:
+        sql = written_for(sql, is_ours=self.is_ours)
         if self.mutation[0]:
             sql = sql.replace(*self.mutation)
         try:
@@ -125,16 +127,19 @@ def _create_tables(database: Database, more: str = "") -> None:
     for name in (*tables.NAMES, "written"):
         database.do(f"DROP TABLE IF EXISTS {name}")
         database.do(tables.create_statement(name, more))
+    if not isinstance(database.connection, duckdb.DuckDBPyConnection):
+        database.do(f"DROP TABLE IF EXISTS {times.TABLE}")
+        database.do(times.CREATE + more)
 
 
-def fill(databases: Sequence[Database], rows: Sequence[tuple[str, str]]) -> None:
+def fill(databases: Sequence[Database], rows: Sequence[tuple[str, str]], names: Sequence[str]) -> None:
     """Replace the contents of the tables with these rows, in two batches so that they span several segments."""
     for database in databases:
-        for name in tables.NAMES:
+        for name in names:
             database.do(f"DELETE FROM {name}")
             own = [row for table, row in rows if table == name]
             for portion in (own[::2], own[1::2]):
                 if portion:
                     database.do(f"INSERT INTO {name} VALUES {', '.join(portion)}")
                     database.refresh(name)
-        database.refresh(*tables.NAMES)
+        database.refresh(*names)

@@ -21,9 +21,12 @@ CONSTANTS: Final = {
     "text": ("'a'", "NULL"),
     "boolean": ("TRUE", "FALSE", "NULL"),
     "timestamp": ("CAST('2024-02-29' AS TIMESTAMP)", "NULL"),
+    "instant": ("ms", "us"),
+    "local": ("local_ms", "local_us"),
     "source": ("t1", "t2", "t3"),
 }
 _MARK: Final = re.compile(r"⟦([\w?]+):|⟧")
+_DIFFERING: Final = re.compile(r"⟪(.*?)∥(.*?)⟫")
 
 
 def mark(kind: str, text: str) -> str:
@@ -32,6 +35,16 @@ def mark(kind: str, text: str) -> str:
 
 def optional(text: str) -> str:
     return mark(OPTIONAL, text)
+
+
+def differing(ours: str, reference: str) -> str:
+    """Return SQL that is written in one way for cratepy and in another for the reference. Neither may have marks."""
+    return f"⟪{ours}∥{reference}⟫"
+
+
+def written_for(text: str, *, is_ours: bool) -> str:
+    """Choose one side of every :func:`differing` span."""
+    return _DIFFERING.sub(r"\1" if is_ours else r"\2", text)
 
 
 def plain(text: str) -> str:

@@ -24,6 +24,7 @@ def checker() -> Iterator[Checker]:
     [
         ("expressions", effort.choose(short=20, long=40)),
         ("nested", effort.choose(short=80, long=200)),
+        ("time", effort.choose(short=40, long=200)),
         ("analytical", effort.choose(short=20, long=100)),
     ],
 )
