@@ -4,7 +4,7 @@ Every node is equal: it speaks PostgreSQL and HTTP, plans statements, and runs t
 Start reading at ``docs/architecture/README.md``; the packages below are listed there in the order of their imports.
 """
 
-__version__ = "0.1.0"
+__version__ = "0.2.0.dev0"
 
 #: The CrateDB version whose SQL, tables and HTTP replies this release follows. Clients branch on it
 #: (``GET /`` → ``version.number``), so it is not our own version.
