@@ -1,4 +1,4 @@
-"""Chooses generated ids so that all rows of a small batch go to one shard, and the batches take turns.
+"""Chooses generated ids so that all rows of a small batch go to one shard or a few, and the batches take turns.
 
 The ids of a table without a primary key are arbitrary, and so are the shards of its rows. A batch that stays together
 needs one translog record, one fsync and one message to each replica, instead of that many for every shard. Rows are
@@ -8,6 +8,7 @@ the same way, so that concurrent clients share their fsyncs. See decision 0041.
 
 from __future__ import annotations
 
+import math
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
@@ -40,8 +41,7 @@ class _TablePool:
         shard = max(self.by_shard, key=lambda shard: len(self.by_shard[shard][1]))
         ids, hashes = self.by_shard[shard]
         self.by_shard[shard] = ids[count:], hashes[count:]
-        # The copy keeps the write buffer from holding on to the rest of the pool.
-        return _concatenate((ids[:count], hashes[:count]))
+        return ids[:count], hashes[:count]
 
     def _refill(self, definition: TableDefinition, generator: IdGenerator) -> None:
         """Generate a batch of new ids and add each to the pool of the shard that it routes to."""
@@ -71,12 +71,13 @@ class IdPools:
         self._pools: OrderedDict[tuple[str, int, int], _TablePool] = OrderedDict()
 
     def take(self, count: int, definition: TableDefinition) -> RoutedIds | None:
-        """Return ``count`` new ids that route to one shard of the table, or None if the rows should be spread.
+        """Return ``count`` new ids that route to as few shards as possible, or None if they need all shards.
 
-        A batch stays together only if it is a small share of what each shard has received, so shards stay even. A
-        refill takes milliseconds, so batches that may be completed on the event loop are spread too.
+        Each of those shards gets only a small share of what it has received, so shards stay even. A refill takes
+        milliseconds, so batches that may be completed on the event loop are spread too.
         """
-        if count <= limits.WRITE_INLINE_ROWS or count * definition.shards > limits.ID_POOL_IDS_MAX:
+        shards = definition.shards
+        if count <= limits.WRITE_INLINE_ROWS or count > limits.ID_POOL_IDS_MAX:
             return None
         key = definition.uuid, definition.shards, definition.routing_shards
         with self._lock:
@@ -85,9 +86,13 @@ class IdPools:
             if len(self._pools) > limits.ID_POOLS_MAX:
                 self._pools.popitem(last=False)
             pool.rows += count
-            if pool.rows <= count * definition.shards * limits.ID_POOL_SPREAD_BATCHES:
+            part_max = min(pool.rows // limits.ID_POOL_SPREAD_BATCHES, limits.ID_POOL_IDS_MAX) // shards
+            parts = math.ceil(count / max(part_max, 1))
+            if parts >= max(min(shards, limits.ID_POOL_PARTS_MAX), 2):
                 return None
-            return pool.take(count, definition, self._generator)
+            sizes = ((count + part) // parts for part in range(parts))
+            # The copy keeps the write buffer from holding on to the rest of the pool.
+            return _concatenate(*(pool.take(size, definition, self._generator) for size in sizes))
 
 
 class RowTurns:

@@ -20,7 +20,8 @@ from tests.execution.writes.fakes import table
 def test_batches_stay_together_and_the_shards_stay_even(shards: int) -> None:
     chance, definition = random.Random(shards), table(key=(), shards=shards)
     pools, shard_of = IdPools(IdGenerator(FakeClock())), shard_router(definition)
-    assert all(pools.take(300, definition) is None for _ in range(limits.ID_POOL_SPREAD_BATCHES * shards))
+    for _ in range(limits.ID_POOL_SPREAD_BATCHES * shards):
+        pools.take(300, definition)
     seen, rows = set[str](), Counter[int]()
     for _ in range(200):
         count = chance.randrange(17, 300)
@@ -37,6 +38,21 @@ def test_batches_stay_together_and_the_shards_stay_even(shards: int) -> None:
     assert max(rows.values()) < 1.2 * min(rows.values())
 
 
+def test_a_batch_goes_to_fewer_shards_as_a_wide_table_grows() -> None:
+    definition, pools = table(key=(), shards=48), IdPools(IdGenerator(FakeClock()))
+    shard_of, rows, reached = shard_router(definition), Counter[int](), []
+    assert all(pools.take(200, definition) is None for _ in range(13))
+    for _ in range(200):
+        ids, _ = pools.take(200, definition)
+        assert len(set(ids)) == 200
+        of_batch = Counter(map(shard_of, ids))
+        rows += of_batch
+        reached.append(len(of_batch))
+    assert limits.ID_POOL_PARTS_MAX > reached[0] > reached[50] > reached[-1] == 1
+    assert len(rows) == 48
+    assert max(rows.values()) < 1.5 * min(rows.values())
+
+
 def test_ids_are_the_same_as_an_array_and_as_a_list() -> None:
     one, other = IdGenerator(FakeClock()), IdGenerator(FakeClock())
     assert one.take_array(5).to_pylist() + one.take(1) == other.take(1) + other.take(5)
@@ -44,7 +60,7 @@ def test_ids_are_the_same_as_an_array_and_as_a_list() -> None:
 
 def test_tiny_and_large_batches_are_spread() -> None:
     definition, pools = table(key=(), shards=4), IdPools(IdGenerator(FakeClock()))
-    for count in (limits.WRITE_INLINE_ROWS, limits.ID_POOL_IDS_MAX // 4 + 1):
+    for count in (limits.WRITE_INLINE_ROWS, limits.ID_POOL_IDS_MAX * 3 // 4 + 1):
         assert all(pools.take(count, definition) is None for _ in range(100))
 
 
