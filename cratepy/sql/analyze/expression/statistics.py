@@ -43,9 +43,9 @@ def expand_statistic(call: _Call) -> Expression:
     count = Cast(pairs, DOUBLE, is_implicit=True)
     covariance = aggregate("covar_pop" if isinstance(call, Window) else "_covariance", y, x)
     slope = if_constant(x, _NULL, if_constant(y, _ZERO, _apply("op_/", covariance, aggregate("variance", x))))
-    correlation = _apply(
-        "op_/", covariance, _apply("op_*", *(_apply("sqrt", aggregate("variance", v)) for v in (y, x)))
-    )
+    variances = _apply("op_*", aggregate("variance", y), aggregate("variance", x))
+    correlation = _apply("op_/", covariance, _apply("sqrt", variances))
+    determination = _apply("op_/", _apply("op_*", covariance, covariance), variances)
     values = {
         "covar_pop": covariance,
         "covar_samp": _apply(
@@ -60,7 +60,7 @@ def expand_statistic(call: _Call) -> Expression:
         "regr_sxy": _apply("op_*", covariance, count),
         "regr_slope": slope,
         "regr_intercept": _apply("op_-", aggregate("avg", y), _apply("op_*", slope, aggregate("avg", x))),
-        "regr_r2": if_constant(x, _NULL, if_constant(y, _ONE, _apply("op_*", correlation, correlation))),
+        "regr_r2": if_constant(x, _NULL, if_constant(y, _ONE, determination)),
     }
     return values[call.function]
 
