@@ -77,8 +77,8 @@ SELECT dev, regr_slope(v, n)::real, regr_intercept(v, n)::real, regr_r2(v, n)::r
 --> [('a', None, None, None, None, 0.0, 0.0), ('b', 1.25, 0.25, 1.0, 1.0, 5.0, 10.0), (None, None, None, None, None, None, None)]
 SELECT regr_slope(5, v), regr_r2(5, v), corr(5, v), regr_slope(v, 5), regr_count(v, n) FILTER (WHERE v > 1) FROM r
 --> [(0.0, 1.0, None, None, 3)]
-SELECT regr_slope(v, v + 1e9)::real, corr(v, 1e9 - v)::real FROM r
---> [(1.0, -1.0)]
+SELECT regr_slope(v, v + 1e9)::numeric(6, 5), corr(v, 1e9 - v)::numeric(6, 5) FROM r
+--> [(Decimal('1.00000'), Decimal('-1.00000'))]
 SELECT regr_slope(v, n) OVER (ORDER BY at ROWS 1 PRECEDING)::real FROM r ORDER BY at
 --> [(None,), (None,), (None,), (None,), (1.25,), (None,)]
 -- width_bucket

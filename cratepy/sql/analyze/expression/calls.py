@@ -75,10 +75,13 @@ _ACCEPT_IGNORE_NULLS: Final = frozenset({"lag", "lead", "first_value", "last_val
 
 def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     """Resolve a function call of any kind and return it as a typed expression."""
+    if node.within_group and node.name[-1] not in ORDERED_SETS:
+        raise UnsupportedFeature(f"WITHIN GROUP is supported only for {', '.join(sorted(ORDERED_SETS))}")
     if node.name[-1] in JSON_CALLS:
         node = rewrite_json_call(node, a.scope)
     name = ".".join(node.name)
-    if not registry.hides_user_function(name) and (overloads := a.context.catalog.functions(node.name)):
+    is_built_in = bool(node.within_group) or registry.hides_user_function(name)
+    if not is_built_in and (overloads := a.context.catalog.functions(node.name)):
         return analyze_user_call(a, node, overloads)
     if registry.is_added(name):
         a.context.require(Capability.ADDED_FUNCTIONS, f"The function {name}")
@@ -93,7 +96,7 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
                 return share_operands([value], lambda shared: _boolean_to_integer(shared[0]), uses=2)
             has_fraction = value.type.kind in NUMERIC_KINDS and not value.type.is_integer
             return a.call("round", [value, Literal(0, INTEGER)], node) if has_fraction else value
-    if node.within_group or (node.name[-1] in ORDERED_SETS and registry.is_aggregate(name)):
+    if node.name[-1] in ORDERED_SETS and registry.is_aggregate(name):
         return _analyze_ordered_set(a, name, node)
     if node.over is not None:
         window = _analyze_window(a, name, node, node.over)
@@ -212,8 +215,6 @@ def _analyze_ordered_set(a: ExpressionAnalyzer, name: str, node: tree.Function) 
     ``mode`` has no fraction, and may also be written ``mode(value)``.
     """
     plain, direct, order = node.name[-1], node.arguments, node.within_group
-    if plain not in ORDERED_SETS:
-        raise UnsupportedFeature(f"WITHIN GROUP is supported for {', '.join(sorted(ORDERED_SETS))}, but not for {name}")
     if plain == "mode" and not order:
         direct, order = (), tuple(map(tree.SortItem, direct))
     if len(order) != 1 or len(direct) != (plain != "mode") or node.is_distinct or node.order_by:
