@@ -14,7 +14,7 @@ from typing import Final
 import psutil
 
 from cratepy import limits, machine
-from harness.processes import Cluster, Node, polls
+from harness.processes import Cluster, Node, SqlError, polls
 
 _SHARDS_PER_DAY: Final = 4
 _DAYS_PER_INSERT: Final = 25
@@ -76,7 +76,7 @@ def many_shards(shards: int = 10_000) -> str:
         started = time.perf_counter()
         node.start()
         cluster.wait_ready()
-        assert node.sql("SELECT count(*) FROM t", timeout_s=_TIMEOUT_S)["rows"] == [[days * _ROWS_PER_DAY]]
+        assert any(_count_rows(node) == days * _ROWS_PER_DAY for _ in polls(_TIMEOUT_S))
         restart_s = time.perf_counter() - started
         time.sleep(limits.TRIM_INTERVAL_S)
         before_s = _processor_seconds(node)
@@ -90,6 +90,16 @@ def many_shards(shards: int = 10_000) -> str:
         f"{shards:,} shards: restart {restart_s:.1f} s, {files} open files, {shard_bytes / limits.KIB:.0f} KiB each, "
         f"{idle_share:.1%} CPU when idle, first scan of all {scan_s:.1f} s"
     )
+
+
+def _count_rows(node: Node) -> int | None:
+    """Return the number of rows in the table, or None if its shards take longer to open than a query waits."""
+    try:
+        return int(node.sql("SELECT count(*) FROM t", timeout_s=_TIMEOUT_S)["rows"][0][0])
+    except SqlError as error:
+        if "still being opened" not in error.message:
+            raise
+        return None
 
 
 def _has_master(node: Node) -> bool:
