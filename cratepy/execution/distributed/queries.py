@@ -325,7 +325,7 @@ class QueryRunner:
         if isinstance(run.error, NodeUnavailable) and not stream.rows:
             # The client has not seen a row yet, so the statement can be retried on the remaining nodes.
             raise Unroutable(
-                run.error, nodes=[node_id for node_id in others if not self._transport.is_connected(node_id)]
+                run.error, nodes=[node_id for node_id in others if not self._transport.is_reachable(node_id)]
             )
         if isinstance(run.error, ShardFailed | ShardUnavailable) and not stream.rows:
             raise shard_failure_error(run.error, run.plan.phases, self._cluster.state)

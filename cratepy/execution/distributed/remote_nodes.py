@@ -118,10 +118,8 @@ class RemoteNodes:
             self.cancel(node_id, run_id)
 
     def _on_failed(self, source: str, request: RunFailed) -> None:
-        """Fail a running query with the error that another node reported."""
-        run = self._runs.get(request.run_id)
-        if run is not None:
-            run.fail(error_from_wire(request.name, request.message))
+        """Fail a running query with the error that another node reported, unless all its rows have arrived."""
+        self._runs.fail(request.run_id, error_from_wire(request.name, request.message))
 
 
 def build_start_request(run: QueryContext, state_version: int) -> StartRun:
