@@ -153,7 +153,7 @@ TIMES = (
 
 def damage(chance, text):
     """Return the text, or the text with a character removed, added or replaced, or cut short."""
-    at, other = chance.randrange(len(text)), chance.choice(" 039-x")
+    at, other = chance.randrange(len(text)), chance.choice(" 039/x")
     return chance.choice(
         (
             text,

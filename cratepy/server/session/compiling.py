@@ -190,7 +190,7 @@ class Compiler:
             is_plain_query = type(compiled.plan) is QueryPlan and not compiled.parameter_types
             if split is not None and is_plain_query and is_open(AccessPath.PLAN_TEMPLATES, view.settings):
                 if varied := self._templates.note_compiled(split, view_key):
-                    make = partial(make_template, split, varied, compiled, state, compile_text)
+                    make = partial(make_template, split, varied, compiled, state, compile_text, view.zone)
                     template = await self.run(text, make, off_loop)
                     if version == self._cache_version:
                         self._templates.add(split, view_key, template)

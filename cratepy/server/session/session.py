@@ -72,7 +72,7 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.plan.scanned_tables import find_scanned_tables, is_by_key
-from cratepy.model.settings.access_paths import CLOSED_PATHS, AccessPath, close_inline_paths
+from cratepy.model.settings.access_paths import CLOSED_PATHS, close_inline_paths
 from cratepy.model.settings.session_settings import (
     CATALOG_TYPES,
     READ_OWN_WRITES,
@@ -292,8 +292,6 @@ class Session:
                 for name, value in changed.items()
                 if name in _PLANNING_SETTINGS or name.startswith("optimizer_")
             }
-            if self.settings.zone is not None:  # Plan templates read their literals in UTC.
-                planning[CLOSED_PATHS] = f"{AccessPath.PLAN_TEMPLATES}, {planning.get(CLOSED_PATHS, '')}"
             self._view = SessionView(
                 user=self.user,
                 search_path=self.settings.search_path,

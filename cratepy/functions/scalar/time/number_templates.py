@@ -126,7 +126,7 @@ def _lay_out(template: _Template, digits: str, *, is_negative: bool) -> list[str
     opening, closing = _sign_marks(template, sign, blank)
     first = missing if template.zeros_from is None else min(missing, template.zeros_from)
     opening_place = first + (has_blank_zero and not ends_at_point)
-    closing_place = template.whole + len(fraction) + has_point - 1 if last is None else missing + last
+    closing_place = missing + last if has_point and last is not None else template.whole + len(fraction) + has_point - 1
 
     parts: list[str | int] = []
     place, follows_digit = 0, False
