@@ -5,12 +5,11 @@ import pytest
 from cratepy.cluster.metadata.commands import apply
 from cratepy.functions.partition_pruning import remaining_partitions
 from cratepy.model.cluster.commands import CreatePartitions, NewPartition
-from cratepy.model.plan.relations import Scan
-from cratepy.model.plan.walk import children
+from cratepy.model.plan.relations import Scan, children
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.plan.cost.estimates import UNKNOWN
 from cratepy.sql.plan.optimizer import optimize
 from cratepy.sql.session_view import SessionView
-from cratepy.sql.plan.cost.estimates import UNKNOWN
 from tests.functions.partitions import CONTEXT, DAY
 from tests.sql.analyze.helpers import analysis, error_of, with_tables
 
@@ -21,7 +20,9 @@ STATE = apply(
         "CREATE TABLE t (z timestamptz, n bigint, d double, day AS date_trunc('day', z), "
         "later AS z + d * interval '1 second') PARTITIONED BY (day)"
     ),
-    CreatePartitions(table_uuid="table-0", partitions=tuple(NewPartition(f"{day}", (f"{day * DAY}",)) for day in range(30))),
+    CreatePartitions(
+        table_uuid="table-0", partitions=tuple(NewPartition(f"{day}", (f"{day * DAY}",)) for day in range(30))
+    ),
 )
 
 
@@ -39,7 +40,7 @@ def test_a_local_day_reads_only_the_partitions_around_it(condition):
     relation = optimize(query.relation, list, {}, UNKNOWN).relation
     while not isinstance(relation, Scan):
         (relation,) = children(relation)
-    days = set(map(int, remaining_partitions(STATE, STATE.tables["table-0"].definition, relation, CONTEXT)))
+    days = set(map(int, remaining_partitions(STATE, relation, CONTEXT)))
     assert {13, 14} <= days <= set(range(12, 17))
 
 
