@@ -198,7 +198,7 @@ async def collect_all(pairs: Sequence[tuple[Receiver, BatchBuffer]]) -> None:
             async with locks[id(buffer)]:
                 await buffer.add(batch)
 
-    await _drain_concurrently(pairs, drain)
+    await run_concurrently(pairs, drain)
 
 
 async def forward_batches(receivers: Sequence[Receiver], deliver: Callable[[pa.RecordBatch], Awaitable[bool]]) -> bool:
@@ -215,7 +215,7 @@ async def forward_batches(receivers: Sequence[Receiver], deliver: Callable[[pa.R
                     raise _EnoughError
 
     try:
-        await _drain_concurrently(receivers, drain)
+        await run_concurrently(receivers, drain)
     except _EnoughError:
         return False
     return True
@@ -225,16 +225,16 @@ class _EnoughError(Exception):
     """Raised inside :func:`forward_batches` to stop reading when no more rows are wanted."""
 
 
-async def _drain_concurrently(items: Sequence[_T], drain: Callable[[_T], Awaitable[None]]) -> None:
-    """Call ``drain`` on all items concurrently. The first failure cancels the others and is raised."""
+async def run_concurrently(items: Sequence[_T], work: Callable[[_T], Awaitable[None]]) -> None:
+    """Call ``work`` on all items concurrently. The first failure cancels the others and is raised."""
     if len(items) == 1:
-        await drain(items[0])
+        await work(items[0])
         return
     failures: list[Exception] = []
 
     async def guarded(item: _T) -> None:
         try:
-            await drain(item)
+            await work(item)
         except Exception as failure:
             failures.append(failure)
             nursery.cancel_scope.cancel()

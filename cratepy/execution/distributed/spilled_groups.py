@@ -8,20 +8,22 @@ and Moto-oka, 1983.)
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable, Sequence
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
+import trio
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.batches import batch_bytes, compact
+from cratepy.execution.distributed.exchange import run_concurrently
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES
-from cratepy.execution.engine.partitioning import Partitioning, take_rows
+from cratepy.execution.engine.partitioning import Partitioning, Parts, take_rows
 from cratepy.execution.scan.sources import leaves
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.expressions import Literal
@@ -32,6 +34,7 @@ from cratepy.model.plan.relations import (
     Filter,
     Join,
     Limit,
+    OutputColumn,
     Project,
     ProjectSet,
     Relation,
@@ -43,7 +46,13 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import has_subquery_or_recursion, identity_items, operators, referenced_column_ids
 from cratepy.shards.lifecycle.workers import Workers
-from cratepy.types.data_types import BIGINT, IDENTICAL_KINDS
+from cratepy.types.data_types import BIGINT, IDENTICAL_KINDS, TypeKind
+
+_STRING_KINDS: Final = frozenset({TypeKind.TEXT, TypeKind.IP})
+#: The memory that the engine may need to group a byte of rows.
+_MEMORY_PER_ROW_BYTE: Final = 16
+#: Smaller partitions are aggregated together, up to this size. The engine's hash table then still fits in the cache.
+_MERGED_PARTITION_BYTES: Final = 2 * limits.MIB
 
 
 def find_spillable_aggregation(relation: Relation) -> Aggregation | None:
@@ -95,12 +104,12 @@ class SpilledGroups:
         groups = self._new_buffer(self._chunk_bytes)
         async with self._engine.partitioning_limiter:
             partitions = await self._partition_to_disk(rows, inputs[first:end], _hashed_keys(grouping))
-            with contextlib.ExitStack() as stack:
-                # EXPLAIN ANALYZE would repeat itself for each partition.
-                stack.callback(PROFILED_DATA_FRAMES.reset, PROFILED_DATA_FRAMES.set(None))
-                for partition in partitions:
-                    await self._aggregate_partition(step, await partition.as_input(columns), groups)
-                    partition.close()
+            # EXPLAIN ANALYZE would repeat itself for each partition.
+            token = PROFILED_DATA_FRAMES.set(None)
+            try:
+                await self._aggregate_partitions(step, columns, partitions, groups)
+            finally:
+                PROFILED_DATA_FRAMES.reset(token)
         given = await groups.as_input(output_columns(replaced))
         return _replace_operator(relation, replaced, ExchangeInput(0, given.columns)), [
             *inputs[:first],
@@ -115,16 +124,16 @@ class SpilledGroups:
         partitions = [self._new_buffer(0) for _ in range(limits.GROUP_PARTS)]
         held: list[pa.RecordBatch] = []
         size = 0
-        async with self._engine.open(
-            rows, inputs, self._context, partitioning=Partitioning(keys, 1, by_engine=True)
-        ) as stream:
+        has_strings = any(column.type.kind in _STRING_KINDS for column in output_columns(rows) if column.id in keys)
+        partitioning = Partitioning(keys, limits.GROUP_PARTS, by_engine=has_strings, route=_sort_by_partition)
+        async with self._engine.open(rows, inputs, self._context, partitioning=partitioning) as stream:
             while True:
                 if item := await stream.receive():
                     held.append(item[1])
                     size += batch_bytes(item[1])
                 if held and (item is None or size >= self._chunk_bytes):
                     for partition, batch in zip(
-                        partitions, await self._workers.compute(_split_by_hash, held), strict=True
+                        partitions, await self._workers.compute(_collect_partitions, held), strict=True
                     ):
                         if batch.num_rows:
                             await partition.add(batch)
@@ -138,12 +147,47 @@ class SpilledGroups:
                 if item is None:
                     return [partition for partition in partitions if partition.file_bytes]
 
-    async def _aggregate_partition(self, step: Relation, given: FragmentInput, groups: BatchBuffer) -> None:
-        """Aggregate one partition and append the result to ``groups``."""
-        async with self._engine.open(step, [given], self._context) as stream:
-            while item := await stream.receive():
-                # Without compaction the batch would retain the strings of all groups in its partition.
-                await groups.add(await self._workers.compute(compact, item[1]))
+    async def _aggregate_partitions(
+        self, step: Relation, columns: tuple[OutputColumn, ...], partitions: Sequence[BatchBuffer], groups: BatchBuffer
+    ) -> None:
+        """Aggregate the partitions, append the results to ``groups``, and close the partitions.
+
+        If they fit in memory side by side, each thread takes whole partitions. The engine then neither repartitions
+        their rows nor aggregates them twice.
+        """
+        threads = self._workers.compute_threads
+        fitting_bytes = self._engine.memory_limit(self._context) // (threads * _MEMORY_PER_ROW_BYTE)
+        is_serial = all(partition.file_bytes <= fitting_bytes for partition in partitions)
+        tasks = iter(_merge_small_partitions(partitions, min(fitting_bytes, _MERGED_PARTITION_BYTES)))
+        adding = trio.Lock()
+
+        async def aggregate(_: int) -> None:
+            for merged in tasks:
+                batches = [batch for partition in merged for batch in await partition.batches()]
+                given = FragmentInput(columns, [batches], is_streamed=not is_serial)
+                async with self._engine.open(step, [given], self._context, is_serial=is_serial) as stream:
+                    while item := await stream.receive():
+                        # Without compaction the batch would retain the strings of all groups in its partition.
+                        batch = await self._workers.compute(compact, item[1])
+                        async with adding:
+                            await groups.add(batch)
+                for partition in merged:
+                    partition.close()
+
+        await run_concurrently(range(threads if is_serial else 1), aggregate)
+
+
+def _merge_small_partitions(partitions: Sequence[BatchBuffer], bytes_max: int) -> list[list[BatchBuffer]]:
+    """Return the partitions in lists of at most ``bytes_max`` bytes each. A larger partition is alone in its list."""
+    merged: list[list[BatchBuffer]] = []
+    size = 0
+    for partition in partitions:
+        if not merged or size + partition.file_bytes > bytes_max:
+            merged.append([])
+            size = 0
+        merged[-1].append(partition)
+        size += partition.file_bytes
+    return merged
 
 
 def _may_multiply_rows(operator: Relation) -> bool:
@@ -210,11 +254,22 @@ def _replace_operator(relation: Relation, old: Relation, new: Relation) -> Relat
     )
 
 
-def _split_by_hash(batches: Sequence[pa.RecordBatch]) -> list[pa.RecordBatch]:
-    """Split rows into one batch per partition by the hash in their last column, which is dropped."""
-    whole = pa.concat_batches(batches)
-    last = whole.num_columns - 1
-    numbers = (whole.column(last).to_numpy() % limits.GROUP_PARTS).astype(np.uint8)
-    ordered = take_rows(whole.remove_column(last), numbers.argsort(kind="stable"))
-    counts = np.bincount(numbers, minlength=limits.GROUP_PARTS)
-    return [compact(ordered.slice(end - count, count)) for count, end in zip(counts, counts.cumsum(), strict=True)]
+def _sort_by_partition(batch: pa.RecordBatch, hashes: np.ndarray) -> Parts:
+    """Sort a batch by partition while it is in the processor's cache, and append the partition numbers as a column.
+
+    The numbers come from the low bits of the hashes, because an exchange has chosen the node by the high bits.
+    """
+    numbers = (hashes % np.uint32(limits.GROUP_PARTS)).astype(np.uint8)
+    order = numbers.argsort(kind="stable")
+    return [(0, take_rows(batch, order).append_column("partition", pa.array(numbers.take(order))))]
+
+
+def _collect_partitions(batches: Sequence[pa.RecordBatch]) -> list[pa.RecordBatch]:
+    """Return one batch for each partition, given batches from `_sort_by_partition`."""
+    slices: list[list[pa.RecordBatch]] = [[] for _ in range(limits.GROUP_PARTS)]
+    for batch in batches:
+        rows, numbers = batch.drop_columns("partition"), batch.column("partition").to_numpy()
+        ends = numbers.searchsorted(np.arange(limits.GROUP_PARTS, dtype=np.uint8), side="right").tolist()
+        for own, start, end in zip(slices, [0, *ends[:-1]], ends, strict=True):
+            own.append(rows.slice(start, end - start))
+    return [compact(pa.concat_batches(own)) for own in slices]

@@ -206,16 +206,19 @@ class Engine:
         *,
         partitioning: Partitioning | None = None,
         raise_on_group_overflow: bool = False,
+        is_serial: bool = False,
     ) -> FragmentStream:
         """Return the fragment's result as a stream. The fragment starts when the stream is entered and stops when it is
         exited.
 
         With ``raise_on_group_overflow``, groups that do not fit in memory raise GroupsExhausted instead of being
-        spilled.
+        spilled. With ``is_serial``, the fragment runs on one thread.
         """
         status, columns = FragmentStatus(), {column.id: column for column in output_columns(relation)}
         hashed = [columns[key] for key in partitioning.keys] if partitioning and partitioning.by_engine else []
         modes = self._execution_modes(relation, inputs, context)
+        if is_serial:
+            modes = [mode for mode in modes if mode is not ExecutionMode.PARALLEL]
         if raise_on_group_overflow and not is_open(AccessPath.IN_MEMORY, context.settings):
             raise failures.GroupsExhausted
         if raise_on_group_overflow and modes[0] is not ExecutionMode.PARALLEL and self._partitions == 1:

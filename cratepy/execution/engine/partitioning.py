@@ -41,7 +41,7 @@ class Partitioning:
     keys: tuple[int, ...]
     count: int
     #: True if the engine's threads compute Spark's ``xxhash64`` as a last column, because our hash costs a Python call
-    #: per string. With one partition that column stays in the output.
+    #: per string.
     by_engine: bool = False
     #: Without a route, the partition is the remainder of a 64-bit hash, which is how earlier versions compute it.
     route: Route | None = None
@@ -53,7 +53,7 @@ class Partitioning:
                 return lambda batch: route(*_take_engine_hashes(batch))
             keys = tuple(map(ids.index, self.keys))
             return lambda batch: route(batch, _hash_to_32_bits(batch, keys))
-        if self.by_engine and self.count > 1:
+        if self.by_engine:
             return partial(_split_by_last_column, count=self.count)
         return partial(partition_batch, keys=tuple(map(ids.index, self.keys)), count=self.count)
 
@@ -150,10 +150,7 @@ def _split_by_last_column(batch: pa.RecordBatch, count: int) -> Parts:
 
 
 def _take_engine_hashes(batch: pa.RecordBatch) -> tuple[pa.RecordBatch, np.ndarray]:
-    """Return a batch without its last column, and the high 32 bits of the engine's hashes in that column.
-
-    The receiving node may partition its rows into spill files by the low bits.
-    """
+    """Return a batch without its last column, and the high 32 bits of the engine's hashes in that column."""
     last = batch.num_columns - 1
     return batch.remove_column(last), (batch.column(last).to_numpy().view(np.uint64) >> _HALF).astype(np.uint32)
 

@@ -131,10 +131,9 @@ def _aggregate_in_two_steps(
     moved = builder.repartition(first, keys, fragment.nodes) if is_spread else builder.move_to_handler(first)
     if is_spread and top is not None:
         # The copy of an aggregation for NULL routing values has other ids, and sends all its groups.
-        for item in aggregation.aggregates:
-            if item.id == top.column:
-                column = next(one.id for one in parts.partial if one.expression == item.expression)
-                builder.set_key_summary(TopGroups(column, top.count), len(builder.phases) - 1)
+        counts = [item.expression for item in aggregation.aggregates if item.id == top.column]
+        if (column := next((item.id for item in parts.partial if item.expression in counts), None)) is not None:
+            builder.set_key_summary(TopGroups(column, top.count), len(builder.phases) - 1)
     passed = pass_through_keys(aggregation)
     merged = extend_fragment(
         moved, msgspec.structs.replace(aggregation, child=moved.relation, keys=passed, aggregates=parts.merged)
