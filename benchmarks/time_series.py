@@ -40,6 +40,14 @@ QUERIES = {
     "ASOF JOIN into the larger table": (
         f"SELECT {_DEVIATION} FROM setpoints s ASOF JOIN readings r ON r.device = s.device AND s.ts < r.ts"
     ),
+    **{
+        f"buckets of one {unit} in a time zone": (
+            "SELECT extract(epoch FROM bucket), mean FROM (SELECT "
+            f"time_bucket(INTERVAL '1 {unit}', ts, 'Europe/Berlin') AS bucket, avg(value) AS mean FROM readings "
+            "GROUP BY 1) AS buckets"
+        )
+        for unit in ("hour", "day")
+    },
     "percentiles by device": (
         "SELECT device, percentile_cont(0.5) WITHIN GROUP (ORDER BY value), "
         "percentile_disc(0.99) WITHIN GROUP (ORDER BY value) FROM readings GROUP BY device"

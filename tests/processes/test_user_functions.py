@@ -55,6 +55,13 @@ def test_an_aggregate_gets_the_values_of_its_group_from_all_nodes(node, source):
     assert found["rows"] == [[0, 6], [1, 9], [2, 6]]
 
 
+def test_a_function_keeps_its_name_when_a_built_in_one_is_added(node):
+    for name in ("delta", "time_bucket", "locf", "abs"):
+        define(node, f"{name}(x bigint) RETURNS bigint", f"def {name}(x): return pc.add(x, 10)")
+    assert node.sql("SELECT delta(1), time_bucket(1), locf(1), abs(1)", schema="own")["rows"] == [[11, 11, 11, 1]]
+    assert node.sql("SELECT pg_catalog.time_bucket(10, 17)", schema="own")["rows"] == [[10]]
+
+
 def test_objects_and_arrays_work_as_arguments_and_results(node):
     define(node, "wrap(object, array(text)) RETURNS object", "function wrap(o, a) { return {n: o.x + a.length, a} }")
     assert node.sql("SELECT own.wrap({x = 1}, ['ä', NULL])")["rows"] == [[{"n": 3, "a": ["ä", None]}]]

@@ -125,8 +125,8 @@ def _boolean_to_integer(truth: Expression) -> Expression:
 def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
     """Analyze a call of a scalar function, including special forms such as EXTRACT and TRIM."""
     plain = node.name[-1]
-    if name in BUCKET_CALLS:
-        return analyze_bucket_call(a, name, node)
+    if name.removeprefix("pg_catalog.") in BUCKET_CALLS:
+        return analyze_bucket_call(a, plain, node)
     if plain in SIZE_FUNCTIONS:
         return a.analyze(rewrite_size_call(node))
     if plain in SESSION_CALLS:

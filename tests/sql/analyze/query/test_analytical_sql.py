@@ -19,6 +19,9 @@ BESIDE_OLDER_NODES = SessionView(protocol_level=Capability.ANALYTICAL_SQL - 1)
         "SELECT * FROM m TABLESAMPLE SYSTEM (1)",
         "SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY v) FROM m",
         "SELECT regr_slope(v, k) FROM m",
+        "SELECT time_bucket('1 month', ts) FROM m",
+        "SELECT time_bucket_gapfill(1, k, 0, 9) FROM m GROUP BY 1",
+        "SELECT counter_agg(ts, v) FROM m",
     ],
 )
 def test_what_older_nodes_cannot_run_is_refused(text: str) -> None:
