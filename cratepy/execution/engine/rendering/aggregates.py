@@ -319,8 +319,9 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
             compute = _with_distinct_rows(compute, types)
         if constants is None:
             return _python_kernel(compute, lists, expression.type, ctx)
-        given = [[constant] for constant in constants]
-        kernel = _python_kernel(lambda values: compute(values, *given), lists, expression.type, ctx)
+        kernel = _python_kernel(
+            lambda values: compute(values, *([one] * len(values) for one in constants)), lists, expression.type, ctx
+        )
         return _with_growth_check(kernel, expression.function, constants)
 
     key = ("aggregate", expression.function, types, expression.type, repr(constants), engine_deduplicates)
