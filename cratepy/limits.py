@@ -987,6 +987,8 @@ LEADING_ROWS_MAX: Final = 1_000
 LEADING_GROUPS_MAX: Final = 16_384
 #: A runtime filter is a byte table if its keys span at most this range, and a sorted list otherwise.
 JOIN_FILTER_SPAN_MAX: Final = 32 * MIB
+#: Rows of a join's input whose keys are compared to prove that they are unique.
+UNDECLARED_KEY_ROWS_MAX: Final = 2_000_000
 #: Dictionary entries, over all blocks of a column, up to which a condition or key is computed per entry instead of per
 #: row.
 DICTIONARY_VALUES_MAX: Final = 500_000

@@ -5,6 +5,7 @@ read.
   (:mod:`dictionary_groups`).
 - ``min`` and ``max`` over a table read only the blocks with the best statistics (:mod:`top_k_pruning`).
 - An aggregation that occurs twice in the statement is computed once.
+- Joins are marked if their inputs prove that they follow a key (:mod:`undeclared_keys`).
 - The smaller side of a join runs first and is kept. Its keys filter the scans of the other side
   (:mod:`runtime_filters`).
 - ORDER BY with LIMIT, and filters on wide rows, use late materialization (:mod:`late_materialization`).
@@ -36,6 +37,7 @@ from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.scan.runtime_filters import build_key_test, runtime_filter_targets
 from cratepy.execution.scan.sources import leaves, used_column_ids
 from cratepy.execution.scan.top_k_pruning import can_rank_blocks, min_max_sort_keys, prune_for_min_max
+from cratepy.execution.scan.undeclared_keys import mark_key_joins
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -92,7 +94,8 @@ class _ScanReducer:
     async def reduce_fragment(self, relation: Relation, inputs: Sequence[FragmentInput]) -> Relation:
         """Apply all reduction steps. The leaves of the returned relation refer to numbered inputs."""
         relation = await self.number_inputs(relation, iter(inputs))
-        relation = await self.reduce_operators(self.prune_columns(relation, used_column_ids(relation)))
+        relation = await mark_key_joins(self.prune_columns(relation, used_column_ids(relation)), self._steps)
+        relation = await self.reduce_operators(relation)
         match relation:
             case Project(Aggregation(keys=()) as total, items) if len(items) >= _MANY_EXPRESSIONS:
                 # Run the aggregation as its own fragment, so that its single row is projected in Python.

@@ -46,7 +46,7 @@ def runtime_filter_targets(join: Join, *, by_right: bool) -> Iterator[tuple[int,
     """
     one, other = (join.right, join.left) if by_right else (join.left, join.right)
     if join.kind in (DROPS_LEFT if by_right else DROPS_RIGHT):
-        for key, partner in _equal_columns(join, one, other):
+        for key, partner in find_equal_columns(join, one, other):
             yield from ((key, *found) for found in _trace_to_inputs(other, {partner}))
 
 
@@ -68,12 +68,12 @@ def _trace_to_inputs(relation: Relation, ids: set[int]) -> Iterator[tuple[int, i
         case Join(kind=kind, left=left, right=right) if kind in DROPS_RIGHT:
             # In an outer join, a row whose partner was filtered out would remain, padded with NULLs.
             ids = ids if kind == "inner" else ids & _output_ids(left)
-            ids = ids.union(*(pair for pair in _equal_columns(relation, left, right) if ids.intersection(pair)))
+            ids = ids.union(*(pair for pair in find_equal_columns(relation, left, right) if ids.intersection(pair)))
             yield from _trace_to_inputs(left, ids)
             yield from _trace_to_inputs(right, ids)
 
 
-def _equal_columns(join: Join, one: Relation, other: Relation) -> Iterator[tuple[int, int]]:
+def find_equal_columns(join: Join, one: Relation, other: Relation) -> Iterator[tuple[int, int]]:
     """Yield the pairs of column ids, from ``one`` and from ``other``, that the join condition requires to be equal."""
     for part in conjuncts(join.condition):
         if isinstance(part, Call) and part.function == "op_=":

@@ -204,9 +204,13 @@ def _read_blocks(
 
 def _list_parents(scan: Scan, fragment: Relation) -> list[Relation]:
     """Return the operators above a scan, the nearest first, as far as there is only one path."""
-    steps, parents = list(operators(fragment)), list[Relation]()
+    readers: dict[int, list[Relation]] = {}
+    for step in operators(fragment):
+        for child in children(step):
+            readers.setdefault(id(child), []).append(step)
+    parents: list[Relation] = []
     below: Relation = scan
-    while len(above := [step for step in steps for child in children(step) if child is below]) == 1:
+    while len(above := readers.get(id(below), [])) == 1:
         parents.append(below := above[0])
     return parents
 

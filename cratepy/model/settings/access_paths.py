@@ -65,6 +65,8 @@ class AccessPath(StrEnum):
     LATE_READING = "late_reading"
     #: Runtime filters: the keys of a join's small side restrict the rows that scans of the other side read.
     JOIN_FILTERS = "join_filters"
+    #: A join whose input turns out to have no repeated key runs like one on a primary key, without cancellation checks.
+    UNDECLARED_KEYS = "undeclared_keys"
     #: An aggregation that occurs several times in a statement is computed once on each node.
     SHARED_GROUPS = "shared_groups"
     #: The groups of ROLLUP, CUBE and GROUPING SETS are merged from the finest ones. If closed: computed from the rows.
