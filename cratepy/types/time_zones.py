@@ -135,7 +135,7 @@ class TimeZone:
             return int(table[bisect.bisect_right(changes, second)])
         first_s, last_s = int(ticks.min()) // unit.per_second, int(ticks.max()) // unit.per_second
         if start_s is not None and last_s >= start_s + _CYCLE_S:
-            seconds = ticks // unit.per_second
+            seconds: np.ndarray = ticks // unit.per_second
             seconds = np.where(seconds > start_s, start_s + (seconds - start_s) % _CYCLE_S, seconds)
             return table[changes_s.searchsorted(seconds, "right")]
         # The timestamps of a batch usually lie close together, with no change or a few changes between them.
@@ -251,7 +251,7 @@ def _load_zone(written: str) -> TimeZone | None:
     """Read a zone from the system's database, or else from the package's, or else parse its name as a POSIX rule."""
     name = written.removeprefix(":")
     name = zone_names().get(name.lower(), name)
-    for directory in (*zoneinfo.TZPATH, _package_directory() / "zoneinfo") if _FILE_NAME.fullmatch(name) else ():
+    for directory in (*zoneinfo.TZPATH, f"{_package_directory()}/zoneinfo") if _FILE_NAME.fullmatch(name) else ():
         try:
             data = Path(directory, name).read_bytes()
         except OSError:
@@ -294,7 +294,7 @@ def _apply_rule(
     summer_s = -_parse_clock(rule["summer_offset"]) if rule["summer_offset"] else standard.offset_s + 3600
     summer = ClockSetting(summer_s, True, rule["summer"].strip("<>"))
     since = np.datetime64(int(changes_s[-1]), "s") if len(changes_s) else np.datetime64("1900", "s")
-    years = since.astype("M8[Y]") + np.arange(_CYCLE_YEARS + 4)
+    years: np.ndarray = since.astype("M8[Y]") + np.arange(_CYCLE_YEARS + 4)
     # Without dates, the rule is that of the United States.
     starts_s = _rule_days(rule["start"] or "M3.2.0", years) * _DAY_S + _parse_clock(rule["start_time"] or "2")
     ends_s = _rule_days(rule["end"] or "M11.1.0", years) * _DAY_S + _parse_clock(rule["end_time"] or "2")

@@ -72,7 +72,7 @@ def _hash_to_32_bits(batch: pa.RecordBatch, keys: tuple[int, ...]) -> np.ndarray
     for array in map(batch.column, keys):
         if pa.types.is_integer(array.type) or pa.types.is_timestamp(array.type):
             numbers, is_valid = column_cache.to_numpy(array)
-            words = numbers.astype(np.int64, copy=False).view(np.uint64)
+            words: np.ndarray = numbers.astype(np.int64, copy=False).view(np.uint64)
             words = words if is_valid is None else np.where(is_valid, words, _NULL_HASH)
         else:
             words = _hash_column(array)

@@ -102,7 +102,7 @@ def as_unnested_arrays(
         if isinstance(column, Cast) and _is_lossless_widening(column.type, column.argument.type):
             column = column.argument
         elif isinstance(column, Cast) and allows_casts and column.is_implicit and not column.is_try:
-            column, needed = column.argument, column
+            needed, column = column, column.argument
         if not isinstance(column, Column):
             return None
         columns.append((arguments[column.id], item.expression.type, needed))

@@ -199,6 +199,7 @@ def _search(ordered: np.ndarray, wanted: np.ndarray, *, after_equal: bool = Fals
 
     The values are looked up in ascending order, which avoids most cache misses and is six times as fast.
     """
-    order, positions = wanted.argsort(), np.empty(len(wanted), np.int64)
+    order = wanted.argsort()
+    positions: np.ndarray = np.empty(len(wanted), np.int64)
     positions[order] = ordered.searchsorted(wanted.take(order), side="right" if after_equal else "left")
     return positions

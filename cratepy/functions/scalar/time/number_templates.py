@@ -242,7 +242,7 @@ def _format_array(kind: TypeKind, numbers: Any, templates: Any) -> PartialResult
         is_sure = (scaled < 10.0**digits_max - 10.0**scale) & (np.abs(scaled - np.rint(scaled)) < 0.499)
     units = np.where(is_sure, np.rint(scaled), 0).astype(np.int64)
     is_negative = np.signbit(values) & ((units != 0) | (kind in _FLOAT_DIGITS))
-    powers = 10 ** np.arange(digits_max)
+    powers: np.ndarray = 10 ** np.arange(digits_max)
     shapes = powers.searchsorted(units, "right") * 2 + is_negative
     if "FM" in template.keywords:
         shapes = shapes * 100 + sum(units % power == 0 for power in powers[1 : scale + 1])
@@ -268,10 +268,10 @@ def _format_shape(template: _Template, units: np.ndarray, *, is_negative: bool) 
             columns += (part if isinstance(part, str) else ".").encode()
         else:
             columns.append(units // 10 ** len(digits[part + 1 :].replace(".", "")) % 10 + ord("0"))
-    characters = np.empty((len(units), len(columns)), np.uint8)
+    characters: np.ndarray = np.empty((len(units), len(columns)), np.uint8)
     for index, column in enumerate(columns):
         characters[:, index] = column
-    offsets = np.arange(len(units) + 1) * len(columns)
+    offsets: np.ndarray = np.arange(len(units) + 1) * len(columns)
     return pa.LargeStringArray.from_buffers(len(units), pa.py_buffer(offsets), pa.py_buffer(characters))
 
 
