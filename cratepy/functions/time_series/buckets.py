@@ -159,6 +159,17 @@ def _split_interval(interval: list[int], data_type: DataType) -> tuple[int, int]
     return months, (days * MICROS.per_day + micros) // data_type.unit.micros
 
 
+def to_ticks(array: pa.Array) -> np.ndarray:
+    """Convert an Arrow array of numbers, timestamps or dates to its SQL values, with NULL as 0."""
+    return to_numbers(array.cast(MILLIS.arrow) if pa.types.is_date(array.type) else array)
+
+
+def from_ticks(values: np.ndarray, kind: pa.DataType, is_null: np.ndarray | None = None) -> pa.Array:
+    """Convert the SQL values of integers, timestamps or dates to an Arrow array of the type ``kind``."""
+    array = pa.array(values, mask=is_null)
+    return (array.cast(MILLIS.arrow) if pa.types.is_date(kind) else array).cast(kind)
+
+
 def _make_row(_types: tuple[DataType, ...], result: DataType) -> Callable[..., int]:
     return lambda width, value, *rest: int(make_buckets(result, width, *rest).round_down(np.array([value]))[0])
 
@@ -171,7 +182,7 @@ def _make_kernel(types: tuple[DataType, ...], result: DataType) -> Callable[...,
             return None
         pairs = zip((widths, *rest), (types[0], *types[2:]), strict=True)
         buckets = make_buckets(result, *(from_arrow(array[:1], kind)[0] for array, kind in pairs))
-        return pa.array(buckets.round_down(to_numbers(values)), mask=null_mask(values))
+        return from_ticks(buckets.round_down(to_ticks(values)), values.type, null_mask(values))
 
     return kernel
 

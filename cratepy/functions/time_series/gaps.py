@@ -13,9 +13,9 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex
-from cratepy.functions.kernel_utils import null_mask, to_mask, to_numbers
+from cratepy.functions.kernel_utils import null_mask, to_mask
 from cratepy.functions.signatures import Declaration, RowMaker, signatures
-from cratepy.functions.time_series.buckets import FORMS, make_buckets
+from cratepy.functions.time_series.buckets import FORMS, from_ticks, make_buckets, to_ticks
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.temporal import TICKS_PER_DAY
@@ -47,8 +47,8 @@ def _make_gap_kernel(types: Types, result: DataType) -> Callable[..., Any]:
             )
         grid = buckets.starts_between(low, high)
         has_own = to_mask(own.is_valid())
-        starts = np.where(has_own, to_numbers(own), _LOWEST)
-        ends = np.where(to_mask(following.is_valid()), to_numbers(following), _HIGHEST)
+        starts = np.where(has_own, to_ticks(own), _LOWEST)
+        ends = np.where(to_mask(following.is_valid()), to_ticks(following), _HIGHEST)
         # Each row lists three ranges of positions: in the grid before it, its own bucket, and in the grid after it.
         after = np.searchsorted(grid, starts, side="right")
         firsts = np.stack((np.zeros_like(after), len(grid) + np.arange(len(own)), after), axis=1).ravel()
@@ -56,7 +56,7 @@ def _make_gap_kernel(types: Types, result: DataType) -> Callable[..., Any]:
         sizes = np.stack((before_count, has_own, np.searchsorted(grid, ends) - after), axis=1).ravel()
         offsets: np.ndarray = np.append(0, np.cumsum(sizes))
         positions = np.arange(offsets[-1]) + np.repeat(firsts - offsets[:-1], sizes)
-        values = pa.array(np.concatenate((grid, starts))[positions]).cast(own.type)
+        values = from_ticks(np.concatenate((grid, starts))[positions], own.type)
         return pa.ListArray.from_arrays(pa.array(offsets[::3], pa.int32()), values).cast(arrow_type(result))
 
     return kernel
@@ -66,7 +66,7 @@ def _make_interpolation_kernel(_types: Types, _result: DataType) -> Callable[...
     """Return the kernel of ``_interpolate(x, x0, y0, x1, y1)``, the value at ``x`` on the line through two points."""
 
     def kernel(*arrays: Any) -> Any:
-        x, x0, y0, x1, y1 = map(to_numbers, arrays)
+        x, x0, y0, x1, y1 = map(to_ticks, arrays)
         with np.errstate(all="ignore"):
             # Times are subtracted as integers, because a double does not hold every microsecond.
             before, after = (x - x0).astype(np.float64), (x1 - x).astype(np.float64)
