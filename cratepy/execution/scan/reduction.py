@@ -38,6 +38,7 @@ from cratepy.execution.scan.runtime_filters import build_key_test, runtime_filte
 from cratepy.execution.scan.sources import leaves, used_column_ids
 from cratepy.execution.scan.top_k_pruning import can_rank_blocks, min_max_sort_keys, prune_for_min_max
 from cratepy.execution.scan.undeclared_keys import mark_key_joins
+from cratepy.model.plan.expressions import Call, conjuncts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -234,15 +235,17 @@ class _ScanReducer:
     def _is_runtime_filter_worthwhile(self, join: Join, side: Relation, targets: Sequence[int]) -> bool:
         """Return True if a runtime filter from ``side`` is likely to save more than it costs.
 
-        The side must be small and lack rows that the other side may refer to. The engine's join finds partners as fast
-        as the filter does, so the filter helps only where rows are grouped before the join, have to be decoded, or
-        where the join checks for cancellation after every batch.
+        The side must be small and lack rows that the other side may refer to. On a single key, the engine's join finds
+        partners as fast as the filter does. The filter therefore helps only where rows are grouped before the join,
+        have to be decoded or are hashed by several keys, or where the join checks for cancellation after every batch.
         """
         if self._steps.is_forced or join.likely_rows is None or min(join.likely_rows) > limits.EARLY_ROWS_MAX:
             return self._steps.is_forced
         is_here = isinstance(side, ExchangeInput) and not self._steps.blocks(side.phase)
         if not is_here and not any(self._drops_rows(node) for node in operators(side)):
             return False
+        if not join.follows_key or _count_equalities(join) > 1:
+            return True
         grouped = {
             leaf.phase
             for node in operators(join)
@@ -250,7 +253,7 @@ class _ScanReducer:
             for leaf in operators(node)
             if isinstance(leaf, ExchangeInput)
         }
-        return not join.follows_key or any(number in grouped or self._steps.is_large(number) for number in targets)
+        return any(number in grouped or self._steps.is_large(number) for number in targets)
 
     def _drops_rows(self, step: Relation) -> bool:
         """Return True if the operator is a filter, a limit, or an input that has been filtered."""
@@ -265,3 +268,8 @@ class _ScanReducer:
             )
             if test is not None:
                 await apply_row_tests(number, [test], self._steps)
+
+
+def _count_equalities(join: Join) -> int:
+    """Return the number of equalities that the join's condition requires."""
+    return sum(isinstance(part, Call) and part.function == "op_=" for part in conjuncts(join.condition))
