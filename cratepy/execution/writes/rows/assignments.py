@@ -118,7 +118,7 @@ def apply_changes(
         return block, grown
     if block.conflicts:
         _forget_earlier_conflicts(block, changes)
-    add_generated(block, changes.generated, {item.name for item in changes.assignments}, engine, context)
+    add_generated(block, *changes.select_generated(layout), engine, context)
     check_columns(block)
     run_checks(block, changes.checks, engine, context, shown=layout.columns)
     reject_truncated_fractions(changes.returning, block.columns, layout, block.errors)

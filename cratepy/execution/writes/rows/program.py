@@ -55,6 +55,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.plans import InsertPlan, StatementContext, UpdatePlan
 from cratepy.model.plan.relations import Item
+from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -97,6 +98,21 @@ class Changes:
         condition = () if self.condition is None else (self.condition,)
         computed = (*self.assignments, *self.generated, *condition)
         return find_column_conflict(self.table_columns, layout, computed=computed)
+
+    def select_generated(self, layout: TableLayout) -> tuple[list[Item], set[str]]:
+        """Return the generated columns to compute, and the names of the columns whose values must not change by that.
+
+        A row cannot move, so a generated primary key or partition column keeps its value. It is computed only if one
+        of its source columns is assigned, and the row fails if the result differs.
+        """
+        table, given = layout.definition, {item.name for item in self.assignments}
+        fixed = {*table.primary_key, *table.partitioned_by}
+        if not any(item.name in fixed for item in self.generated):
+            return list(self.generated), given
+        columns = (layout.find(name) or layout.find(name.partition("[")[0]) for name in given)
+        assigned = {column.oid for column in columns if column is not None}
+        items = [item for item in self.generated if item.name not in fixed or assigned & column_ids(item.expression)]
+        return items, given | fixed
 
 
 def update_changes(plan: UpdatePlan) -> Changes:
@@ -397,7 +413,8 @@ def compile_row_change(changes: Changes, layout: TableLayout) -> RowChange | Non
             if isinstance(expression, Parameter):
                 expression = Parameter(expression.index, UNDEFINED)
         assignments.append((layout.position_by_name[item.name], expression, fit))
-    steps = _compile_row_steps(changes.generated, changes.checks, {item.name for item in changes.assignments}, layout)
+    generated, given = changes.select_generated(layout)
+    steps = _compile_row_steps(generated, changes.checks, given, layout)
     if steps is None or None in fits.values():
         return None
     return RowChange(layout=layout, assignments=tuple(assignments), steps=steps, required=required_positions(layout))
