@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.model.plan.statistics import ColumnStatistics
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
@@ -72,7 +73,10 @@ def estimate_column_statistics(
 
 def has_rows(shard: Shard) -> bool:
     """Return True if the shard copy is healthy and had rows at its last refresh. An idle copy stays idle."""
-    return shard.failure is None and not shard.is_closed and shard.row_count() > 0
+    try:
+        return shard.row_count() > 0
+    except (ShardFailed, StaleRouting):
+        return False
 
 
 def _are_most_partitions_idle(shards: Sequence[Shard]) -> bool:
