@@ -201,12 +201,17 @@ class Checker:
         is_smaller = True
         while is_smaller and tries < _SMALLER_TRIES_MAX:
             is_smaller = False
-            for candidate in smaller(text):
+            for candidate in filter(_has_one_answer, smaller(text)):
                 tries += 1
                 if comparison.difference(candidate) is not None:
                     text, is_smaller = candidate, True
                     break
         return text
+
+
+def _has_one_answer(text: str) -> bool:
+    """Return False if shrinking has left a LIMIT or OFFSET without any order, so that other rows would be right too."""
+    return "ORDER BY" in text or not re.search(r"\b(?:LIMIT|OFFSET)\b", text)
 
 
 def _shown(rows: Rows) -> str:

@@ -23,6 +23,7 @@ TEXTS = [
 ]  # fmt: skip
 FLOATS = ["0", "-0.0", "NaN", "Infinity", "-Infinity", "0.1", "1.234", "-1e-7"]
 TIMES = ["1970-01-01", "1969-12-31 23:59:59.999", "2024-02-29 13:05:01.12", "0001-01-01", "9999-12-31 23:59:59.999"]
+FINE_TIMES = [*TIMES, "1969-12-31 23:59:59.999999", "2024-02-29 13:05:01.0002", "9999-12-31 23:59:59.999999"]
 DOCUMENTS = [
     '{"a": [1.5, null], "b": {}}',
     "null",
@@ -55,8 +56,15 @@ SAMPLES = {
     "bytea": {"bytea": ["\\x", "\\x00ff5c0a", "\\x5c783431", "abc"]},
     "date": {"date": ["1970-01-01", "1969-12-31", "0001-01-01", "9999-12-31", "2024-02-29"]},
     "time without time zone": {"time": ["00:00:00", "23:59:59.999999", "24:00:00"]},
-    "timestamp with time zone": {"timestamptz": [*TIMES, "-100000000000000", "400000000000000"]},
-    "timestamp without time zone": {"timestamp": [*TIMES, "-100000000000000", "400000000000000"]},
+    "timestamp with time zone": {
+        "timestamptz": [*TIMES, "-100000000000000", "400000000000000"],
+        "timestamp(6) with time zone": FINE_TIMES,
+    },
+    "timestamp without time zone": {
+        "timestamp": [*TIMES, "-100000000000000", "400000000000000"],
+        "timestamp(6)": FINE_TIMES,
+    },
+    "interval": {"interval": ["0", "1 year 2 months -3 days 04:05:06.789", "-0.000001 seconds", "100000 days"]},
     "json": {"json": [*DOCUMENTS, ' {"b":1,  "a":2} ']},
     "jsonb": {"jsonb": DOCUMENTS},
     "object": {"object(ignored)": ["{}", '{"a": null}', '{"a": {"b": [1, "x\\n", -0.0, {}]}, "n": 9007199254740993}']},

@@ -36,7 +36,7 @@ def _fill(node: Node, options: str) -> None:
     node.sql("REFRESH TABLE t")
 
 
-@pytest.mark.parametrize("settings", blocks(PAGE, "yaml"), ids=("forming", "adding", "processors"))
+@pytest.mark.parametrize("settings", blocks(PAGE, "yaml"), ids=("forming", "adding"))
 def test_the_settings_are_valid(settings: str, tmp_path: Path) -> None:
     (tmp_path / "crate.yml").write_text(settings)
     config = load_config(file=tmp_path / "crate.yml", environment={"CLUSTER_SECRET": "x"})

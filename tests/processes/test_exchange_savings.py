@@ -90,8 +90,9 @@ def test_small_query_gives_the_same_rows_and_errors_as_with_streams(session: Ses
 def _wait_for_sizes(session: Session) -> None:
     """Wait until the planner knows roughly the sizes of the tables, which the other nodes report with a delay."""
     for table, rows in (("clicks", 120_000), ("pages", 60_000)):
-        for _ in polls(60, interval_s=0.1):
-            ((plan,),) = session.execute(f"EXPLAIN (COSTS true) SELECT * FROM savings.{table}").fetchall()
+        for attempt, _ in enumerate(polls(60, interval_s=0.1)):
+            # Each attempt has its own alias, because a cached plan would keep the first estimate.
+            ((plan,),) = session.execute(f"EXPLAIN (COSTS true) SELECT * FROM savings.{table} t{attempt}").fetchall()
             if any(0.85 * rows < int(known) < 1.15 * rows for known in re.findall(r"rows=(\d+)", plan)):
                 break
         else:

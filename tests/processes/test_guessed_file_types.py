@@ -99,7 +99,7 @@ def test_a_decimal_comma_in_a_comma_separated_file_is_read_with_a_warning(read):
         (["31/01/2024", "17/06/09"], "date_order"),
         (["1,250", "2,125"], "decimal_separator"),
         (["192.168.100.200"], "decimal_separator"),
-        (["2024-01-31T10:00:00.123456"], "types"),
+        (["2024-01-31T10:00:00.123456789"], "types"),
         (["0." + "123456789" * 5], "types"),
         (["2024-W05"], ""),
         (["10 Market 2024"], ""),

@@ -66,7 +66,10 @@ def _find_bound(
             return None  # The group of NULL comes first, and a range would drop its rows.
     by_column = SortKey(column, order.is_descending, nulls_first=False)
     samples = []
+    bound: ColumnRange | None = None
     for block in heapq.nsmallest(_SAMPLE_BLOCKS_MAX, blocks, key=lambda block: best_rank(block, by_column)):
+        if bound is not None and not block.may_match(bound):
+            break  # Consecutive batches go to different shards, so each block that overlaps may narrow the range.
         passing = selection.select(block)
         sample = passing.take(np.arange(0, passing.row_count, passing.row_count // _SAMPLE_ROWS_PER_BLOCK + 1))
         numbers, is_valid = sample.block.numbers(source, sample.positions)
@@ -77,8 +80,8 @@ def _find_bound(
         if keys is not None and len(last_rows := np.flatnonzero(keys[1:] != keys[:-1])) >= count:
             excluded = int(values[last_rows[count - 1] + 1])
             low, high = (excluded + 1, None) if order.is_descending else (None, excluded - 1)
-            return ColumnRange(source, low, high, is_null=False)
-    return None
+            bound = ColumnRange(source, low, high, is_null=False)
+    return bound
 
 
 def _compute_keys(key: Expression, column: Column, values: np.ndarray, context: StatementContext) -> np.ndarray | None:

@@ -56,7 +56,8 @@ def estimate_column_statistics(
     )
     distinct = sketched or distinct
     ends = [end for piece, _ in filled for end in (piece.minimum, piece.maximum)]
-    numbers = [end for end in ends if isinstance(end, int | float) and math.isfinite(end)]
+    # The unary plus turns booleans into integers, which other nodes can decode as bounds.
+    numbers = [+end for end in ends if isinstance(end, int | float) and math.isfinite(end)]
     # The ranges of partitions differ, so those of a few say nothing about the table's.
     bounds = (min(numbers), max(numbers)) if numbers and not _are_most_partitions_idle(shards) else None
     if bounds and isinstance(bounds[0], int):

@@ -375,7 +375,9 @@ def _is_cast_by_arrow(arrow_type: pa.DataType, data_type: DataType) -> bool:
     if pa.types.is_string(arrow_type):
         return data_type.kind == TypeKind.TEXT
     if data_type.has_micros:
-        return bool(pa.types.is_timestamp(arrow_type)) and data_type == with_micros(data_type)
+        return (pa.types.is_timestamp(arrow_type) or pa.types.is_date(arrow_type)) and data_type == with_micros(
+            data_type
+        )
     return data_type.kind not in TEXT_KINDS and data_type.kind not in (TypeKind.UNDEFINED, TypeKind.INTERVAL)
 
 
