@@ -55,7 +55,8 @@ def test_a_session_sees_its_own_writes(cluster: Cluster, threshold: int | None) 
             cursor.executemany("INSERT INTO t (id, g) VALUES (%s, 3)", [[key] for key in range(10, 20)])
         assert mine.execute("SELECT (SELECT max(id) FROM t WHERE g = 3)").fetchall() == [(19,)]
         mine.execute("DELETE FROM t WHERE id = 19")
-        assert _count(mine, "WHERE g = 3") == 9
+        # A replica makes up for its primary's refresh when it is next read, which would show the next row too.
+        assert _count(mine, "WHERE g = 3") == _count(other, "WHERE g = 3") == 9
         mine.execute("SET read_own_writes = off")
         mine.execute("INSERT INTO t (id, g) VALUES (100, 4)")
         assert _count(mine, "WHERE g = 4") == _count(other, "WHERE g = 4") == 0
