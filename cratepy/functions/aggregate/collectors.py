@@ -93,7 +93,7 @@ def _string_agg(_types: Types, _result: DataType) -> Collector:
 
     def string_agg(values: list[Any], separators: list[Any]) -> str | None:
         parts: list[str] = []
-        for value, separator in zip(values, separators, strict=True):
+        for value, separator in zip(values, separators, strict=False):
             if value is None:
                 continue
             if parts:
@@ -123,7 +123,7 @@ def _min_max_by(choose: Callable[..., Any]) -> Callable[[Types, DataType], Colle
 
     def make(types: Types, _result: DataType) -> Collector:
         def extreme_by(values: list[Any], keys: list[Any]) -> Any:
-            pairs = [(value, key) for value, key in zip(values, keys, strict=True) if key is not None]
+            pairs = [(value, key) for value, key in zip(values, keys, strict=False) if key is not None]
             best = choose(pairs, key=lambda pair: order_key(pair[1], types[1]), default=(None, None))
             return best[0]
 
@@ -389,7 +389,7 @@ def _lttb(types: Types, _result: DataType) -> Collector:
     """Return the collector that downsamples a time series with Largest-Triangle-Three-Buckets (Steinarsson 2013)."""
 
     def lttb(times: list[Any], heights: list[Any], limits: list[Any]) -> Any:
-        pairs = [(x, y) for x, y in zip(times, heights, strict=True) if x is not None and y is not None]
+        pairs = [(x, y) for x, y in zip(times, heights, strict=False) if x is not None and y is not None]
         points = sorted(pairs, key=lambda point: point[0])
         if not points:
             return None

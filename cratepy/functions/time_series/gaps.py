@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex
-from cratepy.functions.kernel_utils import null_mask, to_mask
+from cratepy.functions.kernel_utils import is_repeated, null_mask, to_mask
 from cratepy.functions.signatures import Declaration, RowMaker, signatures
 from cratepy.functions.time_series.buckets import FORMS, from_ticks, make_buckets, to_ticks
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
@@ -34,13 +34,15 @@ def _make_gap_kernel(types: Types, result: DataType) -> Callable[..., Any]:
     """
 
     def kernel(own: Any, is_first: Any, following: Any, *constants: Any) -> Any:
+        if len(own) > 1 and not all(map(is_repeated, constants)):
+            return None
         series, low, high, *definition = (
             from_arrow(array[:1], kind)[0] for array, kind in zip(constants, types[3:], strict=True)
         )
         if low is None or high is None or None in definition:
             raise SQLParseError("The bucket width, time zone, start and finish of time_bucket_gapfill cannot be NULL")
         buckets = make_buckets(types[0], *definition)
-        if (count := len(buckets.numbers_between(low, high))) * series > limits.GAP_FILL_ROWS_MAX:
+        if (count := len(buckets.numbers_between(low, high))) * max(series or 0, 1) > limits.GAP_FILL_ROWS_MAX:
             raise StatementTooComplex(
                 f"time_bucket_gapfill would generate {count} buckets for each of {series} series, which is more than "
                 f"the limit of {limits.GAP_FILL_ROWS_MAX} rows. Use wider buckets or a shorter range"
@@ -53,8 +55,11 @@ def _make_gap_kernel(types: Types, result: DataType) -> Callable[..., Any]:
         after = np.searchsorted(grid, starts, side="right")
         firsts = np.stack((np.zeros_like(after), len(grid) + np.arange(len(own)), after), axis=1).ravel()
         before_count = np.where(to_mask(is_first), np.searchsorted(grid, starts), 0)
-        sizes = np.stack((before_count, has_own, np.searchsorted(grid, ends) - after), axis=1).ravel()
+        after_count = np.maximum(np.searchsorted(grid, ends) - after, 0)
+        sizes = np.stack((before_count, has_own, after_count), axis=1).ravel()
         offsets: np.ndarray = np.append(0, np.cumsum(sizes))
+        if offsets[-1] > limits.GAP_FILL_ROWS_MAX + len(own):
+            return None  # Only a direct call with a wrong number of series gets here.
         positions = np.arange(offsets[-1]) + np.repeat(firsts - offsets[:-1], sizes)
         values = from_ticks(np.concatenate((grid, starts))[positions], own.type)
         return pa.ListArray.from_arrays(pa.array(offsets[::3], pa.int32()), values).cast(arrow_type(result))

@@ -319,9 +319,12 @@ def _render_collected(expression: Aggregate, types: tuple[DataType, ...], ctx: R
             compute = _with_distinct_rows(compute, types)
         if constants is None:
             return _python_kernel(compute, lists, expression.type, ctx)
-        kernel = _python_kernel(
-            lambda values: compute(values, *([one] * len(values) for one in constants)), lists, expression.type, ctx
-        )
+
+        def with_constants(values: list[Any]) -> Any:
+            # A group without rows gets the constants too, so that they are checked.
+            return compute(values, *([one] * max(len(values), 1) for one in constants))
+
+        kernel = _python_kernel(with_constants, lists, expression.type, ctx)
         return _with_growth_check(kernel, expression.function, constants)
 
     key = ("aggregate", expression.function, types, expression.type, repr(constants), engine_deduplicates)
