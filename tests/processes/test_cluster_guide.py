@@ -48,7 +48,7 @@ def test_an_empty_node_with_the_same_name_and_address_replaces_a_dead_one(tmp_pa
         survivor, other, dead = cluster.nodes
         _fill(survivor, """CLUSTERED INTO 2 SHARDS WITH ("unassigned.node_left.delayed_timeout" = '1s')""")
         survivor.sql(*_example("number_of_replicas"))
-        run_shell(*blocks(PAGE, "sh"), survivor, tmp_path)
+        run_shell(blocks(PAGE, "sh")[0], survivor, tmp_path)
         dead.kill()
         members, health = _example("sys.nodes")
         _wait_for(survivor, members, [["node-1"], ["node-2"]])
@@ -58,7 +58,7 @@ def test_an_empty_node_with_the_same_name_and_address_replaces_a_dead_one(tmp_pa
         dead.settings = tuple(one for one in dead.settings if not one.startswith("cluster.initial_master_nodes"))
         dead.start()
         cluster.wait_ready()
-        run_shell(*blocks(PAGE, "sh"), dead, tmp_path)
+        run_shell(blocks(PAGE, "sh")[0], dead, tmp_path)
         assert survivor.sql(health)["rows"] == []
 
         # The new node has taken over the vote, so the cluster survives another loss.
