@@ -55,7 +55,7 @@ class KeyCollector:
     def __init__(self, *, partitions: int, senders: int) -> None:
         self._partitions = partitions
         self._rows_left = limits.EXCHANGE_FILTER_KEYS_MAX // senders
-        self._seen: np.ndarray = [np.empty(0, np.uint32)]
+        self._seen: list[np.ndarray] = [np.empty(0, np.uint32)]
 
     def route(self, batch: pa.RecordBatch, hashes: np.ndarray) -> Parts:
         self._rows_left -= len(hashes)

@@ -115,7 +115,7 @@ def are_rows_distinct(readers: Sequence[Callable[[], Iterable[pa.Array]]]) -> bo
     if most - least > _TABLE_ENTRIES_PER_KEY * len(keys):
         keys.sort()
         return not (keys[1:] == keys[:-1]).any()
-    is_present = np.zeros(most - least + 1, bool)
+    is_present: np.ndarray = np.zeros(most - least + 1, bool)
     is_present[keys - least] = True
     return int(np.count_nonzero(is_present)) == len(keys)
 
