@@ -305,3 +305,15 @@ def test_the_listed_zones_agree_with_postgres(db, postgres):
         common = sorted(ours.keys() & theirs.keys())
         assert len(common) > 0.95 * len(ours) > 50
         assert [ours[name] for name in common] == [theirs[name] for name in common]
+
+
+def test_a_stored_interval_keeps_its_hours_in_a_time_zone(cluster):
+    with psycopg.connect(cluster.nodes[0].dsn, autocommit=True) as session:
+        session.execute("SET TIME ZONE 'Europe/Berlin'")
+        session.execute("CREATE TABLE stored_pauses (id INT, pause INTERVAL)")
+        rows = ", ".join(f"({number}, '24 hours')" for number in range(20))
+        for values in ("(20, '24 hours')", rows):
+            session.execute(f"INSERT INTO stored_pauses VALUES {values}")
+        hours = "SELECT DISTINCT extract(hour FROM TIMESTAMPTZ '2026-10-24 12:00' + pause) FROM stored_pauses"
+        assert session.execute(hours).fetchall() == [(11,)]
+        session.execute("DROP TABLE stored_pauses")

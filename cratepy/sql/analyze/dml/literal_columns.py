@@ -21,7 +21,7 @@ from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, NUMERIC, 
 from cratepy.types.parsing import parse_iso_timestamp
 from cratepy.types.temporal import MICROS
 from cratepy.types.values import INTEGER_RANGES
-from cratepy.types.zoned_casts import holds_moments, resolve_local_times
+from cratepy.types.zoned_casts import convert_in_zone, holds_moments, resolve_local_times
 
 _LONG_MAX: Final = 2**63 - 1
 
@@ -52,6 +52,9 @@ def convert_literal_columns(
         else:
             declared = without_keys(kind) if keeps_conflicts(table) else declared_type(column, kind)
             columns.append(_convert_column(values, kinds, declared))
+            if context.zone is not None and kind.kind == TypeKind.INTERVAL and kinds == {"s"}:
+                # In a time zone, hours are not carried into days.
+                columns[-1] = [convert_in_zone(value, TEXT, kind, context.zone) for value in values]
     return tuple(columns)
 
 
