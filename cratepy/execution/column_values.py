@@ -132,6 +132,8 @@ def convert_raw(value: Any, data_type: DataType) -> Any:
     if isinstance(value, list) and data_type.kind in (TypeKind.INTERVAL, TypeKind.TIMETZ):
         # Such a list can only be a SQL value already.
         return value
+    if isinstance(value, list) and data_type.element is not None and innermost(data_type).kind == TypeKind.INTERVAL:
+        return [convert_raw(item, data_type.element) for item in value]
     if (
         data_type.kind == TypeKind.FLOAT_VECTOR
         and isinstance(value, list)

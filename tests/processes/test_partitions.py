@@ -85,8 +85,9 @@ def test_partitions_are_created_and_written_while_the_master_is_killed(tmp_path:
         acknowledged = {row for writer in writers for row in writer.acknowledged}
         unknown = {row for writer in writers for row in writer.unknown}
         assert len(acknowledged) + len(unknown) == WRITERS * ROWS_EACH * PARTITIONS
-        # Each writer had at most one request in flight.
-        assert len(unknown) <= WRITERS
+        # A writer can lose the request that it has in flight, and its next one if that is forwarded to the dead node
+        # before the other node has seen the connection end.
+        assert all(len(writer.unknown) <= 2 for writer in writers)
         for node in cluster.nodes:
             node.sql("REFRESH TABLE log")
             rows = node.sql("SELECT id, ts, hour FROM log")["rows"]
