@@ -29,7 +29,7 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, stored_type, to_arrow
 from cratepy.types.canonical_strings import document_text
 from cratepy.types.cast_rules import stored_common_type
-from cratepy.types.casts import convert, format_for_message
+from cratepy.types.casts import convert, format_for_message, has_time_form
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -132,7 +132,7 @@ def convert_raw(value: Any, data_type: DataType) -> Any:
     if isinstance(value, list) and data_type.kind in (TypeKind.INTERVAL, TypeKind.TIMETZ):
         # Such a list can only be a SQL value already.
         return value
-    if isinstance(value, list) and data_type.element is not None and innermost(data_type).kind == TypeKind.INTERVAL:
+    if isinstance(value, list) and data_type.element is not None and has_time_form(data_type):
         return [convert_raw(item, data_type.element) for item in value]
     if (
         data_type.kind == TypeKind.FLOAT_VECTOR
@@ -156,7 +156,7 @@ def convert_raw(value: Any, data_type: DataType) -> Any:
         return [convert_raw(item, element) for item in value]
     source = raw_type(value)
     target = DataType(data_type.kind) if data_type.kind in (TypeKind.TEXT, TypeKind.CHARACTER) else data_type
-    if source == target or (innermost(target).has_micros and innermost(source).is_integer):
+    if source == target or (target.has_micros and source.is_integer):
         return value  # An integer is a SQL value here. A source of epoch milliseconds has to cast them itself.
     try:
         return convert(value, source, target, is_implicit=True)
