@@ -9,13 +9,13 @@ import struct
 from collections.abc import Callable
 from typing import Any, Final
 
+from cratepy.protocols.postgres.text import json_array_encoder
 from cratepy.types.data_types import TEXT, DataType, TypeKind
 from cratepy.types.registry import codec_of, type_oid
 from cratepy.types.user_type_values import Bounds, parse_composite, parse_range
 from cratepy.types.wire_formats import (
     NULL_LENGTH,
     encode_array,
-    json_bytes,
     pack_int4,
 )
 
@@ -33,7 +33,7 @@ def binary_encoder(data_type: DataType) -> BinaryEncoder:
         element = data_type.element
         assert element is not None
         if element.kind in (TypeKind.ARRAY, TypeKind.GEO_SHAPE):
-            return json_bytes
+            return json_array_encoder(data_type)
         encode = binary_encoder(element)
         oid = _TEXT_OID if element == TEXT else type_oid(element)
         return lambda value: encode_array(value, encode, oid)

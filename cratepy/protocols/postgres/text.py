@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from cratepy.protocols.postgres.styles import Styles
+from cratepy.types.casts import has_time_form
 from cratepy.types.data_types import INT2VECTOR, DataType, TypeKind
 from cratepy.types.registry import codec_of
 from cratepy.types.wire_formats import (
@@ -29,7 +30,7 @@ def text_encoder(data_type: DataType, styles: Styles | None = None) -> TextEncod
         element = data_type.element
         assert element is not None
         if element.kind in (TypeKind.ARRAY, TypeKind.GEO_SHAPE):
-            return json_bytes
+            return json_array_encoder(data_type)
         encode_element = text_encoder(element, styles)
         return lambda value: format_array(value, encode_element)
     if data_type.kind == TypeKind.RECORD:
@@ -38,6 +39,21 @@ def text_encoder(data_type: DataType, styles: Styles | None = None) -> TextEncod
     if styles is not None and (write := styles.writer(data_type)) is not None:
         return lambda value: write(value).encode()
     return str.encode if data_type.named is not None else codec_of(data_type).format
+
+
+def json_array_encoder(data_type: DataType) -> TextEncoder:
+    """Return the encoder of an array that is sent as JSON. Intervals and microsecond timestamps become strings."""
+    if not has_time_form(data_type):
+        return json_bytes
+
+    def to_strings(value: Any, kind: DataType) -> Any:
+        if value is None:
+            return None
+        if kind.element is None:
+            return codec_of(kind).format(value).decode()
+        return [to_strings(item, kind.element) for item in value]
+
+    return lambda value: json_bytes(to_strings(value, data_type))
 
 
 def _encode_record(values: list[Any], encoders: list[TextEncoder]) -> bytes:
