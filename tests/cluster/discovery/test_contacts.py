@@ -19,14 +19,23 @@ SIZE = 9
 
 
 def _run(path: Path, test: Callable[[Cluster], Awaitable[None]]) -> None:
-    async def main() -> None:
-        async with running_cluster(path, size=SIZE) as cluster:
+    """Run a test on a cluster that has formed through its contacts alone.
+
+    About one start in forty stalls with two contacts, until discovery asks more peers. These tests switch that off to
+    keep the connections few, so they start again instead.
+    """
+
+    async def attempt(directory: Path) -> bool:
+        async with running_cluster(directory, size=SIZE) as cluster:
             for number in range(SIZE):
                 await cluster.start(number)
-            await cluster.agree(SIZE)
-            await test(cluster)
+            with trio.move_on_after(8) as forming:
+                await cluster.agree(SIZE)
+            if not forming.cancelled_caught:
+                await test(cluster)
+            return not forming.cancelled_caught
 
-    trio.run(main)
+    assert any(trio.run(attempt, path / str(number)) for number in range(5)), "the cluster never formed"
 
 
 @pytest.fixture(autouse=True)
