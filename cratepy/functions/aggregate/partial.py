@@ -17,8 +17,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal
+from cratepy.model.plan.expressions import Aggregate, Call, Cast, Expression, Literal
 from cratepy.model.plan.relations import Item
+from cratepy.model.plan.walk import item_reference
 from cratepy.records import dataclass
 from cratepy.types.data_types import BIGINT, DOUBLE, NUMERIC, DataType, TypeKind, numeric
 from cratepy.types.numeric_bounds import bounded_argument, bounded_result
@@ -83,25 +84,20 @@ def _item(new_id: Callable[[], int], name: str, expression: Expression) -> Item:
     return Item(new_id(), name, expression)
 
 
-def _column(item: Item) -> Column:
-    """Return a column reference to the item's output."""
-    return Column(item.id, item.name, item.expression.type)
-
-
 def _split_simple(aggregate: Aggregate, merge: str, result: DataType, new_id: Callable[[], int]) -> SplitAggregate:
     """Split an aggregate that is its own partial step and whose partial results are combined by the
     function ``merge``.
     """
     partial = _item(new_id, aggregate.function, _partial(aggregate, aggregate.function, aggregate.arguments, result))
-    merged = _item(new_id, merge, Aggregate(merge, (_column(partial),), result))
-    return SplitAggregate((partial,), (merged,), _column(merged))
+    merged = _item(new_id, merge, Aggregate(merge, (item_reference(partial),), result))
+    return SplitAggregate((partial,), (merged,), item_reference(merged))
 
 
 def _split_count(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate:
     """Split ``count`` into partial counts and their sum."""
     partial = _item(new_id, "count", _partial(aggregate, "count", aggregate.arguments, BIGINT))
-    merged = _item(new_id, "sum", Aggregate("sum", (_column(partial),), BIGINT))
-    final = Call("coalesce", (_column(merged), Literal(0, BIGINT)), BIGINT)
+    merged = _item(new_id, "sum", Aggregate("sum", (item_reference(partial),), BIGINT))
+    final = Call("coalesce", (item_reference(merged), Literal(0, BIGINT)), BIGINT)
     return SplitAggregate((partial,), (merged,), final)
 
 
@@ -115,8 +111,8 @@ def _split_sum(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregat
         return _split_simple(aggregate, "sum", aggregate.type, new_id)
     if kind == TypeKind.BIGINT:
         partial = _item(new_id, "sum", _partial(aggregate, "_sum_exact", (argument,), EXACT_SUM))
-        merged = _item(new_id, "sum", Aggregate("_sum_exact", (_column(partial),), EXACT_SUM))
-        return SplitAggregate((partial,), (merged,), Call("_narrowed_sum", (_column(merged),), BIGINT))
+        merged = _item(new_id, "sum", Aggregate("_sum_exact", (item_reference(partial),), EXACT_SUM))
+        return SplitAggregate((partial,), (merged,), Call("_narrowed_sum", (item_reference(merged),), BIGINT))
     return None
 
 
@@ -124,8 +120,8 @@ def _split_real_sum(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAgg
     """Split a sum of reals, which is computed in double precision and rounded once."""
     wide = Cast(aggregate.arguments[0], DOUBLE, is_implicit=True)
     partial = _item(new_id, "sum", _partial(aggregate, "sum", (wide,), DOUBLE))
-    merged = _item(new_id, "sum", Aggregate("sum", (_column(partial),), DOUBLE))
-    return SplitAggregate((partial,), (merged,), Cast(_column(merged), aggregate.type, is_implicit=True))
+    merged = _item(new_id, "sum", Aggregate("sum", (item_reference(partial),), DOUBLE))
+    return SplitAggregate((partial,), (merged,), Cast(item_reference(merged), aggregate.type, is_implicit=True))
 
 
 def _split_average(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate | None:
@@ -138,12 +134,12 @@ def _split_average(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggr
     value = argument if kind == unit.kind else Cast(argument, unit, is_implicit=True)
     total = _item(new_id, "sum", _partial(aggregate, "sum", (value,), unit))
     count = _item(new_id, "count", _partial(aggregate, "count", (argument,), BIGINT))
-    merged_total = _item(new_id, "sum", Aggregate("sum", (_column(total),), unit))
-    merged_count = _item(new_id, "count", Aggregate("sum", (_column(count),), BIGINT))
+    merged_total = _item(new_id, "sum", Aggregate("sum", (item_reference(total),), unit))
+    merged_count = _item(new_id, "count", Aggregate("sum", (item_reference(count),), BIGINT))
     # Without rows the sum is NULL, and so is the quotient. nullif avoids dividing by a count of zero.
-    divisor = Call("nullif", (_column(merged_count), Literal(0, BIGINT)), BIGINT)
+    divisor = Call("nullif", (item_reference(merged_count), Literal(0, BIGINT)), BIGINT)
     divisor_type = bounded_argument(NUMERIC, BIGINT) if kind == TypeKind.NUMERIC else DOUBLE
-    quotient = (_column(merged_total), Cast(divisor, divisor_type, is_implicit=True))
+    quotient = (item_reference(merged_total), Cast(divisor, divisor_type, is_implicit=True))
     final = Call("op_/", quotient, aggregate.type)
     return SplitAggregate((total, count), (merged_total, merged_count), final)
 
@@ -152,10 +148,12 @@ def _split_geometric_mean(aggregate: Aggregate, new_id: Callable[[], int]) -> Sp
     """Split ``geometric_mean`` into partial sums of logarithms and counts, and a final ``exp``."""
     total = _item(new_id, "sum", _partial(aggregate, "_sum_of_logarithms", aggregate.arguments, DOUBLE))
     count = _item(new_id, "count", _partial(aggregate, "count", aggregate.arguments, BIGINT))
-    merged_total = _item(new_id, "sum", Aggregate("sum", (_column(total),), DOUBLE))
-    merged_count = _item(new_id, "count", Aggregate("sum", (_column(count),), BIGINT))
+    merged_total = _item(new_id, "sum", Aggregate("sum", (item_reference(total),), DOUBLE))
+    merged_count = _item(new_id, "count", Aggregate("sum", (item_reference(count),), BIGINT))
     # Without rows the sum is NULL, and so is the result.
-    mean = Call("op_/", (_column(merged_total), Cast(_column(merged_count), DOUBLE, is_implicit=True)), DOUBLE)
+    mean = Call(
+        "op_/", (item_reference(merged_total), Cast(item_reference(merged_count), DOUBLE, is_implicit=True)), DOUBLE
+    )
     return SplitAggregate((total, count), (merged_total, merged_count), Call("exp", (mean,), DOUBLE))
 
 
@@ -169,9 +167,9 @@ def _split_min_max_by(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitA
         new_id, aggregate.function, _partial(aggregate, aggregate.function, aggregate.arguments, aggregate.type)
     )
     best = _item(new_id, "key", _partial(aggregate, aggregate.function, (key, key), key.type))
-    merged = Aggregate(aggregate.function, (_column(value), _column(best)), aggregate.type)
+    merged = Aggregate(aggregate.function, (item_reference(value), item_reference(best)), aggregate.type)
     item = _item(new_id, aggregate.function, merged)
-    return SplitAggregate((value, best), (item,), _column(item))
+    return SplitAggregate((value, best), (item,), item_reference(item))
 
 
 def _split_dispersion(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate | None:
@@ -188,9 +186,9 @@ def _split_dispersion(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitA
     variance = _item(new_id, "variance", _partial(aggregate, "variance", (value,), DOUBLE))
     parts = (count, mean, variance)
     merged = _item(
-        new_id, aggregate.function, Aggregate(f"_merge_{aggregate.function}", tuple(map(_column, parts)), DOUBLE)
+        new_id, aggregate.function, Aggregate(f"_merge_{aggregate.function}", tuple(map(item_reference, parts)), DOUBLE)
     )
-    return SplitAggregate(parts, (merged,), _column(merged))
+    return SplitAggregate(parts, (merged,), item_reference(merged))
 
 
 def _split_covariance(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAggregate:
@@ -201,5 +199,5 @@ def _split_covariance(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitA
         *(_item(new_id, "avg", _partial(aggregate, "avg", (value,), DOUBLE)) for value in (y, x)),
         _item(new_id, "covariance", aggregate),
     )
-    merged = _item(new_id, "covariance", Aggregate("_merge_covariance", tuple(map(_column, parts)), DOUBLE))
-    return SplitAggregate(parts, (merged,), _column(merged))
+    merged = _item(new_id, "covariance", Aggregate("_merge_covariance", tuple(map(item_reference, parts)), DOUBLE))
+    return SplitAggregate(parts, (merged,), item_reference(merged))

@@ -488,6 +488,11 @@ def reference(column: OutputColumn) -> Column:
     return Column(column.id, column.name, column.type)
 
 
+def item_reference(item: Item) -> Column:
+    """Return a reference to the column that an item computes."""
+    return Column(item.id, item.name, item.expression.type)
+
+
 def pass_through(column: OutputColumn) -> Item:
     """Return the projection item that passes an output column through unchanged."""
     return Item(column.id, column.name, reference(column))

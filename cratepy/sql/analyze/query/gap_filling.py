@@ -50,6 +50,7 @@ from cratepy.model.plan.walk import (
     column_ids,
     expression_key,
     has_columns,
+    item_reference,
     map_child_expressions,
     output_ids,
     reference,
@@ -125,19 +126,19 @@ class GapFiller:
             aggregation = children(aggregation)[0]
         wanted = expression_key(self._bucket)
         (key,) = (item for item in aggregation.keys if expression_key(item.expression) == wanted)
-        self._series = tuple(_column_of(item) for item in aggregation.keys if item is not key)
-        relation: Relation = Filter(groups, _call("op_not", _call("op_isnull", _column_of(key))))
+        self._series = tuple(item_reference(item) for item in aggregation.keys if item is not key)
+        relation: Relation = Filter(groups, _call("op_not", _call("op_isnull", item_reference(key))))
         renamed: dict[int, Expression] = {}
         if not self._series:
             relation, renamed = self._add_row_without_bucket(relation)
-        own = renamed.get(key.id, _column_of(key))
+        own = renamed.get(key.id, item_reference(key))
         assert isinstance(own, Column)
         self._own, self._filled = own, Column(self._a.context.next_id(), key.name, own.type)
         self._next = self._add_window("lead", (own,), own.type)
         is_first = _call("op_=", self._add_window("row_number", (), INTEGER), Literal(1, INTEGER))
         after: dict[int, Expression] = {key.id: self._filled}
         for item in aggregation.aggregates:
-            value = renamed.get(item.id, _column_of(item))
+            value = renamed.get(item.id, item_reference(item))
             after[item.id] = value if _is_kept_column(item) else _case(self._compare("op_="), value)
         grouped_ids = output_ids(groups)
 
@@ -158,7 +159,7 @@ class GapFiller:
         rewrite_clauses(rewrite)
         count = Item(self._a.context.next_id(), "series", Window("count", (), BIGINT, filter=is_first))
         relation = WindowCalculation(WindowCalculation(relation, tuple(self._windows)), (count,))
-        arguments = (own, is_first, self._next, _column_of(count), self._low, self._high, *self._definition)
+        arguments = (own, is_first, self._next, item_reference(count), self._low, self._high, *self._definition)
         buckets = self._a.call("_gap_buckets", list(arguments), _CALL)
         return ProjectSet(relation, (Item(self._filled.id, key.name, Call("unnest", (buckets,), own.type)),))
 
@@ -198,7 +199,7 @@ class GapFiller:
         order = (SortKey(self._own, nulls_first=True),)
         window = Window(function, arguments, result, self._series, order, ignores_nulls=ignores_nulls)
         self._windows.append(Item(self._a.context.next_id(), function, window))
-        return _column_of(self._windows[-1])
+        return item_reference(self._windows[-1])
 
     def _compare(self, operator: str) -> Expression:
         """Compare the bucket of a filled row with the bucket of the group that it was made from."""
@@ -259,10 +260,6 @@ def _is_kept_column(item: Item) -> bool:
     """Return True if an aggregate only passes on a column that the group keys determine."""
     assert isinstance(item.expression, Aggregate)
     return item.id in column_ids(item.expression)
-
-
-def _column_of(item: Item) -> Column:
-    return Column(item.id, item.name, item.expression.type)
 
 
 def _call(operator: str, *arguments: Expression) -> Call:

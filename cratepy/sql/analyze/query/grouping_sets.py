@@ -30,7 +30,7 @@ from cratepy.model.plan.relations import (
     Values,
     output_columns,
 )
-from cratepy.model.plan.walk import identity_items, reference
+from cratepy.model.plan.walk import identity_items, item_reference, reference
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
@@ -122,7 +122,7 @@ class GroupingSets:
             rows = Aggregation(aggregation.child, keys, parts.partial)
         numbers, number = _list_numbers(context, range(len(self.sets)))
         group_keys = [
-            Item(context.next_id(), new.name, self._mask_key(old.id, _column_of(new), number))
+            Item(context.next_id(), new.name, self._mask_key(old.id, item_reference(new), number))
             for old, new in zip(aggregation.keys, keys, strict=True)
         ]
         group_keys.append(Item(number.id, number.name, number))
@@ -131,13 +131,13 @@ class GroupingSets:
         )
         if parts is not None:
             groups = Project(groups, (*identity_items(output_columns(groups)[: len(group_keys)]), *parts.final))
-        values: list[Expression] = [*map(_column_of, group_keys)]
+        values: list[Expression] = [*map(item_reference, group_keys)]
         if empty := [index for index, members in enumerate(self.sets) if not members]:
             # A set without keys has a row even if the input has none.
             totals, total = _list_numbers(context, empty)
             groups = Join("full", groups, totals, Call("op_=", (number, total), BOOLEAN))
             values[-1] = Call("coalesce", (number, total), INTEGER)
-        values += (default_for_empty_group(_column_of(item), item.expression) for item in aggregates)
+        values += (default_for_empty_group(item_reference(item), item.expression) for item in aggregates)
         names: tuple[Item | Column, ...] = (*aggregation.keys, self.number, *aggregation.aggregates)
         return Project(groups, tuple(Item(one.id, one.name, value) for one, value in zip(names, values, strict=True)))
 
@@ -153,7 +153,3 @@ def _list_numbers(context: Context, numbers: Iterable[int]) -> tuple[Values, Col
     """Return a relation with a row for each of the numbers, and its column."""
     column = OutputColumn(context.next_id(), "grouping_set", INTEGER)
     return Values(rows=tuple((Literal(number, INTEGER),) for number in numbers), columns=(column,)), reference(column)
-
-
-def _column_of(item: Item) -> Column:
-    return Column(item.id, item.name, item.expression.type)
