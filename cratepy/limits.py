@@ -445,6 +445,8 @@ PG_EAGER_VALUES: Final = 4_096
 WRITE_ARRAY_IDS_ROWS: Final = 128
 #: The first batches of a table are spread over its shards: this many for each shard. Later ones stay together.
 ID_POOL_SPREAD_BATCHES: Final = 4
+#: A batch that would have to be cut into this many parts is spread over all shards instead.
+ID_POOL_PARTS_MAX: Final = 16
 #: A batch stays on one shard if its rows times the table's shards are at most this. The pool then has about as many
 #: ids.
 ID_POOL_IDS_MAX: Final = 32_768

@@ -28,7 +28,7 @@ from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import parse_key_string, partitions_of
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal
+from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Call, Cast, Column, Expression, InList, Literal
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import PartitionColumn, Scan
 from cratepy.model.plan.walk import column_ids, has_columns, subexpressions
@@ -56,7 +56,6 @@ _COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "op_>": operator.gt,
     "op_>=": operator.ge,
 }
-_MIRRORED: Final = {"op_=": "op_=", "op_<": "op_>", "op_<=": "op_>=", "op_>": "op_<", "op_>=": "op_<="}
 #: The negation of each comparison.
 _OPPOSITE: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
 
@@ -173,7 +172,7 @@ class _PrunerBuilder:
             case Call(function=function, arguments=(one, other)) if function in _COMPARISONS:
                 return (
                     self._build_comparison(function, one, other)
-                    or self._build_comparison(_MIRRORED[function], other, one)
+                    or self._build_comparison(MIRRORED_COMPARISONS[function], other, one)
                     or self._build_by_evaluation(expression)
                 )
             case InList(operand=operand, items=items) if as_time_bucket(operand):

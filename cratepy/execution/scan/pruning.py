@@ -29,7 +29,17 @@ from cratepy.errors import CrateError
 from cratepy.execution.column_values import evaluate_constants
 from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.functions.volatility import is_volatile
-from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, Parameter, operands
+from cratepy.model.plan.expressions import (
+    MIRRORED_COMPARISONS,
+    Call,
+    Cast,
+    Column,
+    Expression,
+    InList,
+    Literal,
+    Parameter,
+    operands,
+)
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExternalScan, Scan
 from cratepy.model.plan.walk import has_columns
@@ -50,16 +60,8 @@ _EXACT: Final = ({*_INTEGERS}, {*_TIMESTAMPS}, {TypeKind.REAL, TypeKind.DOUBLE},
 _SYSTEM: Final = frozenset({"_id", "_uid", "_seq_no", "_primary_term", "_version"})
 #: The magnitude below which the float type represents every integer exactly, so that the cast strictly preserves order.
 _EXACT_BELOW: Final = {"real": 2**24, "double precision": 2**53}
-#: For each comparison operator: its negation (when neither side is NULL), and the operator with its operands swapped.
+#: For each comparison operator, its negation when neither side is NULL.
 _NEGATED: Final = {"op_=": "op_<>", "op_<>": "op_=", "op_<": "op_>=", "op_>=": "op_<", "op_>": "op_<=", "op_<=": "op_>"}
-_MIRRORED: Final = {
-    "op_=": "op_=",
-    "op_<>": "op_<>",
-    "op_<": "op_>",
-    "op_>": "op_<",
-    "op_<=": "op_>=",
-    "op_>=": "op_<=",
-}
 _FLOAT: Final = struct.Struct("<f")
 
 
@@ -217,9 +219,9 @@ class _ConstraintBuilder:
     def exact_range(self, condition: Expression) -> ColumnRange | None:
         """Return the range that is equivalent to the condition, or None."""
         match condition:
-            case Call(function=operator, arguments=(one, other)) if operator in _MIRRORED and operator != "op_<>":
+            case Call(function=operator, arguments=(one, other)) if operator in MIRRORED_COMPARISONS:
                 if self._operand(one) is None:
-                    one, other, operator = other, one, _MIRRORED[operator]
+                    one, other, operator = other, one, MIRRORED_COMPARISONS[operator]
                 values = self._try_evaluate([other]) if other.type.kind == one.type.kind else None
             case InList(operand=one, items=items):
                 operator, values = "op_=", self._try_evaluate(items)
@@ -241,7 +243,7 @@ class _ConstraintBuilder:
         An empty dict means that nothing is known, and None that no row can match.
         """
         if not has_columns(one):
-            one, other, operator = other, one, _MIRRORED[operator]
+            one, other, operator = other, one, MIRRORED_COMPARISONS.get(operator, operator)
         if (bucket := as_time_bucket(one)) is not None and bucket.column.id in self._sources:
             values = self._try_evaluate([other]) if other.type.kind == one.type.kind else None
             if values is None or values[0] is None:

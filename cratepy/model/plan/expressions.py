@@ -172,6 +172,8 @@ BIND: Final = "_bind"
 BOUND_OPERAND: Final = "_operand"
 #: ``_nearest(left time <operator> right time, tolerance)`` is the term of an ASOF join's condition that is no key.
 NEAREST_ROW: Final = "_nearest"
+#: For each comparison that can bound a value, the comparison that means the same with its operands swapped.
+MIRRORED_COMPARISONS: Final = {"op_=": "op_=", "op_<": "op_>", "op_<=": "op_>=", "op_>": "op_<", "op_>=": "op_<="}
 
 
 def bind_operands(operands: Sequence[Expression], build: Callable[[Sequence[Expression]], Expression]) -> Call:

@@ -12,7 +12,7 @@ import math
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 import numpy as np
 import pyarrow as pa
@@ -22,8 +22,6 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.routing import IdGenerator, routing_hashes, shards_of_hashes
 from cratepy.storage.rows.ids import IdArray
 
-#: A batch that would have to be cut into this many parts is spread over all shards instead.
-PARTS_MAX: Final = 16
 #: Unused ids, and the routing hash of each.
 RoutedIds: TypeAlias = tuple[IdArray, np.ndarray[Any, np.dtype[np.int64]]]
 
@@ -90,7 +88,7 @@ class IdPools:
             pool.rows += count
             part_max = min(pool.rows // limits.ID_POOL_SPREAD_BATCHES, limits.ID_POOL_IDS_MAX) // shards
             parts = math.ceil(count / max(part_max, 1))
-            if parts >= max(min(shards, PARTS_MAX), 2):
+            if parts >= max(min(shards, limits.ID_POOL_PARTS_MAX), 2):
                 return None
             sizes = ((count + part) // parts for part in range(parts))
             # The copy keeps the write buffer from holding on to the rest of the pool.

@@ -19,6 +19,7 @@ from typing import Final
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.plan.expressions import (
+    MIRRORED_COMPARISONS,
     TRUE,
     Aggregate,
     Branch,
@@ -66,7 +67,6 @@ from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, DataType, TypeKin
 _BUCKET: Final = "time_bucket_gapfill"
 _PLACEHOLDERS: Final = (_BUCKET, "locf", "interpolate")
 _CALL: Final = tree.Function((_BUCKET,))
-_MIRRORED: Final = {"op_<": "op_>", "op_<=": "op_>=", "op_>": "op_<", "op_>=": "op_<=", "op_=": "op_="}
 
 
 def find_gap_filler(
@@ -239,11 +239,11 @@ def _comparisons_of(time: Expression, where: Expression | None) -> Iterator[tupl
     """Yield the operator and the constant of each conjunct of WHERE of the form ``time <operator> constant``."""
     wanted = expression_key(_without_implicit_casts(time))
     for condition in conjuncts(where):
-        if isinstance(condition, Call) and condition.function in _MIRRORED:
+        if isinstance(condition, Call) and condition.function in MIRRORED_COMPARISONS:
             left, right = condition.arguments
             for operator, one, other in (
                 (condition.function, left, right),
-                (_MIRRORED[condition.function], right, left),
+                (MIRRORED_COMPARISONS[condition.function], right, left),
             ):
                 is_discrete = other.type.is_integer or other.type.is_timestamp or other.type.kind == TypeKind.DATE
                 if is_discrete and not has_columns(other) and expression_key(_without_implicit_casts(one)) == wanted:

@@ -10,7 +10,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.clock import FakeClock
-from cratepy.execution.writes.rows.id_pools import PARTS_MAX, IdPools, RowTurns
+from cratepy.execution.writes.rows.id_pools import IdPools, RowTurns
 from cratepy.model.cluster.routing import IdGenerator, routing_hash, shard_router
 from cratepy.storage.io.hashing import hash_id
 from tests.execution.writes.fakes import table
@@ -48,7 +48,7 @@ def test_a_batch_goes_to_fewer_shards_as_a_wide_table_grows() -> None:
         of_batch = Counter(map(shard_of, ids))
         rows += of_batch
         reached.append(len(of_batch))
-    assert PARTS_MAX > reached[0] > reached[50] > reached[-1] == 1
+    assert limits.ID_POOL_PARTS_MAX > reached[0] > reached[50] > reached[-1] == 1
     assert len(rows) == 48
     assert max(rows.values()) < 1.5 * min(rows.values())
 
