@@ -187,15 +187,21 @@ def is_built_in(name: str) -> bool:
 
 
 @functools.cache
-def _first_release_names() -> frozenset[str]:
-    """Return the names of the built-in functions of release 0.1.0. The list never changes."""
-    return frozenset(resources.files("cratepy.functions").joinpath("first_release.txt").read_text("ascii").split())
+def _read_names(file_name: str) -> frozenset[str]:
+    """Return the names of the built-in functions that an earlier version introduced. These lists never change."""
+    return frozenset(resources.files("cratepy.functions").joinpath(file_name).read_text("ascii").split())
 
 
 def is_added(name: str) -> bool:
     """Return True for a built-in function that release 0.1.0 does not have."""
     plain = _strip_system_schema(name)
-    return plain not in _first_release_names() and not plain.startswith(_INTERNAL_PREFIXES) and is_built_in(name)
+    is_listed = plain in _read_names("first_release.txt")
+    return not is_listed and not plain.startswith(_INTERNAL_PREFIXES) and is_built_in(name)
+
+
+def is_newest(name: str) -> bool:
+    """Return True for a built-in function that nodes of protocol level 6 do not have."""
+    return is_added(name) and _strip_system_schema(name) not in _read_names("level_6.txt")
 
 
 def hides_user_function(name: str) -> bool:

@@ -13,7 +13,7 @@ import msgspec
 from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.plan.external import FileCall, FileTable
-from cratepy.model.settings.session_settings import TIME_ZONE
+from cratepy.model.settings.session_settings import COMPATIBILITY, POSTGRES, TIME_ZONE
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.types.time_zones import UTC, TimeZone, session_zone
 
@@ -36,6 +36,11 @@ class SessionView(msgspec.Struct, frozen=True, kw_only=True):
     def zone(self) -> TimeZone | None:
         """The session's time zone, or None for UTC."""
         return session_zone(str(self.settings.get(TIME_ZONE, UTC.name)))
+
+    @property
+    def is_postgres(self) -> bool:
+        """True if SQL that CrateDB and PostgreSQL understand differently has PostgreSQL's meaning."""
+        return self.settings.get(COMPATIBILITY) == POSTGRES
 
     @property
     def fails_on_unknown_object_key(self) -> bool:

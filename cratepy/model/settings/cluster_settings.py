@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
+from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, POSTGRES
 from cratepy.settings import Setting, SettingScope
 
 _declare: Final = partial(Setting, SettingScope.CLUSTER)
@@ -125,6 +126,10 @@ _DECLARATIONS: Final = (
     _declare(
         "cluster.use_client_time_zone", "boolean", "false",
         "Whether the start-up parameter TimeZone, which pgjdbc always sends, sets the time zone of a session.",
+    ),
+    _declare(
+        COMPATIBILITY, (CRATEDB, POSTGRES), CRATEDB,
+        "The session setting of this name for new sessions, unless their user or their connection sets it.",
     ),
     _declare(
         "fdw.allow_local", "boolean", "false",

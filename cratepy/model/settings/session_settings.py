@@ -135,6 +135,11 @@ OPERATION_LIMIT: Final = "memory.operation_limit"
 UNENFORCED: Final = "unenforced"
 TIMESTAMP_PRECISION: Final = "default_timestamp_precision"
 CATALOG_TYPES: Final = "catalog_types"
+COMPATIBILITY: Final = "compatibility"
+CRATEDB: Final = "cratedb"
+POSTGRES: Final = "postgres"
+#: The defaults that other settings have while ``compatibility`` is ``postgres``.
+POSTGRES_DEFAULTS: Final = {CATALOG_TYPES: "postgres", TIMESTAMP_PRECISION: "6"}
 FORCE_OPTIMIZATIONS: Final = "force_optimizations"
 TIME_ZONE: Final = "timezone"
 SQL_DIALECT: Final = "sql_dialect"
@@ -157,6 +162,10 @@ _SILENT: Final = (
     _declare(
         CLOSED_PATHS, "text", "",
         "The optimizations, or all, that this session does not use. If a result changes, one of them has a bug.",
+    ),
+    _declare(
+        COMPATIBILITY, (CRATEDB, POSTGRES), CRATEDB,
+        "Whose meaning SQL has where CrateDB and PostgreSQL understand it differently.",
     ),
     _declare(
         "crate_version", "text", CRATEDB_VERSION,

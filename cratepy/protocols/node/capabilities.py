@@ -27,6 +27,8 @@ class Capability(IntEnum):
     ANALYTICAL_SQL = 6  # Runs ASOF joins, TABLESAMPLE and partial covariances.
     KEY_SUMMARIES = 6  # Partitions rows by 32-bit hashes, and exchanges summaries of their keys.
     SMALL_QUERIES = 6  # Answers ``job/collect``.
+    NEWEST_FUNCTIONS = 7  # Has the built-in functions that neither release 0.1.0 nor ``functions/level_6.txt`` has.
+    POSTGRES_COMPATIBILITY = 7  # Has the setting ``compatibility``, and reads stored SQL that names it.
 
 
 #: The protocol level of this node.

@@ -162,12 +162,13 @@ def open_session(message: StartupMessage, services: SessionServices, user: str, 
         session.settings.set("search_path", [quoted_name(database)])
     parameters.pop("replication", None)
     _apply_options(parameters.pop("options", ""), session.settings)
-    # pgjdbc sends the zone of its JVM without being asked, and programs that use it must keep their answers.
+    # The time zone comes last, because it depends on the compatibility. pgjdbc sends the zone of its JVM without being
+    # asked, and programs that were written for CrateDB must keep their answers.
     uses_zone = services.cluster.state.setting("cluster.use_client_time_zone") is True
-    for name, value in parameters.items():
-        if uses_zone or name.lower() != TIME_ZONE:
+    for name, value in sorted(parameters.items(), key=lambda pair: pair[0].lower() == TIME_ZONE):
+        if name.lower() != TIME_ZONE or uses_zone or session.settings.is_postgres:
             session.settings.set(name, value)
-    session.settings.keep_zone_as_default()
+    session.settings.keep_as_defaults()
     return session
 
 

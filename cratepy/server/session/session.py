@@ -75,6 +75,7 @@ from cratepy.model.plan.scanned_tables import find_scanned_tables, is_by_key
 from cratepy.model.settings.access_paths import CLOSED_PATHS, close_inline_paths
 from cratepy.model.settings.session_settings import (
     CATALOG_TYPES,
+    COMPATIBILITY,
     READ_OWN_WRITES,
     SQL_DIALECT,
     TIME_ZONE,
@@ -118,6 +119,8 @@ _WRITE_PLANS: Final = (
 )
 #: The plans whose SQL text may contain passwords or keys.
 _PLANS_WITH_SECRETS: Final = (ExplainPlan, RolePlan, CopyFromPlan, CopyToPlan, PutRepositoryPlan, SubscribePlan)
+#: The protocols whose sessions run SQL that clients wrote.
+_CLIENT_PROTOCOLS: Final = ("psql", "http")
 #: The settings that can change a plan. Only these are passed to the compiler and included in the cache key.
 _PLANNING_SETTINGS: Final = frozenset(
     {
@@ -127,6 +130,7 @@ _PLANNING_SETTINGS: Final = frozenset(
         CLOSED_PATHS,
         UNENFORCED,
         CATALOG_TYPES,
+        COMPATIBILITY,
         TIMESTAMP_PRECISION,
         TIME_ZONE,
     }
@@ -259,9 +263,13 @@ class Session:
         self._context_settings: dict[str, SettingValue] = {}
         self.id = services.sessions.add(self)
         role = services.cluster.state.roles.get(user)
-        for name, value in {} if role is None else role.settings.items():
-            self.settings.set(name, value)
-        self.settings.keep_zone_as_default()
+        given = {} if role is None else role.settings
+        of_cluster = services.cluster.state.setting(COMPATIBILITY)
+        for name, value in {COMPATIBILITY: of_cluster, **given}.items():
+            # The server's own statements are written for the default compatibility.
+            if value is not None and (name != COMPATIBILITY or protocol in _CLIENT_PROTOCOLS):
+                self.settings.set(name, value)
+        self.settings.keep_as_defaults()
 
     def on_deallocate(self, deallocate: Callable[[str | None], bool]) -> None:
         """Register the callback that removes a protocol-level prepared statement by name, or all of them for None."""

@@ -17,7 +17,10 @@ from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH, quoted_name
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_paths
 from cratepy.model.settings.session_settings import (
+    COMPATIBILITY,
     DEFINITIONS,
+    POSTGRES,
+    POSTGRES_DEFAULTS,
     SETTINGS,
     SILENT_SETTINGS,
     TIME_ZONE,
@@ -47,8 +50,9 @@ class SessionSettings:
         self.styles: Styles | None = None
         #: The time zone, or None if it is UTC.
         self.zone: TimeZone | None = None
-        #: The zone that the session started with, to which RESET returns, and the zone of the current HTTP request.
-        self._initial_zone = UTC.name
+        #: The time zone and the compatibility that the session started with, to which RESET returns.
+        self._initial: dict[str, str] = {}
+        #: The time zone of the current HTTP request.
         self._request_zone: str | None = None
         self._reported: dict[str, str] = _report_styles(Styles(), UTC.name)
         self._reported_version = 0
@@ -62,6 +66,10 @@ class SessionSettings:
         self.search_path: tuple[str, ...] = DEFAULT_SEARCH_PATH
         self.statement_timeout_s: float | None = None
         self.is_read_only = False
+        #: True if ``compatibility`` is ``postgres``.
+        self.is_postgres = False
+        #: The values that were set, and those that other settings or the start of the session imply.
+        self._effective: dict[str, str] = {}
 
     def set(self, name: str, value: Any) -> str | None:
         """Validate and store a setting, and return a notice for the client or None.
@@ -85,7 +93,7 @@ class SessionSettings:
             self._set_optimizer(text)
         elif name == TIME_ZONE:
             is_default = text.lower() in ("default", "local")
-            self._values[name] = self._initial_zone if is_default else parse_zone_setting(text).name
+            self._values[name] = self._initial.get(name, UTC.name) if is_default else parse_zone_setting(text).name
         elif name == "datestyle" and self._has_styles:
             self._values[name] = _parse_date_style(text, self.styles or Styles())
         elif name == "intervalstyle" and self._has_styles:
@@ -126,9 +134,9 @@ class SessionSettings:
         self._reported_version = self.version
         return tuple(pair for pair in self._reported.items() if pair not in before.items())
 
-    def keep_zone_as_default(self) -> None:
-        """Make the current time zone the one to which RESET returns. A session calls this when it has started."""
-        self._initial_zone = self._values.get(TIME_ZONE, self._initial_zone)
+    def keep_as_defaults(self) -> None:
+        """Make RESET return to the current time zone and compatibility. A session calls this when it has started."""
+        self._initial |= {name: self._values[name] for name in (TIME_ZONE, COMPATIBILITY) if name in self._values}
 
     def use_request_zone(self, text: str | None) -> None:
         """Override the time zone for an HTTP request, or stop doing so for None. Raise BadRequest if it is unknown."""
@@ -139,7 +147,7 @@ class SessionSettings:
 
     @property
     def _zone_name(self) -> str:
-        return self._request_zone or self._values.get(TIME_ZONE, self._initial_zone)
+        return self._request_zone or self._effective.get(TIME_ZONE, UTC.name)
 
     def use_temporary_schema(self, name: str) -> None:
         """Make ``name`` the session's temporary schema, which puts it first in the search path."""
@@ -168,8 +176,8 @@ class SessionSettings:
         lowered = name.lower()
         if lowered == TIME_ZONE:
             return self._zone_name
-        if lowered in self._values:
-            return self._values[lowered]
+        if lowered in self._effective:
+            return self._effective[lowered]
         if lowered in DEFINITIONS:
             return DEFINITIONS[lowered].default
         if lowered in SILENT_SETTINGS:
@@ -187,7 +195,7 @@ class SessionSettings:
     def changed_values(self) -> dict[str, SettingValue]:
         """The settings that differ from their defaults, with booleans and integers converted from strings."""
         found: dict[str, SettingValue] = {}
-        for name, text in self._values.items():
+        for name, text in self._effective.items():
             definition = DEFINITIONS.get(name)
             if definition is not None and text == definition.default:
                 continue
@@ -202,8 +210,11 @@ class SessionSettings:
         return found
 
     def _on_change(self) -> None:
-        """Increase ``version`` and recompute the search path, zone, styles, read-only flag and statement timeout."""
+        """Increase ``version`` and recompute everything that is derived from the settings."""
         self.version += 1
+        given = self._initial | self._values
+        self.is_postgres = given.get(COMPATIBILITY) == POSTGRES
+        self._effective = POSTGRES_DEFAULTS | given if self.is_postgres else given
         self.search_path = _parse_search_path(self._values.get("search_path"))
         if self.temporary_schema is not None:
             self.search_path = (self.temporary_schema, *self.search_path)
@@ -257,7 +268,7 @@ def _normalize_value(name: str, text: str) -> str:
     if (silent := SILENT_SETTINGS.get(name)) is not None:
         if silent.is_read_only and text.lower() != str(silent.default).lower():
             raise UnsupportedFeature(f'"{name}" cannot be changed.')
-        return _check_choice(name, text, silent.keywords) if silent.keywords else text
+        return _check_choice(name, text.lower(), silent.keywords) if silent.keywords else text
     definition = DEFINITIONS.get(name)
     if definition is None:
         return text

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.functions import registry
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import Expression, Parameter
@@ -42,6 +43,8 @@ class Context:
         self.session = session
         #: The time zone in which expressions are analyzed, or None for UTC.
         self.zone = session.zone
+        #: True while SQL is analyzed with PostgreSQL's meaning. A view or a stored expression has its own value.
+        self.is_postgres = session.is_postgres
         self.fold = fold
         self.new_uuid = new_id
         self.parameter_types = list(parameter_types)
@@ -129,6 +132,12 @@ class Context:
         """Raise UnsupportedFeature unless all nodes have the capability. ``what`` is the subject of the message."""
         if not self.all_nodes_have(capability):
             raise UnsupportedFeature(f"{what} cannot be used until all nodes of the cluster are upgraded")
+
+    def require_function(self, name: str) -> None:
+        """Raise UnsupportedFeature if the name is that of a built-in function which a node of the cluster lacks."""
+        if registry.is_added(name):
+            needed = Capability.NEWEST_FUNCTIONS if registry.is_newest(name) else Capability.ADDED_FUNCTIONS
+            self.require(needed, f"The function {name}")
 
     def start_ids_above(self, highest: int) -> None:
         """Make all further column ids greater than ``highest``."""

@@ -25,7 +25,9 @@ from cratepy.model.catalog.schema import SettingValue, ViewDefinition
 from cratepy.model.cluster.commands import AlterRole, ChangePrivileges, Command, CreateRole, DropRole, GrantRoles
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import CommandPlan, RolePlan
-from cratepy.model.settings.session_settings import DEFINITIONS, TIME_ZONE
+from cratepy.model.settings.session_settings import COMPATIBILITY, DEFINITIONS, TIME_ZONE
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.analyze.admin.settings import parse_cluster_value
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -124,6 +126,9 @@ def _analyze_options(
             value = evaluate_constant(context, node)
             if name == TIME_ZONE and value is not None:
                 value = parse_zone_setting(str(value)).name
+            if name == COMPATIBILITY and value is not None:
+                context.require(Capability.POSTGRES_COMPATIBILITY, f"The {COMPATIBILITY} of a user")
+                value = parse_cluster_value(name, value)
             settings[name] = value if value is None or isinstance(value, bool | int | float) else str(value)
     return password, jwt, settings
 
@@ -131,7 +136,7 @@ def _analyze_options(
 def _check_option(name: str) -> None:
     """Raise SQLParseError unless the name is ``password``, ``jwt`` or a writable session setting."""
     definition = DEFINITIONS.get(name)
-    if name not in ("password", "jwt", TIME_ZONE) and (definition is None or definition.is_read_only):
+    if name not in ("password", "jwt", TIME_ZONE, COMPATIBILITY) and (definition is None or definition.is_read_only):
         raise SQLParseError(f"Setting '{name}' is not supported")
 
 

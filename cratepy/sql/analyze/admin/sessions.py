@@ -27,6 +27,8 @@ from cratepy.model.plan.plans import (
     SetPlan,
     TransactionPlan,
 )
+from cratepy.model.settings.session_settings import COMPATIBILITY
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.roles import check_role
 from cratepy.sql.analyze.admin.settings import check_cluster_setting, expand_setting_prefix, parse_cluster_value
 from cratepy.sql.analyze.context import Context
@@ -163,6 +165,8 @@ def _set_global(context: Context, node: statement_tree.SetStatement) -> SetClust
         for key, part in _flatten_setting(name, value):
             check_cluster_setting(key)
             settings[key] = parse_cluster_value(key, part)
+    if COMPATIBILITY in settings:
+        context.require(Capability.POSTGRES_COMPATIBILITY, f"The cluster setting {COMPATIBILITY}")
     context.is_cacheable = False
     return SetClusterSettings(settings=settings, is_persistent=node.scope == "global persistent")
 

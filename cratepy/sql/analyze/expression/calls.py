@@ -83,8 +83,7 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     is_built_in = bool(node.within_group) or registry.hides_user_function(name)
     if not is_built_in and (overloads := a.context.catalog.functions(node.name)):
         return analyze_user_call(a, node, overloads)
-    if registry.is_added(name):
-        a.context.require(Capability.ADDED_FUNCTIONS, f"The function {name}")
+    a.context.require_function(name)
     match name.removeprefix("pg_catalog."), node.arguments:
         case "date_part", (tree.StringLiteral() as unit, moment) if registry.is_built_in(
             f"extract_{unit.value.lower()}"

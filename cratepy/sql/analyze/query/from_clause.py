@@ -336,6 +336,7 @@ def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: 
     if not isinstance(call, tree.Function) or not registry.is_table_function(".".join(call.name)):
         return _scalar_table(context, table, a)
     name = ".".join(call.name)
+    context.require_function(name)
     arguments = adapt_table_call(context, name, [a.analyze(argument) for argument in call.arguments])
     if a.applies:
         raise UnsupportedFeature("Subqueries are not supported in the arguments of a table function")
