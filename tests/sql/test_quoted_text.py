@@ -11,7 +11,7 @@ from sqlglot.dialects.dialect import Dialect
 from cratepy.errors import CrateError, UnsupportedFeature
 from cratepy.functions.catalog.pg_functions import check_definition
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.sql.analyze.query.shows import create_table_text
+from cratepy.model.catalog.table_text import create_table_text
 from cratepy.sql.dialects.translation import translate_statements
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.parse.tokens import tokenize_statements

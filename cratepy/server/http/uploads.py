@@ -20,12 +20,12 @@ from cratepy.model.catalog.guessed_types import declared_type
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.catalog.table_text import type_text
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.http.statements import has_query_flag
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.sql.analyze.query.shows import type_text
 from cratepy.types.data_types import DataType, Field, TypeKind, array_of, is_undetermined
 
 UPLOAD_PATH: Final = "/_upload/"

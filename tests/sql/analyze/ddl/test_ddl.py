@@ -7,6 +7,7 @@ import pytest
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.table_text import create_table_text
 from cratepy.model.cluster.commands import (
     AddColumns,
     AlterTableSettings,
@@ -19,7 +20,6 @@ from cratepy.model.cluster.commands import (
     SwapTables,
 )
 from cratepy.model.plan.plans import CommandPlan, InsertPlan, RefreshPlan
-from cratepy.sql.analyze.query.shows import create_table_text
 from cratepy.sql.analyzed_statements import AnalyzedCreateTableAs, AnalyzedDirect, AnalyzedQuery
 from tests.sql.analyze.helpers import EMPTY, TABLES, analysis, error_of, with_tables
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cratepy.model.catalog.schema import SubcolumnDefault, TableDefinition
-from cratepy.sql.analyze.query.shows import create_table_text
+from cratepy.model.catalog.table_text import create_table_text
 from tests.sql.analyze.helpers import error_of, with_tables
 
 TABLE = (
