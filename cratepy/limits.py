@@ -161,8 +161,12 @@ PG_BATCH_BYTES_MAX: Final = 16 * MIB
 PG_STARTUP_TIMEOUT_S: Final = 30.0
 #: Statements of one simple query.
 PG_QUERY_STATEMENTS_MAX: Final = 10_000
-#: A larger JSON result is streamed in chunks. Up to this size an error can still set the HTTP status.
+#: A larger result is streamed in chunks. Up to this size an error can still set the HTTP status.
 HTTP_STREAM_BYTES: Final = MIB
+#: The Accept headers whose result format is remembered.
+HTTP_ACCEPT_HEADERS_MAX: Final = 32
+#: The warnings in a response header. Proxies refuse large headers, and an escaped character takes up to 12 bytes.
+HTTP_WARNINGS_CHARS_MAX: Final = 300
 #: Requests or messages that are handled on one connection before other connections get a turn.
 CONNECTION_TURN_MAX: Final = 16
 #: Client connections of a node, per protocol.

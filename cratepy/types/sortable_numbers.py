@@ -14,7 +14,10 @@ import decimal
 import functools
 from typing import Final
 
+import pyarrow as pa
+
 from cratepy.errors import NumericOverflow
+from cratepy.types import lazy_compute as pc
 
 #: The maximum numbers of digits before and after the decimal point, as in PostgreSQL.
 WHOLE_DIGITS_MAX: Final = 131_072
@@ -26,6 +29,7 @@ _FIRST: Final = ord("0")
 _ZERO: Final = WHOLE_DIGITS_MAX + FRACTION_DIGITS_MAX + 1
 _END: Final = "~"
 _NINES_COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
+_NINES_COMPLEMENT_BYTES: Final = bytes.maketrans(b"0123456789", b"9876543210")
 
 
 def encode_sortable(text: str) -> str:
@@ -66,6 +70,29 @@ def decode_sortable(text: str) -> str:
     if whole >= len(digits):
         return f"{sign}{digits}{'0' * (whole - len(digits))}"
     return f"{sign}{digits[:whole]}.{digits[whole:]}"
+
+
+def decode_sortable_column(texts: pa.Array) -> pa.Array:
+    """Decode a string array as :func:`decode_sortable` does. Numbers with the same header are decoded together."""
+    headers, decoded = pc.utf8_slice_codeunits(texts, 0, 3), texts
+    for header in pc.unique(headers).drop_null().to_pylist():
+        is_chosen = pc.equal(headers, header).fill_null(False)
+        digits = pc.utf8_slice_codeunits(texts.filter(is_chosen), 3)
+        decoded = pc.replace_with_mask(decoded, is_chosen, _format_digits(digits, _decode_header(header)))
+    return decoded
+
+
+def _format_digits(digits: pa.Array, exponent: int) -> pa.Array:
+    """Format the digits that follow one header, whose signed and biased exponent is given, as decimal strings."""
+    if exponent < 0:
+        _, offsets, data = pc.ascii_rtrim(digits, _END).buffers()
+        complemented = pa.py_buffer(data.to_pybytes().translate(_NINES_COMPLEMENT_BYTES))
+        positive = pa.Array.from_buffers(pa.string(), len(digits), [None, offsets, complemented])
+        return pc.utf8_replace_slice(_format_digits(positive, -exponent), 0, 0, "-")
+    whole = exponent - FRACTION_DIGITS_MAX if exponent else 1
+    if whole <= 0:
+        return pc.utf8_replace_slice(digits, 0, 0, "0." + "0" * -whole)
+    return pc.ascii_rtrim(pc.utf8_replace_slice(pc.ascii_rpad(digits, whole, "0"), whole, whole, "."), ".")
 
 
 def _without_exponent(text: str) -> str:

@@ -30,7 +30,7 @@ from cratepy.types.wire_formats import are_plain_doubles, document_to_json, doub
 Convert = Callable[[Any], Any]
 
 _ASTRAL: Final = re.compile(rb"[\xf0-\xf4][\x80-\xbf]{3}")
-_JSON_HEADER: Final = "application/json; charset=UTF-8"
+JSON_CONTENT_TYPE: Final = "application/json; charset=UTF-8"
 _REASONS: Final = {status.value: status.phrase for status in http.HTTPStatus} | {413: "Request Entity Too Large"}
 
 
@@ -38,7 +38,7 @@ def reply(
     status: int,
     body: bytes,
     *,
-    content_type: str | None = _JSON_HEADER,
+    content_type: str | None = JSON_CONTENT_TYPE,
     extra: str = "",
     is_head: bool = False,
 ) -> bytes:
@@ -51,10 +51,10 @@ def reply(
     return head.encode("latin-1") if is_head else head.encode("latin-1") + body
 
 
-def stream_head(*, extra: str = "", is_chunked: bool) -> bytes:
+def stream_head(*, content_type: str, extra: str, is_chunked: bool) -> bytes:
     """Build the status line and headers of a 200 response whose length is not known yet."""
     coding = "transfer-encoding: chunked\r\n" if is_chunked else ""
-    return f"HTTP/1.1 200 OK\r\ncontent-type: {_JSON_HEADER}\r\n{extra}{coding}\r\n".encode("latin-1")
+    return f"HTTP/1.1 200 OK\r\ncontent-type: {content_type}\r\n{extra}{coding}\r\n".encode("latin-1")
 
 
 def chunk(data: bytes) -> bytes:
@@ -193,13 +193,23 @@ class JsonRows:
 
     def encode_batch(self, batch: pa.RecordBatch) -> bytes:
         """Encode the rows of an Arrow batch as comma-separated JSON arrays, converting column by column."""
+        return escape_astral(orjson.dumps(list(self._convert_batch(batch)))[1:-1])
+
+    def encode_lines(self, batch: pa.RecordBatch, names: Sequence[str]) -> bytes:
+        """Encode each row of an Arrow batch as a JSON object with these keys, followed by a newline."""
+        rows = (dict(zip(names, row, strict=True)) for row in self._convert_batch(batch))
+        # The text of an object is passed through, and may have been stored with line breaks between its tokens.
+        return b"".join([orjson.dumps(row).translate(None, b"\r\n") + b"\n" for row in rows])
+
+    def _convert_batch(self, batch: pa.RecordBatch) -> Iterable[tuple[Any, ...]]:
+        """Return the rows of a batch as tuples of values that orjson serializes correctly."""
         if not self._columns:
-            return b",".join([b"[]"] * batch.num_rows)
+            return [()] * batch.num_rows
         columns = [
             _json_column(batch.column(i), column.type, convert)
             for i, (column, convert) in enumerate(zip(self._columns, self._converts, strict=True))
         ]
-        return escape_astral(orjson.dumps(list(zip(*columns, strict=True)))[1:-1])
+        return zip(*columns, strict=True)
 
 
 class JsonLines:

@@ -1,8 +1,6 @@
 """Serves the requests of one HTTP connection in order. As in CrateDB, they all share one session.
 
-A small result is sent with a Content-Length. A result larger than ``limits.HTTP_STREAM_BYTES`` is streamed in chunks as
-it is produced, so a client that does not read pauses the query. An error after the first chunk aborts the connection,
-because the status has already been sent. Replies to pipelined requests are combined into one send.
+Replies to pipelined requests are combined into one send.
 """
 
 from __future__ import annotations
@@ -15,12 +13,10 @@ from typing import assert_never
 from urllib.parse import parse_qsl
 
 import msgspec
-import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError, InternalError, NotJoined, ParsingError, Unauthorized, UnsupportedFeature
-from cratepy.execution.results import BulkItem, Result, run_length_encode
+from cratepy.errors import CrateError, InternalError, NotJoined, Unauthorized
 from cratepy.model.catalog.roles import Access
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import (
@@ -40,22 +36,16 @@ from cratepy.server.auth.host_based import is_local
 from cratepy.server.console.serving import console_reply, is_for_console
 from cratepy.server.http.arguments import (
     BulkArguments,
-    argument_types,
-    attach_offsets,
-    convert_arguments,
-    find_cut_keys,
-    get_target_types,
 )
 from cratepy.server.http.blobs import BLOB_PATH, handle_blob_request
 from cratepy.server.http.login import HttpLogin
 from cratepy.server.http.readiness import LEVELS, unready_reason
+from cratepy.server.http.sql_reply import SqlReply, state_header
 from cratepy.server.http.uploads import UPLOAD_PATH, upload
 from cratepy.server.net.open_connections import OpenConnections
-from cratepy.server.net.slices import rows_per_slice
 from cratepy.server.net.sockets import ClientGone, ClientSocket
-from cratepy.server.session.session import BULK_PLANS, Session, SessionServices
+from cratepy.server.session.session import Session, SessionServices
 from cratepy.types.memory_checks import nested_too_deeply
-from cratepy.types.time_zones import UTC
 
 _log = logging.getLogger(__name__)
 
@@ -129,7 +119,8 @@ class HttpConnection:
                     await self._client.linger()
                     return
         except _ResponseAborted:
-            return
+            self.is_running = False
+            await self._client.flush()
 
     async def aclose(self) -> None:
         """Close the connection's SQL session, if it has one, which cancels a running statement.
@@ -298,10 +289,11 @@ class HttpConnection:
         started = self._services.clock.monotonic()
         session = self._get_session(request, user)
         session.traceparent = request.headers.get("traceparent", "")[: limits.TRACEPARENT_CHARS_MAX]
-        reply = _SqlReply(
+        reply = SqlReply(
             client=self._client,
             session=session,
             extra=extra,
+            accept=request.headers.get("accept", ""),
             with_types=has_query_flag(request.query, "types"),
             has_iso_times=has_query_flag(request.query, "iso_timestamps"),
             with_early_warnings=has_query_flag(request.query, "early_warnings"),
@@ -342,22 +334,15 @@ class HttpConnection:
             )
         return request.is_kept_alive
 
-    def _write_error(self, error: CrateError, request: Request, reply: _SqlReply) -> None:
+    def _write_error(self, error: CrateError, request: Request, reply: SqlReply) -> None:
         """Write an error response, or abort the connection if streaming has already begun."""
         if reply.is_streaming:
+            reply.write_failure(error)
             raise _ResponseAborted from error
         trace = "".join(traceback.format_exception(error)) if has_query_flag(request.query, "error_trace") else None
         body = replies.error_body(error, trace)
-        extra = reply.extra + state_header(self._services)
+        extra = f"{reply.extra}{state_header(self._services)}X-Cratepy-Sqlstate: {error.sqlstate}\r\n"
         self._client.write(replies.reply(error.http_status, body, extra=extra, is_head=reply.is_head))
-
-
-def state_header(services: SessionServices) -> str:
-    """Return the header with this node's cluster state version.
-
-    A client can ask another node to wait for that version.
-    """
-    return f"X-Cratepy-State-Version: {services.cluster.state.version}\r\n"
 
 
 def _parse_request(body: bytes) -> tuple[SqlRequest, BulkArguments | None]:
@@ -374,164 +359,3 @@ async def _decompress_body(request: Request, bytes_max: int) -> bytes:
     if len(request.body) > limits.RESULT_CHUNK_BYTES:
         return await trio.to_thread.run_sync(partial(inflate, request.body, encoding, bytes_max=bytes_max))
     return inflate(request.body, encoding, bytes_max=bytes_max)
-
-
-@dataclass(slots=True, kw_only=True)
-class _SqlReply:
-    """Executes one ``/_sql`` request and writes its response."""
-
-    client: ClientSocket
-    session: Session
-    extra: str
-    with_types: bool
-    has_iso_times: bool
-    with_early_warnings: bool
-    is_refreshed: bool
-    is_head: bool
-    is_chunked: bool
-    started: float
-    is_streaming: bool = False
-
-    async def execute(self, request: SqlRequest, bulk: BulkArguments | None) -> bool:
-        """Execute the request and write the response. ``bulk`` holds its bulk arguments, if any.
-
-        Return False if the end of the response has to be signalled by closing the connection.
-        """
-        session = self.session
-        pieces = await session.split(request.text)
-        if not pieces:
-            self._reply(replies.count_body(0, self._duration_ms(), with_types=self.with_types, is_blank=True))
-            return True
-        if len(pieces) > 1:
-            line, column = _find_line_and_column(request.text, pieces[1][0])
-            word = pieces[1][1].split(None, 1)[0]
-            raise ParsingError(f"line {line}:{column}: mismatched input '{word}' expecting <EOF>")
-        if request.bulk_rows is not None:
-            await self._execute_bulk(pieces[0][1], bulk)
-            return True
-        types = argument_types(request.arguments)
-        compiled = await session.compile(pieces[0][1], types)
-        result = await session.execute(
-            compiled,
-            convert_arguments(
-                attach_offsets(request.arguments, compiled.parameter_types, session.settings.zone),
-                types,
-                get_target_types(compiled, types),
-            ),
-            is_refreshed=self.is_refreshed,
-        )
-        if compiled.key_parameters:
-            result.warnings += find_cut_keys(compiled, [(value,) for value in request.arguments])
-        try:
-            is_kept = await self.write_result(result)
-        finally:
-            if result.rows is None:
-                await result.aclose()
-        session.finish()
-        return is_kept
-
-    async def _execute_bulk(self, text: str, arguments: BulkArguments | None) -> None:
-        """Execute the statement for each row of bulk arguments, and write the row counts as the response.
-
-        If ``arguments`` is None, there are no rows, and the statement is not even compiled. Raises UnsupportedFeature
-        for a statement that returns rows or cannot run in bulk.
-        """
-        if arguments is None:
-            self._reply(replies.bulk_body((), self._duration_ms()))
-            return
-        session = self.session
-        compiled = await session.compile(text, arguments.types)
-        if compiled.columns is not None:
-            raise UnsupportedFeature("Bulk operations for statements that return result sets is not supported")
-        if not isinstance(compiled.plan, BULK_PLANS):
-            raise UnsupportedFeature(f"Bulk operation not supported for {type(compiled.plan).__name__}")
-        if arguments.needs_decoding(compiled):
-            await trio.to_thread.run_sync(arguments.decode_objects)
-        if session.settings.zone is not None:
-            await trio.to_thread.run_sync(arguments.attach_offsets, compiled.parameter_types, session.settings.zone)
-        inferred = get_target_types(compiled, arguments.types)
-        if arguments.value_count <= limits.BULK_INLINE_VALUES or arguments.matches_types(inferred):
-            values = arguments.convert(inferred)
-        else:
-            values = await trio.to_thread.run_sync(arguments.convert, inferred)
-        cut_keys = find_cut_keys(compiled, arguments.columns)
-        items: list[BulkItem] = await session.execute_bulk(compiled, values)
-        runs = ((item.rowcount, item.error, times) for item, times in run_length_encode(items))
-        self._reply(replies.bulk_body(runs, self._duration_ms(), compiled.notices + cut_keys))
-
-    def _duration_ms(self) -> float:
-        """Return the milliseconds since the request started."""
-        return (self.session.services.clock.monotonic() - self.started) * 1000
-
-    def _reply(self, body: bytes) -> None:
-        """Write a complete 200 response with the given body."""
-        extra = self.extra + state_header(self.session.services)
-        self.client.write(replies.reply(200, body, extra=extra, is_head=self.is_head))
-
-    async def write_result(self, result: Result) -> bool:
-        """Write a result as JSON, streamed if it is large.
-
-        Return False if the connection has to close to end the response.
-        """
-        columns = result.columns
-        if columns is None:
-            count, warnings = result.rowcount, _collect_warnings(result)
-            self._reply(replies.count_body(count, self._duration_ms(), with_types=self.with_types, warnings=warnings))
-            return True
-        encoder = replies.JsonRows(
-            columns, iso_zone=(self.session.settings.zone or UTC) if self.has_iso_times else None
-        )
-        early_warnings = _collect_warnings(result) if self.with_early_warnings else ()
-        parts = [replies.rows_head(columns, with_types=self.with_types, early_warnings=early_warnings)]
-        if result.rows is not None:
-            parts.append(encoder.encode(result.rows))
-            parts.append(replies.rows_tail(len(result.rows), self._duration_ms(), _collect_warnings(result)))
-            self._reply(b"".join(parts))
-            return True
-        count = size = 0
-        while (batch := await result.receive()) is not None:
-            step = rows_per_slice(batch, limits.TRANSPORT_FRAME_BYTES_MAX)
-            for start in range(0, batch.num_rows, step):
-                rows = await _encode(encoder, batch.slice(start, step))
-                parts.append(b"," + rows if count or start else rows)
-                size += len(rows)
-                if size >= limits.HTTP_STREAM_BYTES or self.is_streaming:
-                    await self._stream(b"".join(parts))
-                    parts.clear()
-            count += batch.num_rows
-        parts.append(replies.rows_tail(count, self._duration_ms(), _collect_warnings(result)))
-        if not self.is_streaming:
-            self._reply(b"".join(parts))
-            return True
-        await self._stream(b"".join(parts))
-        if self.is_chunked and not self.is_head:
-            self.client.write(replies.LAST_CHUNK)
-        return self.is_chunked
-
-    async def _stream(self, data: bytes) -> None:
-        """Send the next bytes of a streamed response, preceded by the headers on the first call."""
-        if not self.is_streaming:
-            self.is_streaming = True
-            extra = (self.extra if self.is_chunked else "connection: close\r\n") + state_header(self.session.services)
-            self.client.write(replies.stream_head(extra=extra, is_chunked=self.is_chunked))
-        if not self.is_head:
-            self.client.write(replies.chunk(data) if self.is_chunked else data)
-        await self.client.flush()
-
-
-def _collect_warnings(result: Result) -> tuple[str, ...]:
-    """Return the notices and warnings that a result has so far. HTTP has one list for both."""
-    return result.notices + result.warnings
-
-
-async def _encode(encoder: replies.JsonRows, batch: pa.RecordBatch) -> bytes:
-    """Encode a batch as JSON rows, on a worker thread if it is large."""
-    if batch.num_rows <= limits.ENCODE_INLINE_ROWS and batch.nbytes <= limits.RESULT_CHUNK_BYTES:
-        return encoder.encode_batch(batch)
-    return await trio.to_thread.run_sync(encoder.encode_batch, batch)
-
-
-def _find_line_and_column(text: str, offset: int) -> tuple[int, int]:
-    """Return the line and column, counted from 1, of an offset in the text."""
-    before = text[:offset]
-    return before.count("\n") + 1, offset - (before.rfind("\n") + 1) + 1

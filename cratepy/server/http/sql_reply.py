@@ -1,0 +1,242 @@
+"""Executes the statement of one ``/_sql`` request and writes its result.
+
+A small result is sent with a Content-Length. A result larger than ``limits.HTTP_STREAM_BYTES`` is streamed in chunks as
+it is produced, so a client that does not read pauses the query. An error after the first chunk aborts the connection,
+because the status has already been sent.
+"""
+
+from __future__ import annotations
+
+import json
+
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.errors import CrateError, ParsingError, UnsupportedFeature
+from cratepy.execution.batches import batch_of_rows
+from cratepy.execution.results import BulkItem, Result, run_length_encode
+from cratepy.protocols.http import replies
+from cratepy.protocols.http.statements import SqlRequest
+from cratepy.records import dataclass
+from cratepy.server.http import result_formats
+from cratepy.server.http.arguments import (
+    BulkArguments,
+    argument_types,
+    attach_offsets,
+    convert_arguments,
+    find_cut_keys,
+    get_target_types,
+)
+from cratepy.server.http.result_formats import ArrowEncoder, CsvEncoder, JsonEncoder, JsonLinesEncoder, ResultEncoder
+from cratepy.server.net.slices import rows_per_slice
+from cratepy.server.net.sockets import ClientSocket
+from cratepy.server.session.session import BULK_PLANS, Session, SessionServices
+from cratepy.types.time_zones import UTC
+
+
+@dataclass(slots=True, kw_only=True)
+class SqlReply:
+    """Executes one ``/_sql`` request and writes its response."""
+
+    client: ClientSocket
+    session: Session
+    extra: str
+    accept: str
+    with_types: bool
+    has_iso_times: bool
+    with_early_warnings: bool
+    is_refreshed: bool
+    is_head: bool
+    is_chunked: bool
+    started: float
+    is_streaming: bool = False
+    _encoder: ResultEncoder | None = None
+
+    async def execute(self, request: SqlRequest, bulk: BulkArguments | None) -> bool:
+        """Execute the request and write the response. ``bulk`` holds its bulk arguments, if any.
+
+        Return False if the end of the response has to be signalled by closing the connection.
+        """
+        session = self.session
+        pieces = await session.split(request.text)
+        if not pieces:
+            self._reply(replies.count_body(0, self._duration_ms(), with_types=self.with_types, is_blank=True))
+            return True
+        if len(pieces) > 1:
+            line, column = _find_line_and_column(request.text, pieces[1][0])
+            word = pieces[1][1].split(None, 1)[0]
+            raise ParsingError(f"line {line}:{column}: mismatched input '{word}' expecting <EOF>")
+        if request.bulk_rows is not None:
+            await self._execute_bulk(pieces[0][1], bulk)
+            return True
+        types = argument_types(request.arguments)
+        compiled = await session.compile(pieces[0][1], types)
+        result = await session.execute(
+            compiled,
+            convert_arguments(
+                attach_offsets(request.arguments, compiled.parameter_types, session.settings.zone),
+                types,
+                get_target_types(compiled, types),
+            ),
+            is_refreshed=self.is_refreshed,
+        )
+        if compiled.key_parameters:
+            result.warnings += find_cut_keys(compiled, [(value,) for value in request.arguments])
+        try:
+            is_kept = await self.write_result(result)
+        finally:
+            if result.rows is None:
+                await result.aclose()
+        session.finish()
+        return is_kept
+
+    async def _execute_bulk(self, text: str, arguments: BulkArguments | None) -> None:
+        """Execute the statement for each row of bulk arguments, and write the row counts as the response.
+
+        If ``arguments`` is None, there are no rows, and the statement is not even compiled. Raises UnsupportedFeature
+        for a statement that returns rows or cannot run in bulk.
+        """
+        if arguments is None:
+            self._reply(replies.bulk_body((), self._duration_ms()))
+            return
+        session = self.session
+        compiled = await session.compile(text, arguments.types)
+        if compiled.columns is not None:
+            raise UnsupportedFeature("Bulk operations for statements that return result sets is not supported")
+        if not isinstance(compiled.plan, BULK_PLANS):
+            raise UnsupportedFeature(f"Bulk operation not supported for {type(compiled.plan).__name__}")
+        if arguments.needs_decoding(compiled):
+            await trio.to_thread.run_sync(arguments.decode_objects)
+        if session.settings.zone is not None:
+            await trio.to_thread.run_sync(arguments.attach_offsets, compiled.parameter_types, session.settings.zone)
+        inferred = get_target_types(compiled, arguments.types)
+        if arguments.value_count <= limits.BULK_INLINE_VALUES or arguments.matches_types(inferred):
+            values = arguments.convert(inferred)
+        else:
+            values = await trio.to_thread.run_sync(arguments.convert, inferred)
+        cut_keys = find_cut_keys(compiled, arguments.columns)
+        items: list[BulkItem] = await session.execute_bulk(compiled, values)
+        runs = ((item.rowcount, item.error, times) for item, times in run_length_encode(items))
+        self._reply(replies.bulk_body(runs, self._duration_ms(), compiled.notices + cut_keys))
+
+    def _duration_ms(self) -> float:
+        """Return the milliseconds since the request started."""
+        return (self.session.services.clock.monotonic() - self.started) * 1000
+
+    def _reply(self, body: bytes, content_type: str = replies.JSON_CONTENT_TYPE, extra: str = "") -> None:
+        """Write a complete 200 response with the given body and further header lines."""
+        extra = self.extra + state_header(self.session.services) + extra
+        self.client.write(replies.reply(200, body, content_type=content_type, extra=extra, is_head=self.is_head))
+
+    async def write_result(self, result: Result) -> bool:
+        """Write a result, streamed if it is large. Rows have the format that the client accepts, and a count is JSON.
+
+        Return False if the connection has to close to end the response.
+        """
+        columns = result.columns
+        if columns is None:
+            count, warnings = result.rowcount, _collect_warnings(result)
+            self._reply(replies.count_body(count, self._duration_ms(), with_types=self.with_types, warnings=warnings))
+            return True
+        zone = self.session.settings.zone
+        rows = replies.JsonRows(columns, iso_zone=(zone or UTC) if self.has_iso_times else None)
+        encoder: ResultEncoder
+        match result_formats.choose_format(self.accept):
+            case result_formats.ARROW:
+                encoder = ArrowEncoder(columns)
+            case result_formats.JSON_LINES:
+                encoder = JsonLinesEncoder(columns, rows)
+            case result_formats.CSV:
+                encoder = CsvEncoder(columns, zone)
+            case _:
+                early_warnings = _collect_warnings(result) if self.with_early_warnings else ()
+                head = replies.rows_head(columns, with_types=self.with_types, early_warnings=early_warnings)
+                if result.rows is not None:
+                    encoded = rows.encode(result.rows)
+                    tail = replies.rows_tail(len(result.rows), self._duration_ms(), _collect_warnings(result))
+                    self._reply(b"".join((head, encoded, tail)))
+                    return True
+                encoder = JsonEncoder(head, rows)
+        if result.rows is not None:
+            batches = [await trio.to_thread.run_sync(batch_of_rows, result.rows, columns)] if result.rows else []
+            result = Result(columns=columns, batches=batches, warnings=_collect_warnings(result))
+        return await self._write_batches(result, encoder)
+
+    async def _write_batches(self, result: Result, encoder: ResultEncoder) -> bool:
+        """Encode and write the batches of a result. Return False if the connection has to close to end the response."""
+        self._encoder = encoder
+        parts = [encoder.encode_head()]
+        count = size = 0
+        while (batch := await result.receive()) is not None:
+            step = rows_per_slice(batch, limits.TRANSPORT_FRAME_BYTES_MAX)
+            for start in range(0, batch.num_rows, step):
+                parts.append(await _encode(encoder, batch.slice(start, step)))
+                size += len(parts[-1])
+                if size >= limits.HTTP_STREAM_BYTES:
+                    self._stream(b"".join(parts), result, encoder)
+                    parts.clear()
+                    await self.client.flush()
+            count += batch.num_rows
+        parts.append(encoder.encode_tail(count, self._duration_ms(), _collect_warnings(result)))
+        if not self.is_streaming:
+            self._reply(b"".join(parts), encoder.content_type, _warnings_header(result, encoder))
+            return True
+        self._write_chunk(b"".join(parts))
+        if self.is_chunked and not self.is_head:
+            self.client.write(replies.LAST_CHUNK)
+        return self.is_chunked
+
+    def write_failure(self, error: CrateError) -> None:
+        """Mark a streamed result as incomplete. The caller must then close the connection."""
+        assert self._encoder is not None
+        self._write_chunk(self._encoder.encode_failure(error))
+
+    def _stream(self, data: bytes, result: Result, encoder: ResultEncoder) -> None:
+        """Write the next bytes of a streamed response, preceded by the headers on the first call."""
+        if not self.is_streaming:
+            self.is_streaming = True
+            extra = self.extra if self.is_chunked else "connection: close\r\n"
+            extra += state_header(self.session.services) + _warnings_header(result, encoder)
+            self.client.write(
+                replies.stream_head(content_type=encoder.content_type, extra=extra, is_chunked=self.is_chunked)
+            )
+        self._write_chunk(data)
+
+    def _write_chunk(self, data: bytes) -> None:
+        """Write a part of a streamed body. An empty part is left out, because an empty chunk ends the body."""
+        if data and not self.is_head:
+            self.client.write(replies.chunk(data) if self.is_chunked else data)
+
+
+def state_header(services: SessionServices) -> str:
+    """Return the header with this node's cluster state version.
+
+    A client can ask another node to wait for that version.
+    """
+    return f"X-Cratepy-State-Version: {services.cluster.state.version}\r\n"
+
+
+def _warnings_header(result: Result, encoder: ResultEncoder) -> str:
+    """Return the header with a result's first warnings, if it has any and the format has no place for them."""
+    if not isinstance(encoder, CsvEncoder | JsonLinesEncoder) or not (warnings := _collect_warnings(result)):
+        return ""
+    return f"X-Cratepy-Warnings: {json.dumps(' '.join(warnings)[: limits.HTTP_WARNINGS_CHARS_MAX])}\r\n"
+
+
+def _collect_warnings(result: Result) -> tuple[str, ...]:
+    """Return the notices and warnings that a result has so far. HTTP has one list for both."""
+    return result.notices + result.warnings
+
+
+async def _encode(encoder: ResultEncoder, batch: pa.RecordBatch) -> bytes:
+    """Encode a batch, on a worker thread if it is large."""
+    if batch.num_rows <= limits.ENCODE_INLINE_ROWS and batch.nbytes <= limits.RESULT_CHUNK_BYTES:
+        return encoder.encode_batch(batch)
+    return await trio.to_thread.run_sync(encoder.encode_batch, batch)
+
+
+def _find_line_and_column(text: str, offset: int) -> tuple[int, int]:
+    """Return the line and column, counted from 1, of an offset in the text."""
+    before = text[:offset]
+    return before.count("\n") + 1, offset - (before.rfind("\n") + 1) + 1
