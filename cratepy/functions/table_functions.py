@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from cratepy.errors import RowOverflow, SQLParseError, UnsupportedFeature
-from cratepy.functions.catalog.keywords import KEYWORDS
 from cratepy.functions.scalar.arrays import element_of, flatten_array
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.scalar.text.patterns import regexp_matches
 from cratepy.functions.signatures import Columns, Row, TableFunctionDeclaration, signatures
+from cratepy.model.catalog.keywords import KEYWORDS
 from cratepy.model.plan.expressions import Call, Cast, Literal
 from cratepy.types import intervals
 from cratepy.types.data_types import BIGINT, INT2VECTOR, INTEGER, TEXT, DataType, TypeKind, innermost
@@ -126,6 +126,12 @@ def _expand_array(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterat
     return ((item, index) for index, item in enumerate(values[0] or (), 1))
 
 
+def _split_options(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator[Row]:
+    """Yield the name and the value of each ``name=value`` in an array, for ``pg_options_to_table``."""
+    for name, equals, value in (option.partition("=") for option in values[0] or () if option is not None):
+        yield name, value if equals else None
+
+
 def _regexp_matches_rows(values: Sequence[Any], _types: tuple[DataType, ...]) -> Iterator[Row]:
     """Return one row with the captured groups of each match, or no rows if an argument is NULL."""
     if any(value is None for value in values):
@@ -185,6 +191,12 @@ TABLE_FUNCTIONS: Final[tuple[TableFunctionDeclaration, ...]] = (
         signatures=signatures("-> record"),
         columns=lambda _arguments, _result: (("word", TEXT), ("catcode", TEXT), ("catdesc", TEXT)),
         rows=lambda _values, _types: iter(KEYWORDS),
+    ),
+    TableFunctionDeclaration(
+        name="pg_options_to_table",
+        signatures=signatures("text[] -> record"),
+        columns=lambda _arguments, _result: (("option_name", TEXT), ("option_value", TEXT)),
+        rows=_split_options,
     ),
     TableFunctionDeclaration(
         name="_rows",

@@ -84,6 +84,19 @@ def _catalog_names() -> dict[int, str]:
     return plain | arrays
 
 
+def type_modifier(data_type: DataType) -> int:
+    """Return PostgreSQL's typmod: length + 4 for varchar, ``(precision << 16 | scale) + 4`` for numeric, the length for
+    bit, the precision of a timestamp with microseconds, or -1.
+    """
+    if data_type.kind in (TypeKind.TEXT, TypeKind.CHARACTER) and data_type.length is not None:
+        return data_type.length + 4
+    if data_type.kind == TypeKind.BIT and data_type.length is not None:
+        return data_type.length
+    if data_type.kind == TypeKind.NUMERIC and data_type.precision is not None:
+        return (data_type.precision << 16 | (data_type.scale or 0)) + 4
+    return (data_type.precision or -1) if data_type.is_timestamp else -1
+
+
 def _typmod_text(oid: int, typmod: int | None) -> str:
     """Return the suffix for a type modifier, such as ``(10,2)``, or an empty string."""
     if typmod is None or typmod < 0:

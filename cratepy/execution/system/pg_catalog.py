@@ -34,6 +34,7 @@ from cratepy.model.catalog.subcolumns import get_key_column, split_path
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.pg_names import type_modifier
 from cratepy.types.pg_types import procedure_oid
 from cratepy.types.registry import definition_of, type_oid
 from cratepy.types.system_relations import PG_CATALOG_OIDS
@@ -214,19 +215,6 @@ def _attribute_row(
         "attinhcount": 0,
         "attcollation": 0,
     }
-
-
-def type_modifier(data_type: DataType) -> int:
-    """Return PostgreSQL's typmod: length + 4 for varchar, ``(precision << 16 | scale) + 4`` for numeric, the length for
-    bit, the precision of a timestamp with microseconds, or -1.
-    """
-    if data_type.kind in (TypeKind.TEXT, TypeKind.CHARACTER) and data_type.length is not None:
-        return data_type.length + 4
-    if data_type.kind == TypeKind.BIT and data_type.length is not None:
-        return data_type.length
-    if data_type.kind == TypeKind.NUMERIC and data_type.precision is not None:
-        return (data_type.precision << 16 | (data_type.scale or 0)) + 4
-    return (data_type.precision or -1) if data_type.is_timestamp else -1
 
 
 def _pg_attrdef(view: SystemView) -> Iterator[Row]:

@@ -30,8 +30,10 @@ from cratepy.execution.system import (
     sys_cluster,
     sys_node,
 )
+from cratepy.execution.system.pg_dump import adapt_for_dump
 from cratepy.execution.system.roles import restrict_to_user
-from cratepy.execution.system.view import DescribeViews, Provider, SystemView
+from cratepy.execution.system.view import DescribeViews, FindViewSources, Provider, SystemView, find_no_sources
+from cratepy.functions.catalog.pg_functions import is_dumping
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
@@ -69,7 +71,8 @@ PROVIDERS: Final[Mapping[RelationName, Provider]] = {
 class SystemTables:
     """Reads system tables from this node's point of view."""
 
-    def __init__(self, *, describe_views: DescribeViews) -> None:
+    def __init__(self, *, describe_views: DescribeViews, find_view_sources: FindViewSources = find_no_sources) -> None:
+        self._find_view_sources = find_view_sources
         self._describe_views = describe_views
 
     def read_table(
@@ -86,8 +89,11 @@ class SystemTables:
             described = self._describe_views(local.state)
             return {name: found for name, found in described.items() if str(name) in visible.views}
 
-        view = SystemView(restrict_to_user(context.user, local), context, describe_views, local.state)
-        rows = [] if provider is None else list(provider(view))
+        view = SystemView(
+            restrict_to_user(context.user, local), context, describe_views, local.state, self._find_view_sources
+        )
+        provided = () if provider is None else provider(view)
+        rows = list(adapt_for_dump(table, view, provided) if is_dumping(context) else provided)
         fields = [pa.field(f"c{column.id}", arrow_type(column.type)) for column in columns]
         if not columns:
             return pa.RecordBatch.from_struct_array(pa.array([{}] * len(rows), type=pa.struct([])))

@@ -8,6 +8,7 @@ from typing import Any
 
 from cratepy.execution.local_view import LocalView
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ViewDefinition
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.records import dataclass
@@ -17,6 +18,13 @@ Row = Mapping[str, Any]
 #: Returns the columns of every view in a cluster state. It is injected, because compiling a view needs ``sql``, which
 #: ``execution`` may not import.
 DescribeViews = Callable[[ClusterState], Mapping[RelationName, tuple[tuple[str, DataType], ...]]]
+#: Returns the names of the relations that a view reads directly. It is injected for the same reason.
+FindViewSources = Callable[[ViewDefinition, ClusterState], Iterable[RelationName]]
+
+
+def find_no_sources(_view: ViewDefinition, _state: ClusterState) -> Iterable[RelationName]:
+    """Return no relations. This stands in where no compiler is at hand."""
+    return ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +36,7 @@ class SystemView:
     describe_views: DescribeViews
     #: The unfiltered cluster state, including what the user may not see and the hidden target tables of resizes.
     whole_state: ClusterState = field(default_factory=ClusterState)
+    find_view_sources: FindViewSources = find_no_sources
 
     @property
     def state(self) -> ClusterState:

@@ -9,9 +9,10 @@ from __future__ import annotations
 import functools
 from typing import Final
 
-from cratepy.functions.catalog.pg_functions import catalog_function
+from cratepy.functions.catalog.pg_functions import catalog_function, is_dumping
 from cratepy.functions.signatures import Declaration, DeclaredType, Signature, TypeVariable
 from cratepy.model.catalog.catalog_objects import UserFunction
+from cratepy.model.catalog.dump_hints import format_dumped_type, format_hint
 from cratepy.model.plan.plans import StatementContext
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.pg_names import format_type
@@ -73,6 +74,8 @@ def _type_text(data_type: DeclaredType) -> str:
 
 def _get_function_result(context: StatementContext, oid: int) -> str | None:
     """Return the result type of a function as SQL text, or None if the oid is unknown."""
+    if is_dumping(context) and (own := _find_user_function(context, oid)):
+        return format_dumped_type(own.result) + format_hint("aggregate", "yes") * own.is_aggregate
     kind, signature = _find_signature(context, oid)
     if signature is None:
         return None
@@ -81,6 +84,8 @@ def _get_function_result(context: StatementContext, oid: int) -> str | None:
 
 def _get_function_arguments(context: StatementContext, oid: int) -> str | None:
     """Return a function's argument types as a comma-separated list, or None if the oid is unknown."""
+    if is_dumping(context) and (own := _find_user_function(context, oid)):
+        return ", ".join(map(format_dumped_type, own.parameters))
     _, signature = _find_signature(context, oid)
     if signature is None:
         return None

@@ -15,16 +15,25 @@ from cratepy.errors import ConversionError, NothingDrawn, RelationUnknown, Schem
 from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.catalog_facts import CatalogFacts
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction
-from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName, quote_identifier
+from cratepy.model.catalog.dump_hints import format_dumped_column
+from cratepy.model.catalog.keywords import format_identifier
+from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName
 from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, constraint_oid, schema_oid, system_relation_oids
 from cratepy.model.catalog.roles import Access
-from cratepy.model.catalog.schema import CheckConstraint, TableDefinition, ViewDefinition, primary_key_name
+from cratepy.model.catalog.schema import (
+    CheckConstraint,
+    ColumnDefinition,
+    TableDefinition,
+    ViewDefinition,
+    primary_key_name,
+)
 from cratepy.model.catalog.sequences import SequenceDefinition, own_sequences
 from cratepy.model.catalog.sql_text import show_view_query, strip_line_comments
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.visibility import filter_visible
 from cratepy.model.plan.plans import StatementContext
+from cratepy.model.settings.session_settings import DUMP, DUMP_MODE
 from cratepy.records import dataclass
 from cratepy.types.data_types import TypeKind
 from cratepy.types.pg_names import format_type, type_oid_of_name
@@ -34,7 +43,7 @@ from cratepy.types.pg_names import format_type, type_oid_of_name
 
 def _column_list(definition: TableDefinition) -> str:
     """Return the table's primary key columns, quoted and separated by commas."""
-    return ", ".join(quote_identifier(name) for name in definition.primary_key)
+    return ", ".join(format_identifier(name) for name in definition.primary_key)
 
 
 def key_definition(definition: TableDefinition) -> str:
@@ -49,8 +58,8 @@ def check_definition(check: CheckConstraint) -> str:
 
 def index_definition(definition: TableDefinition) -> str:
     """Return the CREATE UNIQUE INDEX statement that describes a table's primary key."""
-    table = f"{quote_identifier(definition.name.schema)}.{quote_identifier(definition.name.name)}"
-    name = quote_identifier(primary_key_name(definition))
+    table = format_identifier(definition.name.schema, definition.name.name)
+    name = format_identifier(primary_key_name(definition))
     return f"CREATE UNIQUE INDEX {name} ON {table} USING btree ({_column_list(definition)})"
 
 
@@ -67,6 +76,8 @@ class _CatalogIndex:
     views: dict[int, ViewDefinition] = field(default_factory=dict)
     constraints: dict[int, str] = field(default_factory=dict)
     sequences: dict[int, SequenceDefinition] = field(default_factory=dict)
+    #: The columns of all tables, by the type modifiers that pg_dump sees.
+    dumped_columns: dict[int, tuple[TableDefinition, ColumnDefinition]] = field(default_factory=dict)
 
     def add(self, oid: int, name: RelationName) -> None:
         """Index a relation by oid and by name. The first oid added for a name is kept."""
@@ -110,6 +121,23 @@ def _get_catalog_index(context: StatementContext) -> _CatalogIndex:
     return index
 
 
+def get_dumped_columns(context: StatementContext) -> dict[int, tuple[TableDefinition, ColumnDefinition]]:
+    """Return every column of the statement's catalog by a number below -1, which pg_dump sees as its type modifier.
+
+    pg_dump passes the modifier to ``format_type``, which thereby learns the column and can add its hints.
+    """
+    index = _get_catalog_index(context)
+    if not index.dumped_columns:
+        columns = ((table, column) for table in index.tables.values() for column in table.columns)
+        index.dumped_columns = {-number: pair for number, pair in enumerate(columns, 2)}
+    return index.dumped_columns
+
+
+def is_dumping(context: StatementContext) -> bool:
+    """Return True if the statement comes from pg_dump."""
+    return context.settings.get(DUMP_MODE) == DUMP
+
+
 def _resolve_on_search_path(context: StatementContext, index: _CatalogIndex, name: str) -> int | None:
     """Return the oid of the relation that an unqualified name refers to on the search path, or None."""
     path = context.search_path if "pg_catalog" in context.search_path else ("pg_catalog", *context.search_path)
@@ -136,8 +164,8 @@ def _regclass_text(context: StatementContext, oid: int) -> str:
     if name is None:
         return str(oid) if oid else "-"
     if _resolve_on_search_path(context, index, name.name) == oid:
-        return quote_identifier(name.name)
-    return f"{quote_identifier(name.schema)}.{quote_identifier(name.name)}"
+        return format_identifier(name.name)
+    return format_identifier(name.schema, name.name)
 
 
 def split_qualified_name(text: str) -> tuple[str, ...]:
@@ -215,7 +243,7 @@ def _get_indexdef(context: StatementContext, oid: int, column: int = 0, _pretty:
         return None
     if column == 0:
         return index_definition(table)
-    return quote_identifier(table.primary_key[column - 1]) if 1 <= column <= len(table.primary_key) else None
+    return format_identifier(table.primary_key[column - 1]) if 1 <= column <= len(table.primary_key) else None
 
 
 def _get_viewdef(context: StatementContext, oid: int, _pretty: object = None) -> str | None:
@@ -306,17 +334,20 @@ def _format_type(context: StatementContext, oid: int | None, modifier: int | Non
     A user-defined type is qualified with its schema if its plain name does not resolve to it, and ``modifier`` is
     ignored for it.
     """
+    if is_dumping(context) and (dumped := get_dumped_columns(context).get(modifier or 0)):
+        return format_dumped_column(*dumped)
     for kind in (context.catalog or _EMPTY_CATALOG).types:
         if oid in (kind.oid, kind.oid + 1):
-            name = quote_identifier(kind.name) + ("" if oid == kind.oid else "[]")
-            return name if _to_regtype(context, name) == oid else f"{quote_identifier(kind.schema)}.{name}"
+            name = format_identifier(kind.name) + ("" if oid == kind.oid else "[]")
+            is_visible = _to_regtype(context, name) == oid and not is_dumping(context)
+            return name if is_visible else f"{format_identifier(kind.schema)}.{name}"
     return format_type(oid, modifier)
 
 
 def _is_type_visible(context: StatementContext, oid: int) -> bool:
     """Return False only for a user-defined type that its unqualified name does not resolve to."""
     types = (kind for kind in (context.catalog or _EMPTY_CATALOG).types if oid in (kind.oid, kind.oid + 1))
-    return all(_to_regtype(context, quote_identifier(kind.name)) == kind.oid for kind in types)
+    return all(_to_regtype(context, format_identifier(kind.name)) == kind.oid for kind in types)
 
 
 def catalog_function(name: str, types: str, row: Callable[..., object], *, takes_null: bool = False) -> Declaration:
@@ -342,7 +373,7 @@ def _regnamespace(context: StatementContext, schema: int | str) -> int | str:
         if name not in _schemas(context):
             raise SchemaUnknown(f"Schema '{name}' unknown")
         return schema_oid(name)
-    names = (quote_identifier(name) for name in _schemas(context) if schema_oid(name) == schema)
+    names = (format_identifier(name) for name in _schemas(context) if schema_oid(name) == schema)
     return next(names, str(schema) if schema else "-")
 
 

@@ -59,6 +59,7 @@ def with_postgres_types(columns: SystemColumns) -> SystemColumns:
         "indoption": INT2VECTOR,
         "attname": CATALOG_NAME_TYPE,
         "enumlabel": CATALOG_NAME_TYPE,
+        "typname": CATALOG_NAME_TYPE,
     }
     return tuple((name, types.get(name, kind)) for name, kind in columns)
 

@@ -140,6 +140,9 @@ CRATEDB: Final = "cratedb"
 POSTGRES: Final = "postgres"
 #: The defaults that other settings have while ``compatibility`` is ``postgres``.
 POSTGRES_DEFAULTS: Final = {CATALOG_TYPES: "postgres", TIMESTAMP_PRECISION: "6"}
+DUMP_MODE: Final = "dump_mode"
+DUMP: Final = "dump"
+RESTORE: Final = "restore"
 FORCE_OPTIMIZATIONS: Final = "force_optimizations"
 TIME_ZONE: Final = "timezone"
 SQL_DIALECT: Final = "sql_dialect"
@@ -178,6 +181,10 @@ _SILENT: Final = (
     _declare(
         "default_transaction_read_only", "text", "off",
         "Whether the session refuses writes, unless transaction_read_only is set.",
+    ),
+    _declare(
+        DUMP_MODE, ("off", DUMP, RESTORE), "off",
+        "Whether the session serves pg_dump or runs a dump. The first statements of either set it, unless it is set.",
     ),
     _declare(
         FORCE_OPTIMIZATIONS, ("on", "off"), "off",

@@ -12,7 +12,8 @@ from typing import Final
 
 from cratepy.errors import CrateError
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import DataType
+from cratepy.types.pg_names import type_modifier
 from cratepy.types.registry import definition_of, type_oid
 
 AUTHENTICATION_OK: Final = b"R\0\0\0\x08\0\0\0\0"
@@ -84,7 +85,7 @@ def row_description(columns: Sequence[OutputColumn], formats: Sequence[int] = ()
     for column, code in zip(columns, codes, strict=True):
         parts.append(column.name.encode() + b"\0")
         length = _type_length(column.type)
-        parts.append(struct.pack(">ihIhih", 0, 0, type_oid(column.type), length, _type_modifier(column.type), code))
+        parts.append(struct.pack(">ihIhih", 0, 0, type_oid(column.type), length, type_modifier(column.type), code))
     return _message(b"T", b"".join(parts))
 
 
@@ -104,11 +105,6 @@ def column_formats(formats: Sequence[int], count: int) -> tuple[int, ...]:
 def _type_length(data_type: DataType) -> int:
     """Return PostgreSQL's ``typlen`` for the type: its size in bytes, or negative if that varies."""
     return definition_of(data_type).postgres.length
-
-
-def _type_modifier(data_type: DataType) -> int:
-    """Return the type modifier for a RowDescription: the length of a bit string, and otherwise -1."""
-    return data_type.length if data_type.kind == TypeKind.BIT and data_type.length is not None else -1
 
 
 def copy_response(kind: bytes, formats: Sequence[int]) -> bytes:

@@ -76,7 +76,10 @@ from cratepy.model.settings.access_paths import CLOSED_PATHS, close_inline_paths
 from cratepy.model.settings.session_settings import (
     CATALOG_TYPES,
     COMPATIBILITY,
+    DUMP,
+    DUMP_MODE,
     READ_OWN_WRITES,
+    RESTORE,
     SQL_DIALECT,
     TIME_ZONE,
     TIMESTAMP_PRECISION,
@@ -86,6 +89,7 @@ from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.session.compiling import ClusterView, Compiler
 from cratepy.server.session.cursors import Cursor
+from cratepy.server.session.dumps import plan_refresh, warn_of_losses
 from cratepy.server.session.nested_statements import describe_execute
 from cratepy.server.session.registry import SessionRegistry
 from cratepy.server.session.session_plans import SESSION_PLANS, show_columns
@@ -129,6 +133,7 @@ _PLANNING_SETTINGS: Final = frozenset(
         "insert_select_fail_fast",
         CLOSED_PATHS,
         UNENFORCED,
+        DUMP_MODE,
         CATALOG_TYPES,
         COMPATIBILITY,
         TIMESTAMP_PRECISION,
@@ -451,7 +456,9 @@ class Session:
         if self.transaction_status == "E" and plan_type is not TransactionPlan:
             raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
         self._check_writable(compiled)
-        if is_refreshed:
+        if self.settings.dump_mode == DUMP and (refresh := plan_refresh(compiled)):
+            await self.execute(refresh)
+        elif is_refreshed:
             await self.services.execution.refresh_best_effort({uuid for _, uuid in find_scanned_tables(compiled.plan)})
         elif unseen := self._find_tables_to_refresh(compiled.plan):
             await self.services.execution.refresh_best_effort({uuid for _, uuid in unseen})
@@ -471,6 +478,8 @@ class Session:
             self._apply_effects(context, compiled.plan)
         if compiled.notices:
             result.notices = tuple(dict.fromkeys((*compiled.notices, *result.notices)))
+        if self.settings.dump_mode == RESTORE:
+            result.notices = warn_of_losses(result.notices)
         return result
 
     def _check_writable(self, compiled: CompiledStatement) -> None:
@@ -487,6 +496,8 @@ class Session:
         assert self.transaction_status != "E"
         self.check_temporary_relations()
         if type(compiled.plan) in SESSION_PLANS or compiled.notices or self._find_tables_to_refresh(compiled.plan):
+            return Unanswered.NEEDS_TASK
+        if self.settings.dump_mode == DUMP:
             return Unanswered.NEEDS_TASK
         if self.settings.is_read_only:
             self._check_writable(compiled)

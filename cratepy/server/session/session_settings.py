@@ -19,11 +19,15 @@ from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_p
 from cratepy.model.settings.session_settings import (
     COMPATIBILITY,
     DEFINITIONS,
+    DUMP,
+    DUMP_MODE,
     POSTGRES,
     POSTGRES_DEFAULTS,
+    RESTORE,
     SETTINGS,
     SILENT_SETTINGS,
     TIME_ZONE,
+    UNENFORCED,
 )
 from cratepy.protocols.postgres.styles import DATE_ORDERS, DATE_STYLES, INTERVAL_STYLES, Styles
 from cratepy.types.time_zones import UTC, TimeZone, parse_zone_setting, session_zone
@@ -36,6 +40,13 @@ _DURATION_MS: Final[dict[str, float]] = {
     "": 1, "ms": 1, "msec": 1, "millisecond": 1, "s": 1000, "sec": 1000, "second": 1000,
     "m": 60_000, "min": 60_000, "minute": 60_000, "h": 3_600_000, "hour": 3_600_000, "d": 86_400_000, "day": 86_400_000,
 }  # fmt: skip
+#: pg_dump, and the script that it writes, first empty the search path and then set one of these.
+_DUMP_MODE_MARKERS: Final = {"synchronize_seqscans": DUMP, "xmloption": RESTORE}
+#: The settings that each dump mode implies. pg_dump locks its tables, but only against changes of the schema.
+_DUMP_MODE_SETTINGS: Final = {
+    DUMP: {COMPATIBILITY: POSTGRES, UNENFORCED: "notice", TIME_ZONE: UTC.name},
+    RESTORE: {COMPATIBILITY: POSTGRES},
+}
 
 
 class SessionSettings:
@@ -68,6 +79,8 @@ class SessionSettings:
         self.is_read_only = False
         #: True if ``compatibility`` is ``postgres``.
         self.is_postgres = False
+        self.dump_mode = "off"
+        self._has_empty_search_path = False
         #: The values that were set, and those that other settings or the start of the session imply.
         self._effective: dict[str, str] = {}
 
@@ -107,6 +120,13 @@ class SessionSettings:
             is_known = name in DEFINITIONS or name in SILENT_SETTINGS
             if not is_known and (suggestion := suggest_name(name, DEFINITIONS)):
                 notice = f"{name} is not a known setting and has no effect{suggestion}"
+        if name == "search_path":
+            self._has_empty_search_path = not text
+        elif name == DUMP_MODE:
+            self._values |= _DUMP_MODE_SETTINGS.get(text, {})
+        elif name in _DUMP_MODE_MARKERS and self._has_empty_search_path and DUMP_MODE not in self._values:
+            self.set(DUMP_MODE, _DUMP_MODE_MARKERS[name])
+            notice = f"This is the start of a dump, so the session now has {COMPATIBILITY} = {POSTGRES}"
         self._overridden.pop(name, None)
         self._on_change()
         return notice
@@ -214,6 +234,7 @@ class SessionSettings:
         self.version += 1
         given = self._initial | self._values
         self.is_postgres = given.get(COMPATIBILITY) == POSTGRES
+        self.dump_mode = given.get(DUMP_MODE, "off")
         self._effective = POSTGRES_DEFAULTS | given if self.is_postgres else given
         self.search_path = _parse_search_path(self._values.get("search_path"))
         if self.temporary_schema is not None:

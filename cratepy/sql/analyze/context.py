@@ -13,7 +13,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.relations import Relation
-from cratepy.model.settings.session_settings import UNENFORCED
+from cratepy.model.settings.session_settings import DUMP_MODE, UNENFORCED
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.session_view import SessionView
@@ -114,6 +114,11 @@ class Context:
     def accepts_unenforced(self) -> bool:
         """Return True if the session accepts unenforced constraints and locks with a notice instead of an error."""
         return self.session.settings.get(UNENFORCED) == "notice"
+
+    @property
+    def dump_mode(self) -> str:
+        """``dump`` if the session serves pg_dump, ``restore`` if it runs a dump, and otherwise ``off``."""
+        return str(self.session.settings.get(DUMP_MODE, "off"))
 
     def report_unenforced(self, reason: str) -> None:
         """Report that the statement asks for a constraint or lock that is not enforced.

@@ -14,7 +14,7 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import ParsingError
-from cratepy.functions.catalog.keywords import RESERVED
+from cratepy.model.catalog.keywords import RESERVED
 from cratepy.sql.parse import statement_tree, tree
 
 #: Shorter statements gain nothing.

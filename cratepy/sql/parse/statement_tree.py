@@ -35,6 +35,9 @@ class ColumnDef(msgspec.Struct, frozen=True, kw_only=True):
     default: tuple[Node, str] | None = None
     generated: tuple[Node, str] | None = None
     checks: tuple[tuple[str | None, Node, str], ...] = ()
+    #: From the hints of a dump: the paths whose types were guessed, and the text about the whole table.
+    guessed: tuple[tuple[str, ...], ...] = ()
+    table_hint: str = ""
     index: str | None = None
     index_options: tuple[tuple[str, Node], ...] = ()
     storage: tuple[tuple[str, Node], ...] = ()

@@ -4,7 +4,7 @@ errors.
 The tokenizer is sqlglot's. This module adds what it lacks: dollar quotes alongside ``$1``, the position of a lexical
 error, and a limit on nesting. The limit is checked on the tokens, so that no recursion over hostile text ever starts.
 
-The keywords that the grammar treats specially are here too. The reserved words are in ``functions.catalog.keywords``.
+The keywords that the grammar treats specially are here too. The reserved words are in ``model.catalog.keywords``.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooComplex
-from cratepy.functions.catalog.keywords import RESERVED
+from cratepy.model.catalog.keywords import RESERVED
 from cratepy.sql.parse.tokenizer import TokenError, TokenType, tokenize
 
 #: Keys of tokens that are not words or operators. A word's key is the word in lower case, an operator's its text.

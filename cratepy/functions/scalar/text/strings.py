@@ -26,7 +26,7 @@ from cratepy.functions.scalar.text.string_kernels import (
     string_to_array_kernel,
 )
 from cratepy.functions.signatures import Declaration, TemplateChooser, signatures
-from cratepy.model.catalog.names import quote_identifier
+from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import TEXT, DataType, TypeKind
@@ -491,7 +491,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         arrow=lambda arguments, _result: string_to_array_kernel if len(arguments) == 2 else None,
         takes_null=True,
     ),
-    _declare("quote_ident", "text -> text", quote_identifier),
+    _declare("quote_ident", "text -> text", format_identifier),
     _declare("quote_literal", "text -> text", _quote_literal),
     Declaration(
         name="quote_nullable",

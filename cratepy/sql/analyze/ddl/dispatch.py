@@ -42,6 +42,7 @@ from cratepy.model.plan.plans import (
     RefreshPlan,
     ResizePlan,
 )
+from cratepy.model.settings.session_settings import RESTORE
 from cratepy.sql.analyze.admin.settings import optimize_option
 from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
 from cratepy.sql.analyze.context import Context
@@ -215,6 +216,8 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
 def _create_schema(context: Context, node: statement_tree.CreateSchemaNode) -> tuple[AnalyzedStatement, str]:
     """Analyze CREATE SCHEMA, and return the statement with its command tag."""
     _, name = split_name(node.name)
+    if name == DEFAULT_SCHEMA and context.dump_mode == RESTORE:
+        return wrap_plan(NoOperationPlan(), "CREATE")
     if name in SYSTEM_SCHEMAS or name == DEFAULT_SCHEMA:
         raise SQLParseError(f"Schema '{name}' is reserved")
     if name in context.catalog.state.schemas and context.catalog.access.sees(name) and not node.if_not_exists:
@@ -274,6 +277,8 @@ def _drop_schema(context: Context, node: statement_tree.DropNode) -> tuple[Analy
     """Analyze DROP SCHEMA, and return the statement with its command tag."""
     names = tuple(split_name(parts)[1] for parts in node.names)
     catalog: CatalogView = context.catalog
+    if names == (DEFAULT_SCHEMA,) and context.dump_mode == RESTORE and not node.cascade:
+        return wrap_plan(NoOperationPlan(), "DROP")
     if names == (PG_TEMP,):
         if catalog.temporary_schema is None:
             return wrap_plan(NoOperationPlan(), "DROP")

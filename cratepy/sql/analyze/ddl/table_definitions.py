@@ -16,7 +16,7 @@ from cratepy.errors import (
 )
 from cratepy.limits import TABLE_SHARDS_MAX
 from cratepy.model.catalog.full_text import subcolumn_path
-from cratepy.model.catalog.guessed_types import mark_as_guessed
+from cratepy.model.catalog.guessed_types import mark_as_guessed, types_by_keys
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName, check_column_name, check_relation_name
 from cratepy.model.catalog.schema import (
     SYSTEM_COLUMNS,
@@ -168,6 +168,8 @@ def column_definition(
         analyzer=analyzer,
         index_options=index_options,
         has_columnstore=has_columnstore,
+        is_guessed=() in written.guessed,
+        guessed_keys=tuple(keys for keys, _ in types_by_keys(kind) if keys and keys in written.guessed),
     )
 
 

@@ -26,6 +26,7 @@ from cratepy.model.plan.expressions import (
     WindowFrame,
 )
 from cratepy.model.plan.relations import Item
+from cratepy.model.settings.session_settings import DUMP
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.bucket_calls import BUCKET_CALLS, analyze_bucket_call
 from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to, default_to_any_json, resolve_overload
@@ -36,6 +37,7 @@ from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.statistics import STATISTICS_OF_PAIRS, expand_statistic
 from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_interval_fields
 from cratepy.sql.analyze.expression.user_calls import analyze_user_call
+from cratepy.sql.analyze.query import view_texts
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS, rewrite_size_call
 from cratepy.sql.analyzed_statements import SESSION_CALLS
 from cratepy.sql.parse import tree
@@ -89,6 +91,8 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
             f"extract_{unit.value.lower()}"
         ):
             return a.call(f"extract_{unit.value.lower()}", [a.analyze(moment)], node)
+        case "pg_get_viewdef", (tree.CastNode(tree.StringLiteral(oid)),) if a.context.dump_mode == DUMP:
+            return view_texts.format_dumped_view(a.context, oid)
         case "_rounded", (argument,):  # Emitted for other SQL dialects, whose casts to integers round.
             value = a.analyze(argument)
             if value.type == BOOLEAN:

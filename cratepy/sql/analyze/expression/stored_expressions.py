@@ -22,6 +22,7 @@ from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster import partitions
 from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item, PartitionColumn
+from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -59,10 +60,10 @@ def to_stored_sql(context: Context, text: str) -> str:
         pieces.append(word if word[0] == '"' else f'"{word.lower()}"')
         copied_to = found.end()
     pieces.append(text[copied_to:])
-    return _qualify_user_objects(context, _without_outer_parentheses("".join(pieces)))
+    return qualify_user_objects(context.catalog, _without_outer_parentheses("".join(pieces)))
 
 
-def _qualify_user_objects(context: Context, text: str) -> str:
+def qualify_user_objects(catalog: CatalogView, text: str) -> str:
     """Qualify user-defined functions and types with their schemas, so that the SQL is independent of
     the search path.
     """
@@ -74,11 +75,12 @@ def _qualify_user_objects(context: Context, text: str) -> str:
             cursor.advance()
             continue
         start, parts = cursor.start, parse_qualified_name(cursor)
-        is_type = previous in ("::", "as") and parts[-1] not in TYPE_NAMES
-        kind = context.catalog.user_type(parts) if is_type else None
+        # After AS, a name is a type only in a CAST. Elsewhere it is an alias.
+        is_type = (previous == "::" or (previous == "as" and cursor.key in (")", "["))) and parts[-1] not in TYPE_NAMES
+        kind = catalog.user_type(parts) if is_type else None
         found: CatalogObject | None = None if kind is None else user_type(kind)
         if cursor.key == "(" and not registry.hides_user_function(".".join(parts)):
-            found = next(iter(context.catalog.functions(parts)), None)
+            found = next(iter(catalog.functions(parts)), None)
         if found is not None:
             pieces += [text[copied_to:start], found.sql_name]
             copied_to = start + len(cursor.snippet(start, cursor.index))

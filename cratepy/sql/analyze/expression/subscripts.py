@@ -26,6 +26,7 @@ from cratepy.sql.parse.tree import Node
 from cratepy.types.data_types import (
     ANY_JSON,
     BOOLEAN,
+    CATALOG_NAME_TYPE,
     INT2VECTOR,
     INTEGER,
     TEXT,
@@ -139,6 +140,9 @@ def _build_subscript(a: ExpressionAnalyzer, base: Expression, index: Expression,
     kind = base.type.kind
     if kind == TypeKind.JSONB:
         return a.call("op_->", [base, index], node)
+    if base.type == CATALOG_NAME_TYPE and index.type.is_integer:  # A name is an array of characters, indexed from 0.
+        one = Literal(1, INTEGER)
+        return a.call("substr", [base, a.call("op_+", [index, one], node), one], node)
     if kind not in (TypeKind.ARRAY, TypeKind.OBJECT, TypeKind.UNDEFINED):
         if index.type.kind == TypeKind.TEXT and _is_column_or_subcolumn(base):
             raise ColumnUnknown(f"Column {format_syntax_node(node)} unknown")

@@ -39,6 +39,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import column_ids, map_items, outer_columns, output_ids, transform
+from cratepy.model.settings.session_settings import DUMP
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import CatalogView
@@ -56,6 +57,7 @@ from cratepy.sql.analyze.query.lateral_joins import build_lateral_join, find_lat
 from cratepy.sql.analyze.query.materialization import needs_materializing, read_materialized
 from cratepy.sql.analyze.query.sampling import analyze_sample
 from cratepy.sql.analyze.query.scope import DerivedSource, Scope, Source, TableSource, WithBinding, as_outer
+from cratepy.sql.analyze.query.sequence_views import sequence_view
 from cratepy.sql.analyze.query.table_sizes import SIZES, built_in_views
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
@@ -180,9 +182,9 @@ def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -
     """Resolve a name in FROM to a WITH query, a view, or a foreign, system or user table."""
     if len(table.parts) == 1 and table.parts[0] in scope.with_names:
         return _analyze_with_reference(context, table, scope.with_names[table.parts[0]])
-    found = (
-        built_in_views()[SIZES] if table.parts == (SIZES.schema, SIZES.name) else context.catalog.relation(table.parts)
-    )
+    is_sizes = table.parts == (SIZES.schema, SIZES.name)
+    found = built_in_views()[SIZES] if is_sizes else sequence_view(context, table.parts)
+    found = found or context.catalog.relation(table.parts)
     found = built_in_views().get(found.name, found)
     alias = table.alias if table.alias is not None else found.name.name
     schema = None if table.alias is not None else found.name.schema
@@ -196,6 +198,8 @@ def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -
         return _expand_view(context, table, found, alias, schema)
     if isinstance(found, TableDefinition):
         check_blocks(found, "READ")
+        if context.dump_mode == DUMP:
+            _refuse_closed_partitions(context, found)
         context.tables[found.uuid] = None
     source = TableSource(context, found, alias, schema)
     if isinstance(found, TableDefinition):
@@ -203,6 +207,13 @@ def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -
     if table.columns:
         source.rename(table.columns)
     return source
+
+
+def _refuse_closed_partitions(context: Context, table: TableDefinition) -> None:
+    """Raise UnsupportedFeature if the table has a closed partition. A query would skip it, but a dump must not."""
+    for entry in (one.definition for one in context.catalog.state.tables.values()):
+        if entry.is_closed and entry.partition is not None and entry.partition.table_uuid == table.uuid:
+            raise UnsupportedFeature(f"Table {table.name} has a closed partition. Open it, or exclude the table")
 
 
 def _expand_view(

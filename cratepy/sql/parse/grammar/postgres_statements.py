@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.errors import UnsupportedFeature
+from cratepy.model.catalog.dump_hints import NO_OWNERS
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.expressions import parse_list
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
@@ -56,6 +57,14 @@ def parse_no_op_statement(cursor: Cursor) -> Statement | None:
         record_unenforced_unique(cursor, "INDEX")
         cursor.skip_rest()
         return NoOperation("CREATE INDEX")
+    for kind in ("schema", "function"):
+        if cursor.take_words("alter", kind):
+            while cursor.key and not cursor.take_words("owner", "to"):
+                cursor.advance()
+            if not cursor.key:
+                raise UnsupportedFeature(f"ALTER {kind.upper()} supports OWNER TO only")
+            cursor.any_word()
+            return NoOperation("ALTER", notice=NO_OWNERS)
     if cursor.take("lock"):
         record_unenforced_lock(cursor, "LOCK TABLE")
         cursor.skip_rest()

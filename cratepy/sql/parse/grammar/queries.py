@@ -357,10 +357,17 @@ def _parse_function_table(cursor: Cursor) -> TableNode:
 
 def _parse_table_name(cursor: Cursor) -> tree.TableName:
     """Parse a table name in FROM with its optional alias, column aliases and TABLESAMPLE."""
+    take_only(cursor)
     start = cursor.start
     parts = parse_qualified_name(cursor)
     alias, columns = _parse_alias(cursor)
     return tree.TableName(parts, alias, columns, start, _parse_sample(cursor) if cursor.take("tablesample") else None)
+
+
+def take_only(cursor: Cursor) -> None:
+    """Skip ONLY before a qualified table name. Tables have no children, and a table may itself be named ``only``."""
+    if cursor.peek(2) == "." and cursor.peek() != ".":
+        cursor.take("only")
 
 
 def _parse_sample(cursor: Cursor) -> tree.TableSample:

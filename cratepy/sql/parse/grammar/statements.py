@@ -62,7 +62,13 @@ from cratepy.sql.parse.grammar.snapshots import (
     parse_drop_snapshot,
     parse_restore_snapshot,
 )
-from cratepy.sql.parse.grammar.table_elements import parse_like, parse_settings, parse_table_elements, parse_tables
+from cratepy.sql.parse.grammar.table_elements import (
+    open_hint,
+    parse_like,
+    parse_settings,
+    parse_table_elements,
+    parse_tables,
+)
 from cratepy.sql.parse.grammar.user_functions import parse_function_statement
 from cratepy.sql.parse.grammar.user_types import parse_alter_type, parse_create_type
 from cratepy.sql.parse.statement_tree import Statement
@@ -174,6 +180,26 @@ def _parse_create_table(cursor: Cursor, *, is_temporary: bool) -> Statement:
         return statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, like=like, like_parts=like_parts)
     elements = parse_table_elements(cursor)
     _skip_on_commit(cursor)
+    node = _parse_table_clauses(
+        cursor, statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, **elements)
+    )
+    for column in node.columns:
+        if column.table_hint:
+            with open_hint(column.table_hint) as hint:
+                node = _parse_table_hint(hint, node)
+    return node
+
+
+def _parse_table_hint(cursor: Cursor, node: statement_tree.CreateTableNode) -> statement_tree.CreateTableNode:
+    """Return the CREATE TABLE of a dump with the key, the named indexes and the clauses that its hint has."""
+    if cursor.key == "(":
+        elements = parse_table_elements(cursor)
+        node = replace(node, **{name: value for name, value in elements.items() if value and name != "columns"})
+    return _parse_table_clauses(cursor, node)
+
+
+def _parse_table_clauses(cursor: Cursor, node: statement_tree.CreateTableNode) -> statement_tree.CreateTableNode:
+    """Return the CREATE TABLE with the PARTITIONED BY, CLUSTERED and WITH clauses that follow its elements."""
     partitioned_by: tuple[Node, ...] = ()
     clustered_by = shards = None
     while cursor.key in ("partitioned", "clustered"):
@@ -193,15 +219,7 @@ def _parse_create_table(cursor: Cursor, *, is_temporary: bool) -> Statement:
         elif clustered_by is None:
             raise cursor.error("expecting {'BY', 'INTO'}")
     settings = parse_settings(cursor) if cursor.take("with") else ()
-    return statement_tree.CreateTableNode(
-        name=name,
-        if_not_exists=if_not_exists,
-        partitioned_by=partitioned_by,
-        clustered_by=clustered_by,
-        shards=shards,
-        settings=settings,
-        **elements,
-    )
+    return replace(node, partitioned_by=partitioned_by, clustered_by=clustered_by, shards=shards, settings=settings)
 
 
 def _parse_create_blob_table(cursor: Cursor) -> Statement:

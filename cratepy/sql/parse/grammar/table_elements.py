@@ -5,9 +5,14 @@ DEFAULT, GENERATED and CHECK expressions are returned with their source text, wh
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
-from cratepy.errors import UnsupportedFeature
+import msgspec
+
+from cratepy.errors import ParsingError, UnsupportedFeature
+from cratepy.model.catalog.dump_hints import read_hints
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.expressions import parse_expression, parse_list, parse_value
@@ -21,7 +26,7 @@ from cratepy.sql.parse.grammar.unenforced import (
     take_reference,
 )
 from cratepy.sql.parse.statement_tree import ColumnDef
-from cratepy.sql.parse.tokens import QUOTED, STRING, Cursor
+from cratepy.sql.parse.tokens import QUOTED, STRING, Cursor, tokenize_statements
 from cratepy.sql.parse.tree import Node
 from cratepy.types.data_types import UNDEFINED
 from cratepy.types.registry import TYPE_NAMES
@@ -56,13 +61,15 @@ def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> Colu
     identity. A UNIQUE constraint is appended to ``uniques`` if that is given, and is otherwise recorded as unenforced.
     """
     name, *path = parse_column_path(cursor)
-    written = None
+    written, start = None, cursor.start
     if cursor.key not in _COLUMN_WORDS and cursor.key not in (",", ")", ""):
         written = parse_type(cursor)
     fields: dict[str, Any] = {}
     if written is not None and written.name in SERIAL_TYPES and not written.depth:
         written, fields["identity"] = tree.TypeName(SERIAL_TYPES[written.name]), "serial"
     checks: list[tuple[str | None, Node, str]] = []
+    if hints := read_hints(cursor.snippet(start, cursor.index)):
+        written = _parse_column_hints(hints, fields, checks) or written
     while True:
         constraint_name = cursor.name() if cursor.take("constraint") else None
         if not _parse_constraint(cursor, fields, checks, constraint_name):
@@ -80,6 +87,35 @@ def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> Colu
             if path and "identity" in fields:
                 raise UnsupportedFeature(f"A sub-column of object {name} cannot have a sequence")
             return ColumnDef(name=name, type=written, checks=tuple(checks), path=tuple(path), **fields)
+
+
+def _parse_column_hints(
+    hints: dict[str, str], fields: dict[str, Any], checks: list[tuple[str | None, Node, str]]
+) -> tree.TypeName | None:
+    """Parse the hints that a dump has after a column's type into ``fields``. Return their type, if they have one."""
+    fields["table_hint"] = hints.get("table", "")
+    try:
+        fields["guessed"] = msgspec.json.decode(hints.get("guessed", "[]"), type=tuple[tuple[str, ...], ...])
+    except msgspec.DecodeError as error:
+        raise ParsingError(f"The hint about guessed types is invalid: {error}") from error
+    if "column" not in hints:
+        return None
+    with open_hint(hints["column"]) as cursor:
+        written = parse_type(cursor)
+        while _parse_constraint(cursor, fields, checks, None):
+            pass
+    return written
+
+
+@contextmanager
+def open_hint(text: str) -> Iterator[Cursor]:
+    """Provide a cursor over the text of a dump's hint. Raise ParsingError unless the caller consumes all of it."""
+    cursors = tokenize_statements(text)
+    if len(cursors) != 1:
+        raise ParsingError("A hint must be a part of one statement")
+    yield cursors[0]
+    if cursors[0].key:
+        raise cursors[0].error("expecting the end of the hint")
 
 
 def parse_column_path(cursor: Cursor) -> tuple[str, ...]:

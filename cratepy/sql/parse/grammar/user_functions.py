@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from cratepy.model.catalog.dump_hints import read_hints
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.type_names import parse_type
 from cratepy.sql.parse.statement_tree import FunctionNode
@@ -25,14 +26,15 @@ def parse_function_statement(cursor: Cursor, *, is_drop: bool, or_replace: bool 
     if is_drop:
         return node
     cursor.expect("returns")
-    result = parse_type(cursor)
+    start, result = cursor.start, parse_type(cursor)
+    is_aggregate = is_aggregate or "aggregate" in read_hints(cursor.snippet(start, cursor.index))
     source = cursor.string() if cursor.take("as") else None
     cursor.expect("language")
     language = cursor.string().lower() if cursor.key == STRING else cursor.any_word()
     if source is None:
         cursor.expect("as")
         source = cursor.string()
-    return replace(node, result=result, language=language, source=source)
+    return replace(node, result=result, language=language, source=source, is_aggregate=is_aggregate)
 
 
 def _parse_parameter(cursor: Cursor) -> TypeName:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cratepy.errors import UnsupportedFeature
+from cratepy.model.catalog.dump_hints import NO_OWNERS
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.type_names import parse_type
 from cratepy.sql.parse.statement_tree import AddLabelNode, CreateTypeNode, NoOperation, Statement
@@ -26,7 +27,7 @@ def parse_alter_type(cursor: Cursor) -> Statement:
     name = parse_qualified_name(cursor)
     if cursor.take_words("owner", "to"):
         cursor.name()
-        return NoOperation("ALTER", notice="OWNER TO does nothing: types have no owner")
+        return NoOperation("ALTER", notice=NO_OWNERS)
     if not cursor.take_words("add", "value"):
         raise UnsupportedFeature("ALTER TYPE supports ADD VALUE only: other changes would have to rewrite rows")
     if_not_exists, label = cursor.take_words("if", "not", "exists"), cursor.string()

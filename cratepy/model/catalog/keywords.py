@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from cratepy.model.catalog.names import quote_identifier, quoted_name
+
 RESERVED: Final = frozenset(
     [
         "add",
@@ -307,3 +309,19 @@ UNRESERVED: Final = frozenset(
 KEYWORDS: Final[tuple[tuple[str, str, str], ...]] = tuple(
     (word, "R", "reserved") if word in RESERVED else (word, "U", "unreserved") for word in sorted(RESERVED | UNRESERVED)
 )
+#: The words that only PostgreSQL reserves.
+_RESERVED_IN_POSTGRES: Final = frozenset({
+    "analyse", "analyze", "asymmetric", "authorization", "binary", "both", "check", "collate", "collation",
+    "concurrently", "current_schema", "deferrable", "do", "fetch", "foreign", "freeze", "ilike", "initially", "isnull",
+    "lateral", "leading", "localtime", "localtimestamp", "notnull", "only", "overlaps", "placing", "primary",
+    "references", "returning", "similar", "symmetric", "tablesample", "to", "trailing", "unique", "variadic", "verbose",
+    "window",
+})  # fmt: skip
+
+
+def format_identifier(*parts: str) -> str:
+    """Return a possibly qualified name as SQL text that both cratepy and PostgreSQL read, with only needed quotes."""
+    return ".".join(
+        quoted_name(part) if part in RESERVED or part in _RESERVED_IN_POSTGRES else quote_identifier(part)
+        for part in parts
+    )

@@ -1,0 +1,165 @@
+"""Adapts the rows of pg_catalog for a session that serves pg_dump (decision 0055).
+
+pg_dump writes a statement for everything that differs from PostgreSQL's defaults, and orders its statements by
+pg_depend. So this module hides what cannot be restored from a dump, gives the defaults, and adds the dependencies.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Final
+
+from cratepy.execution.system.information_schema import user_tables
+from cratepy.execution.system.pg_types import pg_types
+from cratepy.execution.system.view import Row, SystemView
+from cratepy.functions.catalog.pg_functions import get_dumped_columns
+from cratepy.functions.registry import SCALARS
+from cratepy.model.catalog.catalog_objects import UserFunction, user_types_in
+from cratepy.model.catalog.names import BLOB_SCHEMA, RelationName
+from cratepy.model.catalog.oids import default_oid, schema_oid
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.catalog.sequences import shown_default
+from cratepy.model.catalog.subcolumns import split_path
+from cratepy.model.cluster.state import relation_oid
+from cratepy.types.pg_types import procedure_oid
+from cratepy.types.registry import type_oid
+from cratepy.types.system_relations import PG_CATALOG_OIDS
+
+_HIDDEN_SCHEMAS: Final = frozenset(map(schema_oid, ("sys", BLOB_SCHEMA)))
+_DATABASE_OWNER: Final = 6171
+#: The schema ``public`` as a new PostgreSQL database has it, for which pg_dump writes nothing.
+_PUBLIC_SCHEMA: Final = {
+    "nspowner": _DATABASE_OWNER,
+    "nspacl": ["pg_database_owner=UC/pg_database_owner", "=U/pg_database_owner"],
+}
+_LANGUAGES: Final = {"javascript": 13_100, "python": 13_101}
+#: The properties of a function for which pg_dump writes no clause.
+_PLAIN_FUNCTION: Final = {"prokind": "f", "provolatile": "v", "proparallel": "u", "procost": 100.0, "prosupport": 0}
+_MUTABLE_FUNCTIONS: Final = frozenset(
+    name for one in SCALARS if not one.is_immutable for name in (one.name, *one.aliases)
+)
+
+
+def adapt_for_dump(table: RelationName, view: SystemView, rows: Iterable[Row]) -> Iterable[Row]:
+    """Return the rows of a system table as pg_dump is to see them."""
+    adapt = _ADAPTERS.get(table.name) if table.schema == "pg_catalog" else None
+    return rows if adapt is None else adapt(view, rows)
+
+
+def _pg_namespace(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
+    for row in rows:
+        if row["oid"] not in _HIDDEN_SCHEMAS:
+            yield {**row, **_PUBLIC_SCHEMA} if row["nspname"] == "public" else row
+
+
+def _pg_roles(view: SystemView, rows: Iterable[Row]) -> Iterable[Row]:
+    return (*rows, {"oid": _DATABASE_OWNER, "rolname": "pg_database_owner"})
+
+
+def _pg_description(view: SystemView, rows: Iterable[Row]) -> Iterable[Row]:
+    of_public = {"objoid": schema_oid("public"), "classoid": PG_CATALOG_OIDS["pg_namespace"], "objsubid": 0}
+    return (*rows, {**of_public, "description": "standard public schema"})
+
+
+def _pg_class(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
+    """Hide system, blob and foreign tables, and the keys on sub-columns, which only a hint can define."""
+    keyed_by_path = {
+        table.oid for table in user_tables(view.state) if any(table.column(key) is None for key in table.primary_key)
+    }
+    for row in rows:
+        if row["relnamespace"] not in _HIDDEN_SCHEMAS and row["relkind"] != "f":
+            yield {**row, "relhasindex": False} if row["oid"] in keyed_by_path else row
+
+
+def _pg_attribute(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
+    """Give each column of a table the type modifier by which ``format_type`` finds it."""
+    columns = {
+        (table.oid, c.name): (number, table, c) for number, (table, c) in get_dumped_columns(view.context).items()
+    }
+    storage = {row["oid"]: row["typstorage"] for row in pg_types()}
+    for row in rows:
+        changes: dict[str, object] = {"attstorage": storage.get(row["atttypid"], "p")}
+        if found := columns.get((row["attrelid"], row["attname"])):
+            changes["atttypmod"], table, column = found
+            if _has_dumped_values(view, table, column):
+                changes |= {"attgenerated": "", "atthasdef": False}
+        yield {**row, **changes}
+
+
+def _pg_attrdef(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
+    tables = {table.oid: table for table in user_tables(view.state)}
+    for row in rows:
+        table = tables[row["adrelid"]]
+        if not _has_dumped_values(view, table, table.columns[row["adnum"] - 1]):
+            yield row
+
+
+def _has_dumped_values(view: SystemView, table: TableDefinition, column: ColumnDefinition) -> bool:
+    """Return True for a generated column that is dumped as an ordinary one, with its expression only in a hint.
+
+    Computing it again could give other values, or PostgreSQL would probably refuse it, like most partition columns.
+    """
+    sql = column.generated_sql
+    return sql is not None and (
+        column.name in (split_path(path)[0] for path in table.partitioned_by)
+        or not _MUTABLE_FUNCTIONS.isdisjoint(re.findall(r"\w+", sql.lower()))
+        or any(function.sql_name in sql for function in view.state.objects_of_kind(UserFunction))
+    )
+
+
+def _pg_proc(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
+    """Show user-defined functions and aggregates alike as functions in their languages."""
+    languages = {procedure_oid(one.key): one.language for one in view.state.objects_of_kind(UserFunction)}
+    for row in rows:
+        language = languages.get(row["oid"])
+        yield row if language is None else {**row, **_PLAIN_FUNCTION, "prolang": _LANGUAGES[language]}
+
+
+def _pg_language(view: SystemView, rows: Iterable[Row]) -> Iterable[Row]:
+    return (*rows, *({"oid": oid, "lanname": name, "lanispl": False} for name, oid in _LANGUAGES.items()))
+
+
+def _pg_depend(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
+    """Add the dependencies of views on relations, of defaults on sequences, and of composite types on types."""
+    yield from rows
+    state = view.state
+    for found in state.views.values():
+        for name in view.find_view_sources(found, view.whole_state):
+            yield _dependency("pg_class", found.oid, "pg_class", relation_oid(state, name) or 0)
+    sequences = {sequence.default_sql: sequence.oid for sequence in state.all_sequences()}
+    for table in user_tables(state):
+        for number, column in enumerate(table.columns, 1):
+            if sequence := sequences.get(shown_default(table, column) or ""):
+                yield _dependency("pg_attrdef", default_oid(table.oid, number), "pg_class", sequence)
+    for outer in state.user_types():
+        for inner in user_types_in(outer):
+            if inner != outer:
+                yield _dependency("pg_type", type_oid(outer), "pg_type", type_oid(inner))
+
+
+def _dependency(catalog: str, oid: int, used_catalog: str, used_oid: int) -> Row:
+    """Build the ``pg_depend`` row of an object that uses another. Each is given by its catalog table and its oid."""
+    return {
+        "classid": PG_CATALOG_OIDS[catalog],
+        "objid": oid,
+        "objsubid": 0,
+        "refclassid": PG_CATALOG_OIDS[used_catalog],
+        "refobjid": used_oid,
+        "refobjsubid": 0,
+        "deptype": "n",
+    }
+
+
+_ADAPTERS: Final[Mapping[str, Callable[[SystemView, Iterable[Row]], Iterable[Row]]]] = {
+    "pg_attrdef": _pg_attrdef,
+    "pg_attribute": _pg_attribute,
+    "pg_class": _pg_class,
+    "pg_depend": _pg_depend,
+    "pg_description": _pg_description,
+    "pg_language": _pg_language,
+    "pg_namespace": _pg_namespace,
+    "pg_proc": _pg_proc,
+    "pg_roles": _pg_roles,
+    **dict.fromkeys(("pg_publication", "pg_publication_rel", "pg_subscription"), lambda _view, _rows: ()),
+}

@@ -1,0 +1,113 @@
+"""Describes a table's columns for pg_dump, so that PostgreSQL can restore the table and cratepy loses nothing of it.
+
+pg_dump copies the name of a column's type into CREATE TABLE as the server gives it. That name is PostgreSQL's nearest
+type, followed by *hints*: comments that PostgreSQL skips and our grammar reads (decision 0055)::
+
+    body json /* cratepy column: OBJECT(DYNAMIC) AS ("n" BIGINT) */ /* cratepy guessed: [["n"]] */
+
+``column`` replaces the type and adds clauses, and ``guessed`` lists the paths whose types were guessed. ``table``, on
+the first column, has the key, the named indexes, the layout and the settings. ``aggregate`` marks a function as one.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+from urllib.parse import unquote
+
+import msgspec
+from msgspec.structs import replace
+
+from cratepy.model.catalog import table_text
+from cratepy.model.catalog.keywords import format_identifier
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.catalog.sql_text import strip_line_comments
+from cratepy.types.data_types import INET, DataType, Field, TypeKind, array_of, innermost, is_undetermined
+from cratepy.types.pg_names import format_type, type_modifier
+from cratepy.types.registry import type_oid
+from cratepy.types.temporal import MICROS, MILLIS
+
+#: The notice for OWNER TO, which a dump has for every object.
+NO_OWNERS: Final = "OWNER TO has no effect: use GRANT to give privileges"
+
+_HINT: Final = re.compile(r" /\* cratepy (\w+): ([^*]*) \*/")
+#: The type that holds the values of each of our types that PostgreSQL lacks.
+_NEAREST_TYPES: Final = {
+    TypeKind.BYTE: "smallint",
+    TypeKind.FLOAT_VECTOR: "real[]",
+    TypeKind.GEO_POINT: "point",
+    TypeKind.GEO_SHAPE: "json",
+    TypeKind.IP: "inet",
+    TypeKind.OBJECT: "json",
+}
+
+
+def format_hint(kind: str, text: str) -> str:
+    """Return a hint as a comment. Asterisks are escaped, so that no name or string in it can end the comment."""
+    escaped = text.replace("%", "%25").replace("*", "%2A")
+    return f" /* cratepy {kind}: {escaped} */"
+
+
+def read_hints(sql: str) -> dict[str, str]:
+    """Return the texts of the hints at the end of a piece of SQL, by kind."""
+    hints: dict[str, str] = {}
+    end = len(sql)
+    while sql.endswith("*/", 0, end) and (hint := _HINT.fullmatch(sql, max(sql.rfind(" /*", 0, end), 0), end)):
+        hints[hint[1]], end = unquote(hint[2]), hint.start()
+    return hints
+
+
+def format_dumped_column(table: TableDefinition, column: ColumnDefinition) -> str:
+    """Return what a dump has in the place of a column's type: PostgreSQL's type, and the hints."""
+    text, clauses = _postgres_type(column.type), table_text.storage_clauses(column)
+    if column.generated_sql is not None:
+        clauses += f" GENERATED ALWAYS AS {strip_line_comments(column.generated_sql)}"
+    if clauses or _is_own_type(column.type):
+        native = table_text.type_text(_spell_out(column.type), 1, column.name, *table_text.subcolumn_clauses(table))
+        text += format_hint("column", (text if is_undetermined(column.type) else native) + clauses)
+    if guessed := ((),) * column.is_guessed + column.guessed_keys:
+        text += format_hint("guessed", msgspec.json.encode(guessed).decode())
+    return text + format_hint("table", _format_table_hint(table)) if column == table.columns[0] else text
+
+
+def format_dumped_type(data_type: DataType) -> str:
+    """Return our own name of a type, in a form that means the same in a session that restores a dump."""
+    return table_text.type_text(_spell_out(data_type), 1, "", {}, {})
+
+
+def _format_table_hint(table: TableDefinition) -> str:
+    """Return the parts of CREATE TABLE that belong to no column. Blocks are left out: they would refuse the rows."""
+    settings = {name: value for name, value in table.settings.items() if not name.startswith("blocks.")}
+    elements = ", ".join(table_text.key_and_index_elements(table))
+    clauses = " ".join(table_text.layout_clauses(table))
+    options = ", ".join(table_text.setting_texts(replace(table, settings=settings)))
+    return f"({elements}) " * bool(elements) + f"{clauses} WITH ({options})"
+
+
+def _is_own_type(data_type: DataType) -> bool:
+    """Return True if PostgreSQL's name for the type would give another type when it is restored."""
+    inner = innermost(data_type)
+    return (inner.kind in _NEAREST_TYPES and inner != INET) or data_type.element not in (None, inner)
+
+
+def _postgres_type(data_type: DataType) -> str:
+    """Return the name of the PostgreSQL type that holds the values of a type."""
+    if data_type.element is not None:
+        return f"{_postgres_type(innermost(data_type))}[]"
+    if data_type.named is not None and data_type.named.schema != "pg_catalog":
+        return format_identifier(data_type.named.schema, data_type.named.name)
+    if data_type.kind in (TypeKind.TEXT, TypeKind.UNDEFINED) and data_type.length is None:
+        return "text"
+    modifier = type_modifier(_spell_out(data_type))
+    is_default = data_type.is_timestamp and modifier == MICROS.digits
+    return _NEAREST_TYPES.get(data_type.kind) or str(format_type(type_oid(data_type), None if is_default else modifier))
+
+
+def _spell_out(data_type: DataType) -> DataType:
+    """Return the type with the precision of each timestamp stated, and without keys that have no type yet."""
+    if data_type.element is not None:
+        return array_of(_spell_out(data_type.element))
+    if data_type.is_timestamp:
+        return replace(data_type, precision=data_type.precision or MILLIS.digits)
+    fields = (Field(one.name, _spell_out(one.type)) for one in data_type.fields if not is_undetermined(one.type))
+    return replace(data_type, fields=tuple(fields))

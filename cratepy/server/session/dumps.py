@@ -1,0 +1,27 @@
+"""Adapts the statements of a session that serves pg_dump or restores a dump (the setting ``dump_mode``)."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from cratepy.model.catalog.cut_keys import WarningText
+from cratepy.model.catalog.dump_hints import NO_OWNERS
+from cratepy.model.plan.plans import CompiledStatement, RefreshPlan
+from cratepy.model.plan.scanned_tables import find_scanned_tables
+
+
+def plan_refresh(compiled: CompiledStatement) -> CompiledStatement | None:
+    """Return the REFRESH after which a statement sees every acknowledged write, or None if it scans no table.
+
+    Unlike the refresh for reading one's own writes, this one must fail the statement if it fails.
+    """
+    tables = tuple(sorted({uuid for _, uuid in find_scanned_tables(compiled.plan)}))
+    return replace(compiled, plan=RefreshPlan(tables=tables), columns=None, may_recompile=False) if tables else None
+
+
+def warn_of_losses(notices: tuple[str, ...]) -> tuple[str, ...]:
+    """Turn the notices of a restored statement into warnings, because a dump tells the server to send no notices.
+
+    The notice about owners stays one. It would come for every object, and hide the others.
+    """
+    return tuple(notice if notice == NO_OWNERS else WarningText(notice) for notice in notices)

@@ -1,0 +1,65 @@
+"""Resolves the names in the stored query of a view, for dumps, which are restored without the view's search path."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from cratepy.model.catalog.keywords import format_identifier
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import ViewDefinition
+from cratepy.model.catalog.sql_text import show_view_query
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import Literal
+from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression import stored_expressions
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.parser import parse
+from cratepy.types.data_types import TEXT
+
+
+def find_view_sources(view: ViewDefinition, state: ClusterState) -> list[RelationName]:
+    """Return the names of the relations that a view reads directly."""
+    return [name for _, name in _resolve_tables(view, _catalog_of(view, state))]
+
+
+def format_dumped_view(context: Context, oid: str) -> Literal:
+    """Return what ``pg_get_viewdef`` gives pg_dump: the view's query with a schema before each name, or NULL."""
+    state, access = context.catalog.state, context.catalog.access
+    view = next((one for one in state.views.values() if str(one.oid) == oid), None)
+    if view is None or not access.sees(view.name.schema, view.name.name):
+        return Literal(None, TEXT)
+    catalog, text = _catalog_of(view, state), view.sql
+    for table, name in sorted(_resolve_tables(view, catalog), key=lambda pair: -pair[0].start):
+        if len(table.parts) == 1 and table.start >= 0:
+            text = f"{text[: table.start]}{format_identifier(name.schema)}.{text[table.start :]}"
+    return Literal(f" {show_view_query(stored_expressions.qualify_user_objects(catalog, text))};", TEXT)
+
+
+def _catalog_of(view: ViewDefinition, state: ClusterState) -> CatalogView:
+    """Return the catalog in which the names of a view are resolved."""
+    return CatalogView(state, view.search_path or (view.name.schema,), view.owner)
+
+
+def _resolve_tables(view: ViewDefinition, catalog: CatalogView) -> list[tuple[tree.TableName, RelationName]]:
+    """Return each name in a FROM clause of the view that is a relation, and not a WITH query, with that relation."""
+    (parsed,) = parse(view.sql)
+    found: dict[tuple[int, tuple[str, ...]], tuple[tree.TableName, RelationName]] = {}
+    stack: list[tuple[Any, frozenset[str]]] = [(parsed.tree, frozenset())]
+    while stack:
+        node, with_names = stack.pop()
+        if isinstance(node, tree.TableName):
+            is_with_query = len(node.parts) == 1 and node.parts[0] in with_names
+            if not is_with_query and (relation := catalog.find(node.parts)) is not None:
+                found[node.start, node.parts] = node, relation.name
+        elif isinstance(node, tree.Query) and node.with_items:
+            names = [item.name for item in node.with_items]
+            for count, item in enumerate(node.with_items):
+                stack.append((item.query, with_names.union(names if node.is_recursive else names[:count])))
+            stack.append((msgspec.structs.replace(node, with_items=()), with_names.union(names)))
+        elif isinstance(node, msgspec.Struct | tuple):
+            children = node if isinstance(node, tuple) else msgspec.structs.astuple(node)
+            stack.extend((child, with_names) for child in children)
+    return list(found.values())
