@@ -1027,6 +1027,25 @@ DECODED_FILES_MAX: Final = 1_024
 #: Larger batches are sent uncompressed, because the receiver decompresses on the event loop.
 COMPRESSED_BATCH_BYTES_MAX: Final = 2 * MIB
 
+# --- rollups ---------------------------------------------------------------------------------------------------------
+
+#: The separate spans of time in a set of changes. With more, the closest ones are joined.
+TIME_SPANS_MAX: Final = 32
+#: The refreshes of a shard copy whose removed rows are remembered separately. Older ones are remembered together.
+REMOVAL_LOG_ENTRIES_MAX: Final = 64
+#: How long a shard copy keeps the rows that it was asked about, until the query that asked has started, and how many
+#: such snapshots it keeps.
+SNAPSHOT_PIN_S: Final = 30.0
+PINNED_SNAPSHOTS_MAX: Final = 64
+#: The answers about its changes that a snapshot keeps.
+SNAPSHOT_ANSWERS_MAX: Final = 16
+#: The runs of failed refreshes of a rollup whose rows readers go on ignoring, in case more of them arrive.
+ROLLUP_ABORTED_RUNS_KEPT: Final = 8
+#: How many bucket boundaries are tried to find one that no change of a time zone's clocks is near.
+BUCKET_BOUNDARY_ATTEMPTS_MAX: Final = 128
+#: The alternatives of an OR on one column that are compared with the statistics of a block one by one.
+RANGE_ALTERNATIVES_MAX: Final = 64
+
 # --- monitoring ------------------------------------------------------------------------------------------------------
 
 #: Characters of a statement in logs and traces.

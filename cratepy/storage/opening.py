@@ -12,6 +12,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from cratepy.errors import ShardFailed
 from cratepy.storage import recovery
 from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.core.change_tracking import ChangeTracker
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.history import OperationHistory
 from cratepy.storage.core.shard_core import ShardCore
@@ -66,6 +67,7 @@ def open_copy(
     )
     core.update_tombstone_retention()
     core.state = ShardState(WriteBuffer(), None, recovery.open_segments(files, directory, manifest, core.cache))
+    core.change_tracker = ChangeTracker(core.clock, manifest.max_seq_no, core.state.segments)
     # A copy opened as primary does not yet know what the other copies have, and its replay ends with a flush.
     core.role.is_fully_replicated = core.counters.was_created or following is not None
     follower = _replay(core, writer, maintainer, following)

@@ -143,6 +143,8 @@ class ColumnRange:
     is_null: bool | None = None
     #: The only values within the limits that can match. If empty, any can.
     values: frozenset[Scalar] = frozenset()
+    #: If there are any, a matching value is also in one of these ranges.
+    alternatives: tuple[ColumnRange, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,6 +15,7 @@ Operations that involve other copies are under :attr:`Shard.replication`.
 
 from __future__ import annotations
 
+import copy
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -26,7 +27,9 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import ShardFailed
 from cratepy.model.catalog.full_text import TextQuery
+from cratepy.model.catalog.rollups import ShardMark
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.storage.core.change_tracking import Snapshot, cover_added_rows, cover_bounds, newer_than
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.shard_core import ShardCore
@@ -60,6 +63,7 @@ from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.text.top_k import ShortSearch
 from cratepy.storage.tombstones import read_tombstones
 from cratepy.storage.write.writer import ShardWriter
+from cratepy.types.time_spans import Spans, cover
 
 T = TypeVar("T")
 Q = TypeVar("Q")
@@ -90,6 +94,8 @@ class Shard:
         self._core = ShardCore(
             definition, shard, allocation_id, directory=directory, files=files, clock=clock, cache=cache
         )
+        #: Set in the result of :meth:`as_of`.
+        self._snapshot: Snapshot | None = None
         self._writer = ShardWriter(self._core)
         self._maintainer = ShardMaintainer(self._core)
         self._merger = ShardMerger(self._core)
@@ -350,7 +356,7 @@ class Shard:
         """
         self._core.raise_if_unusable()
         self.prepare_for_search()
-        blocks = self._live_blocks(self._core.state.segments, ranges)
+        blocks = self._live_blocks(self._scanned_segments(), ranges)
         self._core.check_sizes_of({block.live.segment for block in blocks})
         return blocks
 
@@ -454,11 +460,79 @@ class Shard:
         core.raise_if_unusable()
         core.layout.type_of(source)
         of_segments = []
-        for live in core.state.segments:
+        for live in self._scanned_segments():
             if (found := live.segment.bounds(source)) is None:
                 return None
             of_segments.append(found)
         return combine_bounds(of_segments)
+
+    def _scanned_segments(self) -> tuple[LiveSegment, ...]:
+        """Return the segments of the last refresh, or those of the snapshot that this object reads."""
+        # Read these first: a refresh hands them to the snapshot before it replaces them.
+        current = self._core.state.segments
+        return current if self._snapshot is None or self._snapshot.segments is None else self._snapshot.segments
+
+    # --- snapshots and changes: see cratepy.storage.core.change_tracking ---------------------------------------------
+
+    def pin(self, sources: Sequence[str] = ()) -> Snapshot:
+        """Return the snapshot that scans see now, and keep it for :meth:`as_of`. Does not wake an idle copy.
+
+        ``sources`` are the timestamp columns that :meth:`find_changes` will be asked about.
+        """
+        self._core.raise_if_failed_or_closed()
+        return self._core.change_tracker.pin(sources)
+
+    def as_of(self, seq_no: int) -> Shard | None:
+        """Return this copy with :meth:`scan`, :meth:`blocks` and :meth:`bounds` fixed to a pinned snapshot.
+
+        Return None if the snapshot is no longer kept.
+        """
+        snapshot = self._core.change_tracker.find_snapshot(seq_no)
+        return None if snapshot is None else self._fix_to(snapshot)
+
+    def _fix_to(self, snapshot: Snapshot) -> Shard:
+        fixed = copy.copy(self)
+        fixed._snapshot = snapshot
+        return fixed
+
+    def find_changes_nowait(
+        self, snapshot: Snapshot, source: str, mark: ShardMark | None, gap: int
+    ) -> tuple[ShardMark, Spans] | None:
+        """Return the result of :meth:`find_changes` if it needs no rows or files, and otherwise None."""
+        if mark is not None and mark.seq_no == snapshot.seq_no and self._has_passed(mark, snapshot):
+            return mark, ()
+        return snapshot.answers.get((source, gap, mark))
+
+    def find_changes(
+        self, snapshot: Snapshot, source: str, mark: ShardMark | None, gap: int
+    ) -> tuple[ShardMark, Spans]:
+        """Return the mark of a pinned snapshot, and spans with the times of all rows in which it differs from ``mark``.
+
+        ``source`` is the timestamp column. Spans that are at most ``gap`` apart are joined. Call on a worker thread.
+        """
+        if (known := self.find_changes_nowait(snapshot, source, mark, gap)) is not None:
+            return known
+        core, fixed = self._core, self._fix_to(snapshot)
+        extent = cover_bounds(fixed.bounds(source))
+        if mark is None:
+            changed = list(extent)
+        elif (
+            not self._has_passed(mark, snapshot)
+            or (removed := core.change_tracker.find_removals(snapshot, source, mark)) is None
+        ):
+            changed = [*mark.extent, *extent]
+        else:
+            blocks = fixed.blocks((newer_than(mark),))
+            changed = [*removed, *(span for block in blocks for span in cover_added_rows(block, source, mark))]
+        if len(snapshot.answers) >= limits.SNAPSHOT_ANSWERS_MAX:
+            snapshot.answers.clear()
+        new_mark = ShardMark(snapshot.seq_no, core.history.term_of(snapshot.seq_no), snapshot.rows, extent)
+        snapshot.answers[source, gap, mark] = found = new_mark, cover(changed, gap=gap)
+        return found
+
+    def _has_passed(self, mark: ShardMark, snapshot: Snapshot) -> bool:
+        """Return True if the mark is a point of this copy's history, at or before the snapshot."""
+        return mark.seq_no <= snapshot.seq_no and self._core.history.term_of(mark.seq_no) == mark.primary_term
 
     # --- durability --------------------------------------------------------------------------------------------------
 

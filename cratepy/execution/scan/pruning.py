@@ -6,8 +6,8 @@ every row that is read. This is the only module that must know how values compar
 statistics. (Zone maps: Moerkotte, "Small Materialized Aggregates", 1998.)
 
 It understands comparisons of a column with a value that is constant for the statement (parameters, ``now()``, evaluated
-subqueries), BETWEEN, IN, ``= ANY`` of an array, IS [NOT] NULL, boolean columns, LIKE with a fixed prefix, AND, OR (as
-the enclosing range) and NOT. The column may be inside a cast that preserves order and value, or in a time bucket.
+subqueries), BETWEEN, IN, ``= ANY`` of an array, IS [NOT] NULL, boolean columns, LIKE with a fixed prefix, AND, OR and
+NOT. The column may be inside a cast that preserves order and value, or in a time bucket.
 Any other expression constrains nothing.
 
 The engine orders NaN above all numbers and treats it as equal to itself. Blocks that contain NaN have no min/max, and a
@@ -19,12 +19,13 @@ from __future__ import annotations
 
 import math
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
 from functools import reduce
 from itertools import pairwise
 from typing import Any, Final
 
+from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.column_values import evaluate_constants
 from cratepy.functions.time_buckets import as_time_bucket
@@ -75,6 +76,8 @@ class _Interval:
     allows_values: bool = True
     #: The listed values, if the interval comes from an IN.
     values: frozenset[Scalar] = frozenset()
+    #: The intervals that this one encloses, if it comes from an OR.
+    alternatives: tuple[_Interval, ...] = ()
 
     def intersect(self, other: _Interval) -> _Interval:
         """Return an interval that contains every value allowed by both intervals."""
@@ -84,18 +87,24 @@ class _Interval:
             self.allows_null and other.allows_null,
             self.allows_values and other.allows_values,
             self.values or other.values,
+            self.alternatives or other.alternatives,
         )
 
     def union(self, other: _Interval) -> _Interval:
         """Return an interval that encloses both intervals."""
         takes_null = self.allows_null or other.allows_null
+        parts = (*(self.alternatives or (self,)), *(other.alternatives or (other,)))
+        alternatives = parts if len(parts) <= limits.RANGE_ALTERNATIVES_MAX else ()
         if not (self.allows_values and other.allows_values):
             bounds = self if self.allows_values else other
-            return _Interval(bounds.minimum, bounds.maximum, takes_null, bounds.allows_values)
+            return _Interval(
+                bounds.minimum, bounds.maximum, takes_null, bounds.allows_values, frozenset(), alternatives
+            )
         return _Interval(
             None if self.minimum is None or other.minimum is None else _choose_bound(min, self.minimum, other.minimum),
             None if self.maximum is None or other.maximum is None else _choose_bound(max, self.maximum, other.maximum),
             takes_null,
+            alternatives=alternatives,
         )
 
 
@@ -136,9 +145,18 @@ def _to_ranges(source: str, interval: _Interval) -> list[ColumnRange]:
     if not interval.allows_values:
         found = [ColumnRange(source, is_null=True)]
         return found if interval.allows_null else [*found, ColumnRange(source, is_null=False)]
+    alternatives = tuple(one for part in interval.alternatives for one in _to_alternatives(source, part))
     if interval.allows_null:
-        return []
-    return [ColumnRange(source, interval.minimum, interval.maximum, is_null=False, values=interval.values)]
+        return [ColumnRange(source, alternatives=alternatives)] if alternatives else []
+    return [ColumnRange(source, interval.minimum, interval.maximum, False, interval.values, alternatives)]
+
+
+def _to_alternatives(source: str, interval: _Interval) -> Iterator[ColumnRange]:
+    """Yield ranges of which each value of the interval, NULL included, is in one."""
+    if interval.allows_null:
+        yield ColumnRange(source, is_null=True)
+    if interval.allows_values:
+        yield ColumnRange(source, interval.minimum, interval.maximum, is_null=False)
 
 
 def _has_statistics(source: str) -> bool:

@@ -24,6 +24,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.records import dataclass
 from cratepy.storage import recovery
 from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.core.change_tracking import ChangeTracker
 from cratepy.storage.core.deduplication import RequestDeduplicator
 from cratepy.storage.core.health import ShardHealth
 from cratepy.storage.core.history import OperationHistory
@@ -68,6 +69,7 @@ class ShardCore:
         "_wake_lock",
         "allocation_id",
         "cache",
+        "change_tracker",
         "clock",
         "counters",
         "deduplicator",
@@ -94,6 +96,7 @@ class ShardCore:
     )
 
     # :mod:`cratepy.storage.opening` sets these from the copy's files.
+    change_tracker: ChangeTracker
     history: OperationHistory
     log: ShardLog
     manifest: Manifest
@@ -163,6 +166,7 @@ class ShardCore:
         segments = self.state.segments
         self.log.release_file()
         self.deduplicator.forget_recorded()
+        self.change_tracker.release_snapshots()
         self.held = IdleState(tuple(describe_segment(live, is_committed=True) for live in segments))
         self.health.on_change()
         self.release_caches(segments)

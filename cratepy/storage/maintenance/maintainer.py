@@ -135,6 +135,7 @@ class ShardMaintainer:
         if core.role.global_checkpoint is not None:
             core.role.global_checkpoint.wait(frozen.last_seq_no)
         live = frozen.live_rows()
+        removals = core.change_tracker.collect_removals(core.state.segments, frozen)
         segment = self._write_segment(frozen, live) if len(live) else None
         if core.health.is_open and core.layout.is_synchronous:
             # Searches are about to see these changes, so they must be durable. Usually they already are.
@@ -146,7 +147,9 @@ class ShardMaintainer:
                 published = (*published, LiveSegment(segment, None, 0))
                 segment_files.carry_deletes(active, segment.number, live)
             assert not active.frozen_deletes
-            core.state = ShardState(active, None, published)
+            with core.change_tracker.lock:
+                core.change_tracker.advance(frozen.last_seq_no, core.state.segments, published, removals)
+                core.state = ShardState(active, None, published)
             core.visibility.seq_no = frozen.last_seq_no
         core.counters.refreshes += 1
         if core.role.global_checkpoint is not None:

@@ -114,6 +114,8 @@ def combine_bounds(blocks: Iterable[BlockStatistics | Bounds]) -> Bounds | None:
 
 def may_match(block: BlockStatistics, wanted: ColumnRange) -> bool:
     """Return False if the statistics prove that no row of the block is in the range, otherwise True."""
+    if wanted.alternatives and not any(may_match(block, one) for one in wanted.alternatives):
+        return False
     if wanted.is_null is True:
         return block.null_count > 0
     if wanted.is_null is None and wanted.minimum is None and wanted.maximum is None:

@@ -282,6 +282,7 @@ def like(pattern: str) -> Expression:
 
 
 FIVE, NINE = Literal(5, BIGINT), Literal(9, BIGINT)
+ONLY_FIVE = ColumnRange(SOURCE_N, 5, 5, False)
 NOW = Call("now", (), TIMESTAMPTZ)
 HOUR_AGO = Call("op_-", (NOW, Literal([0, 0, 3_600_000_000], DataType("interval"))), TIMESTAMPTZ)
 
@@ -292,9 +293,15 @@ HOUR_AGO = Call("op_-", (NOW, Literal([0, 0, 3_600_000_000], DataType("interval"
         (compared("=", N, FIVE), [ColumnRange(SOURCE_N, 5, 5, False)]),
         (compared("<", FIVE, N), [ColumnRange(SOURCE_N, 5, None, False)]),
         (both(compared(">=", N, FIVE), compared("<", N, NINE)), [ColumnRange(SOURCE_N, 5, 9, False)]),
-        (either(compared("=", N, FIVE), compared("=", N, NINE)), [ColumnRange(SOURCE_N, 5, 9, False)]),
+        (
+            either(compared("=", N, FIVE), compared("=", N, NINE)),
+            [ColumnRange(SOURCE_N, 5, 9, False, alternatives=(ONLY_FIVE, ColumnRange(SOURCE_N, 9, 9, False)))],
+        ),
         (either(compared("=", N, FIVE), compared("=", T, Literal("x", TEXT))), []),
-        (either(compared("=", N, FIVE), Call("op_isnull", (N,), BOOLEAN)), []),
+        (
+            either(compared("=", N, FIVE), Call("op_isnull", (N,), BOOLEAN)),
+            [ColumnRange(SOURCE_N, alternatives=(ONLY_FIVE, ColumnRange(SOURCE_N, is_null=True)))],
+        ),
         (
             Call("op_not", (either(compared("<", N, FIVE), compared(">", N, NINE)),), BOOLEAN),
             [ColumnRange(SOURCE_N, 5, 9, False)],

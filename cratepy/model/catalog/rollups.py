@@ -1,0 +1,83 @@
+"""Defines what the cluster state records about a rollup, which is an incrementally maintained materialized view.
+
+A rollup's table has a row of partial aggregates for each group. Every refresh writes its rows under a new *generation*
+and then publishes a new :class:`RollupProgress`, which says which rows count. No row is ever changed, and rows are
+deleted only after they have stopped counting. ``docs/architecture/rollups.md`` explains why readers are always right.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.types.time_spans import EARLIEST, Spans
+
+#: The names of the columns of a rollup's table that statements do not see begin with this.
+HIDDEN_PREFIX: Final = "_rollup_"
+#: The start of the row's time bucket.
+BUCKET_COLUMN: Final = f"{HIDDEN_PREFIX}bucket"
+GENERATION_COLUMN: Final = f"{HIDDEN_PREFIX}generation"
+#: True if the row aggregates rows that retention has removed. Such a row is added to its group and is never replaced.
+EXPIRED_COLUMN: Final = f"{HIDDEN_PREFIX}expired"
+#: More generations than a view can start while a snapshot of it is being taken.
+_GENERATIONS_PER_SNAPSHOT_MAX: Final = 2**24
+
+
+class ShardMark(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """The contents of a shard at one point of its history. A mark is valid on every copy of the shard."""
+
+    #: The last operation that was visible, and its primary term if that was known.
+    seq_no: int
+    primary_term: int | None
+    rows: int
+    #: Spans that contain the time of every row.
+    extent: Spans
+
+
+class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """Which rows of a rollup's table count, and which rows of the base table they aggregate."""
+
+    #: Identifies the analyzed query that the rows were computed with. If it differs, no stored bucket is current.
+    fingerprint: str = ""
+    #: The generation of the last refresh that was completed, and of the last that was started.
+    generation: int = 0
+    started: int = 0
+    #: Rows that count in generations before this one may have been deleted.
+    readable_from: int = 0
+    #: The first and last generation of each run of refreshes that failed. Their rows never count.
+    aborted: tuple[tuple[int, int], ...] = ()
+    #: Generations with the buckets whose older rows they replace, until those rows have been deleted.
+    replaced: tuple[tuple[int, Spans], ...] = ()
+    #: For each shard of the base table, by :func:`shard_key`, the contents that the stored buckets aggregate.
+    marks: dict[str, ShardMark] = {}
+    #: Times of the base table that have changed although its shards do not show that.
+    pending: Spans = ()
+    #: The view's own retention has removed the buckets before this time.
+    kept_from: int = EARLIEST
+    has_expired_rows: bool = False
+
+    def start_generation(self) -> RollupProgress:
+        """Return the progress with the generation of a new refresh, which may delete the rows that no longer count."""
+        return replace(self, started=self.started + 1, readable_from=self.generation)
+
+    @property
+    def failed_generations(self) -> tuple[tuple[int, int], ...]:
+        """The runs of failed generations before the last one that was started, newest last."""
+        is_new = self.started > self.generation + 1
+        runs = (*self.aborted, (self.generation + 1, self.started - 1)) if is_new else self.aborted
+        return runs[-limits.ROLLUP_ABORTED_RUNS_KEPT :]
+
+    def after_restore(self) -> RollupProgress:
+        """Return the progress for a table that was restored from a snapshot.
+
+        Its shards were copied at other moments than this record, so only its expired rows are trusted.
+        """
+        return replace(self, fingerprint="", started=self.started + _GENERATIONS_PER_SNAPSHOT_MAX)
+
+
+def shard_key(table_uuid: str, shard: int) -> str:
+    """Return the name of a shard of a table or partition, as marks and snapshots are keyed."""
+    return f"{table_uuid}/{shard}"

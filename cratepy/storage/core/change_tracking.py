@@ -1,0 +1,194 @@
+"""Finds the times at which the rows of a shard copy have changed since a mark, and lets scans read exactly those rows.
+
+Rollups use this (``docs/architecture/rollups.md``). Nothing here is on disk, and writes do not call it.
+
+- A new row has a higher sequence number than the mark, so block statistics find it.
+- If every operation since the mark has added a row, nothing was removed. The row counts prove that.
+- The times of removed rows are logged by each refresh, from the first question about a column on.
+- In any other case, everything that the shard held then or holds now has changed.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import field
+from itertools import chain
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.model.catalog.rollups import ShardMark
+from cratepy.records import dataclass
+from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.operations import Bounds, ColumnRange
+from cratepy.storage.read.scanning import LiveBlock
+from cratepy.storage.segment.blocks import SEQ_NO
+from cratepy.storage.segment.column_cache import to_numpy
+from cratepy.storage.segment.segment import LiveSegment
+from cratepy.types.time_spans import ALL_TIMES, EARLIEST, NULL_TIME, Span, Spans, between, cover, cover_times
+
+#: The memory of a block's spans in the column cache.
+_CACHED_SPANS_BYTES: Final = 128 * limits.TIME_SPANS_MAX
+
+
+@dataclass(slots=True)
+class Snapshot:
+    """The rows that scans see from one refresh to the next."""
+
+    seq_no: int
+    rows: int
+    #: Set when the next refresh ends the snapshot. Until then, its segments are the shard's.
+    segments: tuple[LiveSegment, ...] | None = None
+    #: Until this time, a query may ask for the snapshot by its sequence number.
+    pinned_until: float = -float("inf")
+    #: The last answers of :meth:`Shard.find_changes`, by their arguments.
+    answers: dict[tuple[str, int, ShardMark | None], tuple[ShardMark, Spans]] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class _RemovalLog:
+    """The times in one column of the rows that were deleted or replaced after the snapshot with ``seq_no``."""
+
+    seq_no: int
+    rows: int
+    #: The last sequence number of each refresh that removed rows, and their times.
+    entries: list[tuple[int, Spans]] = field(default_factory=list)
+
+    def add(self, seq_no: int, times: Spans) -> None:
+        """Log the times of one refresh. If the log is full, its two oldest entries become one."""
+        self.entries.append((seq_no, times))
+        if len(self.entries) > limits.REMOVAL_LOG_ENTRIES_MAX:
+            (_, oldest), (newer, second) = self.entries[:2]
+            self.entries[:2] = [(newer, cover((*oldest, *second)))]
+
+
+class ChangeTracker:
+    """The snapshots of one shard copy, and the times of the rows that its refreshes have removed. Thread-safe."""
+
+    __slots__ = ("_clock", "_current", "_logs", "_pinned", "lock")
+
+    def __init__(self, clock: Clock, seq_no: int, segments: Sequence[LiveSegment]) -> None:
+        self._clock = clock
+        #: Held while the shard's segments and the current snapshot are replaced. No other lock is taken under it.
+        self.lock = threading.Lock()
+        self._current = Snapshot(seq_no, _count_rows(segments))
+        self._pinned: Sequence[Snapshot] = ()
+        self._logs: dict[str, _RemovalLog] = {}
+
+    def pin(self, sources: Iterable[str]) -> Snapshot:
+        """Return the current snapshot, keep it for a while, and log the removals in these columns from now on."""
+        with self.lock:
+            snapshot = self._current
+            snapshot.pinned_until = self._clock.monotonic() + limits.SNAPSHOT_PIN_S
+            for source in sources:
+                if source not in self._logs:
+                    self._logs[source] = _RemovalLog(snapshot.seq_no, snapshot.rows)
+        return snapshot
+
+    def find_snapshot(self, seq_no: int) -> Snapshot | None:
+        """Return the current or a pinned snapshot by its sequence number, or None if it is not kept."""
+        with self.lock:
+            return next((one for one in (self._current, *self._pinned) if one.seq_no == seq_no), None)
+
+    def release_snapshots(self) -> None:
+        """Stop keeping the segments of earlier snapshots."""
+        self._pinned = ()
+
+    def collect_removals(self, segments: Sequence[LiveSegment], frozen: WriteBuffer) -> dict[str, Spans]:
+        """Return, for each logged column, the times of the rows that a buffer deletes or replaces.
+
+        Rows that were added and removed within the buffer count, because another copy may have shown them.
+        """
+        return {
+            source: cover(chain.from_iterable(_cover_removed_rows(segments, frozen, source)))
+            for source in tuple(self._logs)
+        }
+
+    def advance(
+        self, seq_no: int, before: tuple[LiveSegment, ...], after: Sequence[LiveSegment], removals: dict[str, Spans]
+    ) -> None:
+        """End the current snapshot and start the next. Call under ``lock``, just before the segments are replaced."""
+        ended, self._current = self._current, Snapshot(seq_no, _count_rows(after))
+        ended.segments = before
+        now = self._clock.monotonic()
+        kept = (one for one in (*self._pinned, ended) if one.pinned_until > now)
+        self._pinned = tuple(deque(kept, limits.PINNED_SNAPSHOTS_MAX))
+        for source, log in self._logs.items():
+            if source not in removals:  # The log was started during this refresh.
+                log.seq_no, log.rows = seq_no, self._current.rows
+            elif removals[source]:
+                log.add(seq_no, removals[source])
+
+    def find_removals(self, snapshot: Snapshot, source: str, mark: ShardMark) -> list[Span] | None:
+        """Return spans with the times of the rows that were removed after a mark, or None if they are not known."""
+        if _has_only_added(mark, snapshot.seq_no, snapshot.rows):
+            return []
+        with self.lock:
+            log = self._logs[source]
+            if log.seq_no > mark.seq_no and not _has_only_added(mark, log.seq_no, log.rows):
+                return None
+            return [span for seq_no, times in log.entries if seq_no > mark.seq_no for span in times]
+
+
+def _count_rows(segments: Sequence[LiveSegment]) -> int:
+    return sum(live.live_count for live in segments)
+
+
+def _has_only_added(mark: ShardMark, seq_no: int, rows: int) -> bool:
+    """Return True if each operation from the mark up to ``seq_no`` added a row, so that none removed one."""
+    return seq_no - mark.seq_no == rows - mark.rows
+
+
+def _cover_removed_rows(segments: Sequence[LiveSegment], frozen: WriteBuffer, source: str) -> Iterator[Spans]:
+    """Yield the times of the rows that a buffer removes, block by block."""
+    for live in segments:
+        segment = live.segment
+        rows = sorted(frozen.segment_deletes.get(segment.number, ()))
+        for index, start, end in segment.group_by_block(rows):
+            positions = np.array(rows[start:end]) - segment.starts[index]
+            yield _cover_column(segment.blocks[index].column(source), positions)
+    if frozen.dead:
+        dead, first = np.array(sorted(frozen.dead)), 0
+        for batch in frozen.batches():
+            start, end = dead.searchsorted([first, first + batch.num_rows])
+            if start < end:
+                column = batch.column(source) if source in batch.schema.names else None
+                yield _cover_column(column, dead[start:end] - first)
+            first += batch.num_rows
+
+
+def _cover_column(column: pa.Array | None, positions: np.ndarray | None = None) -> Spans:
+    """Return spans with the times at some or all positions of a column. A missing column is NULL."""
+    if column is None or pa.types.is_null(column.type):
+        return ((NULL_TIME, EARLIEST),)
+    if positions is not None:
+        column = column.take(pa.array(positions))
+    return cover_times(to_numpy(column.drop_null())[0], has_null=column.null_count > 0)
+
+
+def newer_than(mark: ShardMark) -> ColumnRange:
+    """Return the range of the sequence numbers after a mark."""
+    return ColumnRange(SEQ_NO, minimum=mark.seq_no + 1)
+
+
+def cover_added_rows(block: LiveBlock, source: str, mark: ShardMark) -> Spans:
+    """Return spans with the times of the block's live rows that were written after the mark."""
+    numbers = block.stored.chunk_metadata(SEQ_NO)
+    if numbers is not None and isinstance(numbers.minimum, int) and numbers.minimum > mark.seq_no:
+        return block.compute_cached(source, "spans", lambda: (_cover_column(block.column(source)), _CACHED_SPANS_BYTES))
+    return _cover_column(block.column(source), np.flatnonzero(block.numbers(SEQ_NO, None)[0] > mark.seq_no))
+
+
+def cover_bounds(bounds: Bounds | None) -> Spans:
+    """Return spans with all times that a column's statistics allow."""
+    if bounds is None:
+        return ALL_TIMES
+    nulls = [(NULL_TIME, EARLIEST)] if bounds.null_count else []
+    if bounds.minimum is None or bounds.maximum is None:
+        return tuple(nulls)
+    return cover([*nulls, between(int(bounds.minimum), int(bounds.maximum))])
