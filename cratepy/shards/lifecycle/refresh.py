@@ -7,6 +7,8 @@ general/refresh, sql/statements/create-table "WITH"):
 - ``refresh_interval`` (1,000 ms): refresh this often if something was written; 0 or less means never. If the table does
   not set it, a shard that was not searched for ``limits.SEARCH_IDLE_S`` is left alone, and the next search refreshes it
   first. Replicas are refreshed when their primary was, so that queries see the same rows on every copy.
+- A shard above its quota of the write buffer is refreshed in any case. The quotas shrink when further shards open, so
+  this also happens to shards that are no longer written.
 - ``translog.flush_threshold_size`` (512 MB): flush above this size, even if refreshing is off. A shard without writes
   for ``limits.SHARD_INACTIVE_S`` is flushed so that a restart has little to replay. A shard whose write found the disk
   full is flushed to free its translog's space.
@@ -159,7 +161,8 @@ class Schedule:
         elif now - seen.synced_at >= sync_s:
             seen.synced_at = now
             due.sync.append(shard)
-        if shard.needs_refresh and shard.was_searched_recently and not shard.is_maintenance_deferred:
+        is_awaited = shard.needs_refresh and shard.was_searched_recently
+        if (is_awaited or shard.buffered_bytes > shard.buffer_bytes_max) and not shard.is_maintenance_deferred:
             due.refresh.append(shard)
         if shard.is_replica:
             return _REPLICA_TICK_S if shard.was_searched_recently else _TICK_S_MAX

@@ -174,7 +174,7 @@ class PrimaryWriter:
         Before a small write, also refresh a shard that is over its quota.
         """
         if self._looks_full(is_small=is_small):
-            await self._wait_for_buffer(copy)
+            await self._wait_for_buffer()
         if is_small and copy.is_over_quota:
             await self._refresh_over_quota(copy)
 
@@ -219,16 +219,15 @@ class PrimaryWriter:
             what = f"[write_buffer] Rows of [{copy.definition.name}][{copy.shard}] that wait for a refresh"
             raise _overload_error(what, self._store.buffered_bytes_max)
 
-    async def _wait_for_buffer(self, copy: Shard) -> None:
-        """Apply back-pressure until the node's write buffer has capacity, refreshing this shard while other writers
-        refresh theirs.
+    async def _wait_for_buffer(self) -> None:
+        """Apply back-pressure until the node's write buffer has capacity, refreshing the shards that hold the most.
 
         Raises TooManyRequests after a timeout. A refresh that hangs on the disk is abandoned at the same timeout.
         """
         with trio.move_on_after(limits.WRITE_BUFFER_WAIT_S):
             while self._is_full():
                 await trio.to_thread.run_sync(
-                    self._refresh_if_full, copy, limiter=self._refresh_limiter, abandon_on_cancel=True
+                    self._refresh_largest_buffer, limiter=self._refresh_limiter, abandon_on_cancel=True
                 )
                 await trio.sleep(limits.WRITE_BUFFER_POLL_S)
             return
@@ -238,13 +237,23 @@ class PrimaryWriter:
         """Return True if the node's write buffers exceed their memory limit."""
         return self._store.buffered_bytes > self._store.buffered_bytes_max
 
-    def _refresh_if_full(self, copy: Shard) -> None:
-        """Refresh a shard copy if the node's write buffer is still full. Runs on a worker thread."""
-        if self._is_full():
-            try:
-                copy.refresh()
-            except CopiesBehind:
-                assert copy.is_maintenance_deferred, "a refresh that waits for replicas is deferred and retried"
+    def _refresh_largest_buffer(self) -> None:
+        """Refresh the copy with the most buffered rows if the node's write buffer is still full.
+
+        That copy need not be one that is still written. Runs on a worker thread, and raises DiskFull.
+        """
+        copies = [copy for copy in self._store.active_shards() if copy.failure is None]
+        if not copies or not self._is_full():
+            return
+        copy = max(copies, key=lambda copy: (not copy.is_maintenance_deferred, copy.buffered_bytes))
+        try:
+            copy.refresh()
+        except CopiesBehind:
+            assert copy.is_maintenance_deferred, "a refresh that waits for replicas is deferred and retried"
+        except (CrateError, StaleRouting):
+            # A copy that fails or closes is reported elsewhere, and is no reason to refuse a write to another.
+            if copy.failure is None and not copy.is_closed:
+                raise
 
 
 def as_outcome_unknown(error: CrateError) -> OutcomeUnknown:

@@ -26,6 +26,7 @@ from tests.execution.fakes import table_definition
 class Shard:
     settings: dict[str, SettingValue] = field(default_factory=dict)
     buffered_bytes: int = 1
+    buffer_bytes_max: int = 100
     translog_bytes: int = 0
     flush_bytes: int = 100
     failure: str | None = None
@@ -68,6 +69,13 @@ def rounds(what: str, shard: Shard, times: list[float]) -> list[float]:
 def test_a_written_shard_is_refreshed_every_interval() -> None:
     assert rounds("refresh", Shard(), [0.0, 0.5, 1.0, 1.5, 2.1, 3.0]) == [1.0, 2.1]
     assert rounds("refresh", Shard({"refresh_interval": 200}), [0.0, 0.1, 0.2, 0.3, 0.4]) == [0.2, 0.4]
+
+
+@pytest.mark.parametrize("is_replica", [False, True])
+def test_a_shard_above_its_quota_is_refreshed_although_nobody_searches_it(is_replica: bool) -> None:
+    shard = Shard(is_search_idle=True, was_searched_recently=False, is_replica=is_replica, buffered_bytes=100)
+    assert rounds("refresh", shard, [0.0, 1.0]) == []
+    assert rounds("refresh", dataclasses.replace(shard, buffer_bytes_max=99), [0.0]) == [0.0]
 
 
 def test_a_shard_without_writes_is_due_for_nothing_but_becoming_idle() -> None:

@@ -14,6 +14,7 @@ import trio.testing
 
 from cratepy import limits
 from cratepy.errors import CrateError, DuplicateKey, NotNullViolation, OutcomeUnknown, TooManyRequests
+from cratepy.model.cluster.routing import shard_router
 from cratepy.storage.io.filesystem import AppendFile, RealFileSystem
 from tests.execution.writes.fakes import (
     NoSync,
@@ -117,6 +118,23 @@ def test_a_flood_of_writes_waits_and_then_is_refused_while_the_disk_is_slow(
             assert len(acknowledged) == len(acknowledged | {50_000 + i for i in range(30)})
             found = await trio.to_thread.run_sync(cluster.rows, ("c1",))
             assert {key for (key,) in found} == acknowledged
+
+    trio.run(main)
+
+
+def test_a_write_makes_room_by_refreshing_a_shard_that_is_no_longer_written(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with open_cluster(tmp_path, table(shards=2)) as cluster:
+            service, store = cluster.first.writes, cluster.first.store
+            route = shard_router(cluster.definition)
+            earlier, later = ([key for key in range(200) if route(str(key)) == shard] for shard in (0, 1))
+            await service.insert(values_plan([(key, TEXT, key) for key in earlier], cluster.definition), context())
+            monkeypatch.setattr(limits, "WRITE_BUFFER_BYTES_MAX", store.buffered_bytes - 1)
+            await service.insert(values_plan([(key, "a", key) for key in later], cluster.definition), context())
+            assert store.buffered_bytes < store.buffered_bytes_max
+            assert len(await trio.to_thread.run_sync(cluster.rows, ("c1",))) == 200
 
     trio.run(main)
 
