@@ -632,6 +632,12 @@ class SequenceExhausted(SQLParseError):
     sqlstate = "2200H"
 
 
+class ViewNotPopulated(OperationOnInaccessibleRelation):
+    """A query reads a materialized view that was created or last refreshed WITH NO DATA."""
+
+    sqlstate = "55000"
+
+
 class NothingDrawn(SQLParseError):
     """``currval`` or ``lastval`` was called before the session's first ``nextval``."""
 

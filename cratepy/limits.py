@@ -870,6 +870,23 @@ PUBLISHER_REQUEST_S: Final = 60.0
 RETENTION_INTERVAL_MS: Final = 60_000
 RETENTION_WATCH_S: Final = 1.0
 
+#: How often a node looks for materialized views that are due, and for refreshes that were interrupted.
+VIEW_WATCH_S: Final = 0.5
+#: The number of scheduled refreshes that run in the cluster at the same time.
+VIEW_REFRESHES_MAX: Final = 2
+#: After a refresh, the schedule leaves a view alone for this many times the refresh's duration, up to a maximum.
+VIEW_REST_FACTOR: Final = 4
+VIEW_REST_MS_MAX: Final = 600_000
+#: The delay before a scheduled refresh that failed is tried again, and how often further failures double it.
+VIEW_RETRY_MS: Final = 2_000
+VIEW_RETRY_DOUBLINGS_MAX: Final = 8
+#: How often a refresh starts over because another refresh, a resize or a snapshot came first.
+VIEW_REFRESH_ATTEMPTS_MAX: Final = 100
+#: How long a failed or cancelled refresh waits for the master to record that. The background task tries again later.
+VIEW_RELEASE_WAIT_S: Final = 5.0
+#: The error of a view's last refresh is part of the cluster state.
+VIEW_ERROR_CHARS_MAX: Final = 1_000
+
 # --- what PostgreSQL's clients bring ---------------------------------------------------------------------------------
 
 #: Nesting of arrays and objects in a jsonb value.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, assert_never
+from typing import TYPE_CHECKING, Any, Protocol, assert_never
 
 import msgspec
 import trio
@@ -24,7 +24,7 @@ from cratepy.execution.results import Result
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.model.catalog.roles import Access
-from cratepy.model.cluster.commands import PutObjects
+from cratepy.model.cluster.commands import CreateTable, PutObjects
 from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import (
@@ -36,6 +36,7 @@ from cratepy.model.plan.plans import (
     CopyFromPlan,
     CopyStreamPlan,
     CopyToPlan,
+    CreateMaterializedViewPlan,
     CreateSnapshotPlan,
     CreateTableAsPlan,
     DeallocatePlan,
@@ -57,6 +58,7 @@ from cratepy.model.plan.plans import (
     QueryPlan,
     ReadPublicationPlan,
     RefreshPlan,
+    RefreshViewPlan,
     ResetPlan,
     ResizePlan,
     RestoreSnapshotPlan,
@@ -77,6 +79,16 @@ from cratepy.shards.snapshots.snapshot_service import SnapshotService
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
+
+
+class MaterializedViews(Protocol):
+    """Fills materialized views. The server implements it, because that takes the compiler."""
+
+    async def create(self, command: CreateTable) -> Result:
+        """Create a materialized view and fill it."""
+
+    async def refresh(self, oid: int, *, has_data: bool) -> Result:
+        """Bring a materialized view up to date, or empty it."""
 
 
 class PlanExecutor:
@@ -116,6 +128,8 @@ class PlanExecutor:
         self._exporter = CopyToExecutor(cluster=cluster, run_query=run_query, outside=outside)
         self._readers = readers
         self._external = external
+        #: Set by the server once its sessions can run statements.
+        self.views: MaterializedViews | None = None
 
     async def execute(self, plan: Plan, compiled: CompiledStatement, context: StatementContext) -> Result:
         """Execute a plan that is not a query and return its result.
@@ -158,6 +172,12 @@ class PlanExecutor:
                 return await run_command(plan.command, self._cluster)
             case CreateTableAsPlan():
                 return await self._create_table_as(plan, context)
+            case CreateMaterializedViewPlan():
+                assert self.views is not None
+                return await self.views.create(plan.command)
+            case RefreshViewPlan():
+                assert self.views is not None
+                return await self.views.refresh(plan.view_oid, has_data=plan.has_data)
             case ClusterPlan():
                 return await self._alter_cluster.run(plan, context)
             case PutRepositoryPlan() | CreateSnapshotPlan() | DropSnapshotPlan() | RestoreSnapshotPlan():

@@ -45,7 +45,7 @@ from cratepy.execution.fast_path import FastPath
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry, no_entries
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
-from cratepy.execution.plan_executor import PlanExecutor
+from cratepy.execution.plan_executor import MaterializedViews, PlanExecutor
 from cratepy.execution.results import BulkItem, Result, run_length_encode
 from cratepy.execution.routing_retry import Recompile, RoutingRetrier
 from cratepy.execution.scan.inline_searches import InlineSearches
@@ -177,6 +177,10 @@ class ExecutionService:
             count=self._queries.count,
             value_of=self._value_of,
         )
+
+    def use_views(self, views: MaterializedViews) -> None:
+        """Set the service that executes CREATE and REFRESH MATERIALIZED VIEW."""
+        self._plans.views = views
 
     @property
     def jobs(self) -> JobRegistry:

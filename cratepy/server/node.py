@@ -60,6 +60,7 @@ from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
 from cratepy.server.retention_schedule import RetentionSchedule
 from cratepy.server.session.temporary_relations import sweep_temporary_tables
 from cratepy.server.statement_services import StatementServices
+from cratepy.server.views.schedule import RefreshSchedule
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.types import lazy_compute
 
@@ -365,6 +366,7 @@ class _Node:
         nursery.start_soon(release_memory_periodically, self._statements.engine)
         nursery.start_soon(self._preload_engine)
         nursery.start_soon(RetentionSchedule(self._cluster, services).run)
+        nursery.start_soon(RefreshSchedule(self._cluster, self._statements.views, services.clock).run)
         nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)
         await nursery.start(self._cluster.run)
         self._statements.warm_up()  # overlaps with peer discovery

@@ -37,6 +37,7 @@ from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.server.session.compiling import Compiler
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session, SessionServices
+from cratepy.server.views.refresh import ViewRefresher
 from cratepy.shards.lifecycle.planner_statistics import PlannerStatistics
 from cratepy.shards.lifecycle.row_counts import RowCounts
 from cratepy.shards.service import ShardServices
@@ -137,6 +138,8 @@ class StatementServices:
             sequences=sequences,
         )
         self.execution.sessions = self.for_sessions.sessions.entries
+        self.views = ViewRefresher(cluster, self.for_sessions)
+        self.execution.use_views(self.views)
 
     def warm_up(self) -> None:
         """Compile a sample query, so that the first real statement does not pay for loading the compiler and the system
@@ -166,7 +169,9 @@ class StatementServices:
     ) -> CompiledStatement:
         """Compile a statement again against the newest cluster state, as if the nodes in ``without`` had left."""
         self._check_temporary_relations(compiled, context)
+        session = self.for_sessions.sessions.get(context.session_id)
         view = SessionView(
+            maintained_uuid="" if session is None else session.maintained_uuid,
             user=context.user,
             search_path=context.search_path,
             settings=context.settings,

@@ -82,6 +82,8 @@ def compile_text(
         state, session.search_path, session.user, has_postgres_types=session.settings.get(CATALOG_TYPES) == "postgres"
     )
     catalog.sees_blob_content = session.sees_blob_parts
+    if (maintained := state.tables.get(session.maintained_uuid)) is not None:
+        catalog.maintained = maintained.definition
     compiled: list[CompiledStatement] = []
     for parsed in parse(text, may_scan=is_open(AccessPath.LITERAL_ROWS, session.settings)):
         analysis = analyze(parsed, catalog, parameter_types=parameter_types, session=session, fold=fold, new_id=new_id)

@@ -26,6 +26,8 @@ class SessionView(msgspec.Struct, frozen=True, kw_only=True):
     settings: Mapping[str, SettingValue] = {}
     #: True for the internal sessions that serve ``/_blobs``.
     sees_blob_parts: bool = False
+    #: For the internal session that refreshes a materialized view, the uuid of the table that it fills.
+    maintained_uuid: str = ""
     #: The files that have been inspected for this statement.
     files: Mapping[FileCall, FileTable] = {}
     #: The lowest protocol level of the cluster's nodes. It is not part of the cache's key, as a node that joins or

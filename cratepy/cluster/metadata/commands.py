@@ -13,7 +13,7 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy.cluster.allocation import allocation, full_disks, rerouting
-from cratepy.cluster.metadata import resizes, restores, roles, snapshots, table_commands
+from cratepy.cluster.metadata import materialized_views, resizes, restores, roles, snapshots, table_commands
 from cratepy.cluster.metadata.catalog_objects import drop_objects, put_objects
 from cratepy.cluster.metadata.publications import change_publications, publish_new_tables
 from cratepy.cluster.metadata.sequences import change_sequences
@@ -27,7 +27,7 @@ from cratepy.errors import (
     SchemaUnknown,
     SQLParseError,
 )
-from cratepy.model.catalog.catalog_objects import UserMapping
+from cratepy.model.catalog.catalog_objects import ForeignTable, UserMapping
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS
 from cratepy.model.catalog.table_blocks import check_replication
 from cratepy.model.cluster.commands import (
@@ -38,6 +38,7 @@ from cratepy.model.cluster.commands import (
     AlterPublication,
     AlterRole,
     AlterTableSettings,
+    BeginRefresh,
     BeginResize,
     BeginRestore,
     BeginSnapshot,
@@ -57,6 +58,7 @@ from cratepy.model.cluster.commands import (
     CreateView,
     DiskFilled,
     DropAnalyzer,
+    DropMaterializedViews,
     DropObjects,
     DropPartitions,
     DropPublication,
@@ -68,6 +70,7 @@ from cratepy.model.cluster.commands import (
     DropTable,
     DropView,
     EnableSubscription,
+    EndRefresh,
     EndRestore,
     EndSnapshot,
     GrantRoles,
@@ -88,6 +91,7 @@ from cratepy.model.cluster.commands import (
     SyncSubscription,
 )
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.view_dependencies import find_dependent_views, list_materialized_views
 
 replace = msgspec.structs.replace
 _RESERVED_SCHEMAS: Final = SYSTEM_SCHEMAS | {DEFAULT_SCHEMA}
@@ -109,6 +113,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case CreateTable():
             return publish_new_tables(table_commands.create_table(state, command, avoided))
         case DropTable():
+            if state.table(command.name) is not None:
+                state = materialized_views.drop_dependent_views(state, (command.name,), cascade=command.cascade)
             return table_commands.drop_table(state, command)
         case CreatePartitions():
             return table_commands.create_partitions(state, command, avoided)
@@ -121,7 +127,14 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case CreateView():
             return _create_view(state, command)
         case DropView():
+            state = materialized_views.drop_dependent_views(state, command.names, cascade=command.cascade)
             return _drop_view(state, command)
+        case DropMaterializedViews():
+            return materialized_views.drop_views(state, command)
+        case BeginRefresh():
+            return materialized_views.begin_refresh(state, command, avoided)
+        case EndRefresh():
+            return materialized_views.end_refresh(state, command)
         case CreateSchema():
             return _create_schema(state, command)
         case DropSchema():
@@ -129,8 +142,9 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case AlterTableSettings():
             return table_commands.alter_settings(state, command)
         case RenameTable():
-            return table_commands.rename_table(state, command)
+            return materialized_views.follow_rename(table_commands.rename_table(state, command), command)
         case SwapTables():
+            materialized_views.check_swap(state, command)
             return table_commands.swap_tables(state, command)
         case CreateAnalyzer():
             return _create_analyzer(state, command)
@@ -180,6 +194,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case PutObjects():
             return put_objects(state, command.objects, command.if_exists)
         case DropObjects():
+            names = [known.name for known in command.objects if isinstance(known, ForeignTable)]
+            materialized_views.refuse_dependent_views(state, names)
             return drop_objects(state, command.objects)
         case DiskFilled(node_id, level):
             noted = full_disks.record_disk_level(state, node_id, level)
@@ -200,10 +216,11 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
 
 
 def _check_owns_nothing(state: ClusterState, user: str) -> None:
-    """Raise DependentObjects if the user owns a publication, a subscription or a user mapping."""
+    """Raise DependentObjects if the user owns a publication, a subscription, a user mapping or a materialized view."""
     owned = [f"Publication '{one.name}'" for one in state.publications.values() if one.owner == user]
     owned += [f"Subscription '{one.name}'" for one in state.subscriptions.values() if one.owner == user]
     owned += [f"The {one.key}" for one in state.objects_of_kind(UserMapping) if one.name.name == user]
+    owned += [f"Materialized view '{one.name}'" for one, view in list_materialized_views(state) if view.owner == user]
     if owned:
         raise DependentObjects(f"User '{user}' cannot be dropped. {owned[0]} needs to be dropped first.")
 
@@ -266,7 +283,7 @@ def _drop_schema(state: ClusterState, command: DropSchema) -> ClusterState:
 
 
 def _drop_one_schema(state: ClusterState, name: str, command: DropSchema) -> ClusterState:
-    """Return the state without the schema and, with CASCADE, its tables, views, sequences and other objects."""
+    """Return the state without the schema and, with CASCADE, its objects and the materialized views that read them."""
     if name in _RESERVED_SCHEMAS:
         raise SQLParseError(f"Cannot drop reserved schema '{name}'")
     tables = {uuid for uuid, table in state.tables.items() if table.definition.name.schema == name}
@@ -281,6 +298,8 @@ def _drop_one_schema(state: ClusterState, name: str, command: DropSchema) -> Clu
         raise DependentObjects(f'Cannot drop schema "{name}" because other objects depend on it')
     for uuid in sorted(tables):
         check_replication(state.tables[uuid].definition, "DROP")
+    readers = find_dependent_views(state, state.list_relation_names(name))
+    tables.update(view.uuid for view in readers)
     state = change_sequences(state, DropSequences(keys=sequences, cascade=True))
     return replace(
         drop_objects(_without_views(table_commands.drop_tables(state, tables), views), objects),

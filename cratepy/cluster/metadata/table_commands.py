@@ -35,6 +35,7 @@ from cratepy.model.catalog.guessed_types import (
     types_by_keys,
 )
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.refresh_schedule import refresh_interval_ms
 from cratepy.model.catalog.retention import retention_policy
 from cratepy.model.catalog.schema import (
     ColumnDefinition,
@@ -59,6 +60,7 @@ from cratepy.model.cluster.commands import (
 from cratepy.model.cluster.partitions import partitions_of, tables_with_shards
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.cluster.view_dependencies import refuse_broken_views
 from cratepy.types.data_types import DataType, Field, TypeKind, array_of, innermost, is_undetermined
 
 replace = msgspec.structs.replace
@@ -78,7 +80,7 @@ def create_table(state: ClusterState, command: CreateTable, avoided: Collection[
         if command.if_not_exists:
             return state
         raise RelationAlreadyExists(f"Relation '{definition.name}' already exists.")
-    retention_policy(definition)
+    _check_settings(definition)
     if not definition.partitioned_by:
         check_shard_limit(state, definition.shards)
     columns, next_oid = _assign_oids(definition.columns, max(definition.next_column_oid, 1))
@@ -86,6 +88,14 @@ def create_table(state: ClusterState, command: CreateTable, avoided: Collection[
     definition = replace(definition, oid=state.next_oid, columns=columns, indexes=indexes, next_column_oid=next_oid)
     (table,) = allocation.allocate_new_tables(state, (definition,), avoided)
     return replace(state, tables={**state.tables, definition.uuid: table}, next_oid=state.next_oid + 1)
+
+
+def _check_settings(definition: TableDefinition) -> None:
+    """Raise SQLParseError if the table's settings do not fit its columns, or its being a materialized view."""
+    retention_policy(definition)
+    refresh_interval_ms(definition)
+    if definition.materialized is not None and str(definition.settings.get("translog.durability")).lower() == "async":
+        raise SQLParseError("A materialized view cannot have translog.durability = async: a crash could lose its rows")
 
 
 def check_shard_limit(state: ClusterState, added: int) -> None:
@@ -118,10 +128,12 @@ def drop_table(state: ClusterState, command: DropTable) -> ClusterState:
 
 
 def drop_tables(state: ClusterState, uuids: Collection[str]) -> ClusterState:
-    """Drop these tables or partitions, together with their partitions, resize mirrors, privileges and identity
-    counters.
+    """Drop these tables or partitions, together with their partitions, resize mirrors, staging tables, privileges and
+    identity counters.
     """
     definitions = [state.tables[uuid].definition for uuid in uuids]
+    claims = (definition.materialized.claim for definition in definitions if definition.materialized is not None)
+    uuids = {*uuids, *(claim.staging_uuid for claim in claims if claim is not None and claim.staging_uuid)}
     uuids = {*uuids, *(part for uuid in uuids for part in partitions_of(state, uuid).by_oid.values())}
     uuids = {
         *uuids,
@@ -276,18 +288,18 @@ def _with_definition(state: ClusterState, definition: TableDefinition) -> Cluste
 def with_definitions(state: ClusterState, definitions: Iterable[TableDefinition]) -> ClusterState:
     """Replace the table definitions that have the same uuids, and increment their versions.
 
-    Raise SQLParseError if a retention policy is not valid for its new definition.
+    Raise SQLParseError if settings are not valid for their new definition.
     """
     changed = {
         new.uuid: replace(state.tables[new.uuid], definition=replace(new, version=new.version + 1))
         for new in definitions
     }
     for table in changed.values():
-        retention_policy(table.definition)
+        _check_settings(table.definition)
     return replace(state, tables={**state.tables, **changed})
 
 
-def _partitions(state: ClusterState, table: TableState) -> list[TableDefinition]:
+def list_partitions(state: ClusterState, table: TableState) -> list[TableDefinition]:
     """Return the definitions of the table's partitions."""
     uuids = partitions_of(state, table.definition.uuid).by_oid.values()
     return [state.tables[uuid].definition for uuid in uuids]
@@ -315,9 +327,10 @@ def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
         return state
     if known.version != definition.version:
         raise VersionConflict(f"Relation '{known.name}' was changed by another statement at the same time")
+    refuse_broken_views(state, known, definition)
     if known.is_closed is definition.is_closed:
         return _with_definition(state, definition)
-    partitions = [replace(part, is_closed=definition.is_closed) for part in _partitions(state, table)]
+    partitions = [replace(part, is_closed=definition.is_closed) for part in list_partitions(state, table)]
     return with_definitions(state, (definition, *partitions))
 
 
@@ -336,7 +349,7 @@ def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterS
             raise PartitionUnknown(f"The partition of table '{command.name}' was dropped at the same time")
         before = [partition.definition]
     else:
-        before = [table.definition, *(() if command.is_for_new else _partitions(state, table))]
+        before = [table.definition, *(() if command.is_for_new else list_partitions(state, table))]
     after = [_with_settings(definition, command.settings) for definition in before]
     different = [new for old, new in zip(before, after, strict=True) if new != old]
     # The target of a running resize has to be allocated by the same rules as the table that it will replace.
@@ -397,7 +410,7 @@ def rename_table(state: ClusterState, command: RenameTable) -> ClusterState:
 
 def _rename_definitions(state: ClusterState, table: TableState, name: RelationName) -> list[TableDefinition]:
     """Return the definitions of a table, its partitions and their resize mirrors under the new name."""
-    entries = (table.definition, *_partitions(state, table))
+    entries = (table.definition, *list_partitions(state, table))
     return [replace(definition, name=name) for definition in (*entries, *_find_resize_mirrors(state, entries))]
 
 
@@ -411,7 +424,7 @@ def swap_tables(state: ClusterState, command: SwapTables) -> ClusterState:
         found.append(table)
     for table in found:
         for uuid in tables_with_shards(state, table.definition.uuid):
-            _check_primaries(state.tables[uuid])
+            check_primaries(state.tables[uuid])
     source, target = found
     if source is not target:
         swapped = (
@@ -422,7 +435,7 @@ def swap_tables(state: ClusterState, command: SwapTables) -> ClusterState:
     return drop_tables(state, {target.definition.uuid}) if command.drops_source else state
 
 
-def _check_primaries(table: TableState) -> None:
+def check_primaries(table: TableState) -> None:
     """Raise ShardUnavailable if the table is being restored or lacks a primary.
 
     A swap must not put unreadable rows in place of others, or drop them unnoticed.
@@ -480,6 +493,7 @@ def create_partitions(state: ClusterState, command: CreatePartitions, avoided: C
             replicas=definition.replicas,
             settings=definition.settings,
             partition=Partition(definition.uuid, values),
+            is_staging=definition.is_staging,
         )
         for index, (values, uuid) in enumerate(new.items())
     ]

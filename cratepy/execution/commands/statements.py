@@ -41,6 +41,7 @@ from cratepy.model.cluster.commands import (
     AlterPublication,
     AlterRole,
     AlterTableSettings,
+    BeginRefresh,
     BeginResize,
     BeginRestore,
     BeginSnapshot,
@@ -60,6 +61,7 @@ from cratepy.model.cluster.commands import (
     CreateView,
     DiskFilled,
     DropAnalyzer,
+    DropMaterializedViews,
     DropObjects,
     DropPartitions,
     DropPublication,
@@ -71,6 +73,7 @@ from cratepy.model.cluster.commands import (
     DropTable,
     DropView,
     EnableSubscription,
+    EndRefresh,
     EndRestore,
     EndSnapshot,
     GrantRoles,
@@ -98,6 +101,7 @@ from cratepy.model.plan.plans import (
     CommandPlan,
     CopyFromPlan,
     CopyToPlan,
+    CreateMaterializedViewPlan,
     CreateSnapshotPlan,
     CreateTableAsPlan,
     DeletePlan,
@@ -110,6 +114,7 @@ from cratepy.model.plan.plans import (
     PutRepositoryPlan,
     QueryPlan,
     ReadPublicationPlan,
+    RefreshViewPlan,
     ResizePlan,
     RestoreSnapshotPlan,
     RolePlan,
@@ -256,6 +261,8 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             return int(before.table(command.name) is not None)
         case DropView():
             return sum(1 for name in command.names if str(name) in before.views)
+        case DropMaterializedViews():
+            return sum(before.table(name) is not None for name in command.names)
         case RerouteShard():
             return 1
         case ChangePrivileges() | GrantRoles():
@@ -306,6 +313,8 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | EndSnapshot()
             | BeginRestore()
             | EndRestore()
+            | BeginRefresh()
+            | EndRefresh()
             | BeginResize()
             | AdvanceResize()
             | ReportMirrors()
@@ -420,6 +429,8 @@ def classify_plan(plan: Plan) -> str:
         case (
             CommandPlan()
             | CreateTableAsPlan()
+            | CreateMaterializedViewPlan()
+            | RefreshViewPlan()
             | RolePlan()
             | ResizePlan()
             | SubscribePlan()

@@ -45,7 +45,7 @@ def retention_policy(table: TableDefinition) -> RetentionPolicy | None:
 
     Raises SQLParseError if the settings are invalid or do not fit the table's columns.
     """
-    period_ms, read_only_after_ms = _parse_age_ms(table, PERIOD), _parse_age_ms(table, READ_ONLY_AFTER)
+    period_ms, read_only_after_ms = parse_period_ms(table, PERIOD), parse_period_ms(table, READ_ONLY_AFTER)
     if (period_ms is None and read_only_after_ms is None) or not table.is_relation:
         return None
     name = table.settings.get(COLUMN)
@@ -61,8 +61,8 @@ def retention_policy(table: TableDefinition) -> RetentionPolicy | None:
     return RetentionPolicy(column, period_ms, read_only_after_ms)
 
 
-def _parse_age_ms(table: TableDefinition, name: str) -> int | None:
-    """Parse a retention setting such as ``'30 days'`` into milliseconds. Return None if it is not set."""
+def parse_period_ms(table: TableDefinition, name: str) -> int | None:
+    """Parse a table setting such as ``'30 days'`` into milliseconds. Return None if it is not set."""
     value = table.settings.get(name)
     if value is None:
         return None

@@ -13,6 +13,7 @@ import msgspec
 from cratepy.errors import SQLParseError
 from cratepy.limits import TABLE_COLUMNS_MAX
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
+from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.temporary_schemas import is_temporary
@@ -153,11 +154,15 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     #: True if a publication includes the table.
     is_published: bool = False
     comment: str = ""
+    #: Set if the table stores a materialized view. Its partitions do not have the record.
+    materialized: MaterializedView | None = None
+    #: True for the table, and its partitions, that a refresh fills to replace the rows of a materialized view.
+    is_staging: bool = False
 
     @property
     def is_hidden(self) -> bool:
-        """True if this is the target of a running resize, which statements cannot see until it replaces its source."""
-        return self.mirror_of is not None and not self.mirror_of.subscription
+        """True for the target of a running resize or refresh, which statements cannot see until it is complete."""
+        return self.is_staging or (self.mirror_of is not None and not self.mirror_of.subscription)
 
     @property
     def is_relation(self) -> bool:
@@ -195,11 +200,20 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
         """Return a copy of the definition without the state that ties it to this cluster's other tables or disks.
 
         That is its link to the table that it follows (``mirror_of``), its resize, publication and restore state, its
-        former uuids, and the full-disk block. A copy of the table starts with this definition.
+        former uuids, the full-disk block, and a view's running refresh. A copy of the table starts with this
+        definition.
         """
+        view = self.materialized and msgspec.structs.replace(self.materialized, claim=None)
         settings = {name: value for name, value in self.settings.items() if name != FULL_DISK_BLOCK}
         return msgspec.structs.replace(
-            self, mirror_of=None, resize=None, formerly=(), is_published=False, restored_from=None, settings=settings
+            self,
+            mirror_of=None,
+            resize=None,
+            formerly=(),
+            is_published=False,
+            restored_from=None,
+            settings=settings,
+            materialized=view,
         )
 
     def column(self, name: str) -> ColumnDefinition | None:

@@ -12,6 +12,7 @@ import msgspec
 
 from cratepy.model.catalog.catalog_objects import CatalogObject
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition
+from cratepy.model.catalog.materialized_views import RefreshClaim
 from cratepy.model.catalog.mirrors import MirrorCheckpoint
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import JwtIdentity, Privilege, Role
@@ -27,6 +28,7 @@ from cratepy.model.catalog.sequences import Counter
 from cratepy.model.cluster.publications import Publication, PublishedTables, Subscription
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot, SnapshotState
+from cratepy.types.data_types import DataType
 
 
 class CreateTable(msgspec.Struct, frozen=True, tag_field="$", tag="create_table", kw_only=True):
@@ -40,8 +42,11 @@ class CreateTable(msgspec.Struct, frozen=True, tag_field="$", tag="create_table"
 
 
 class DropTable(msgspec.Struct, frozen=True, tag_field="$", tag="drop_table", kw_only=True):
+    """Drops a table. With ``cascade``, the materialized views that depend on it are dropped too."""
+
     name: RelationName
     if_exists: bool = False
+    cascade: bool = False
 
 
 class NewPartition(msgspec.Struct, frozen=True, array_like=True):
@@ -105,8 +110,37 @@ class CreateView(msgspec.Struct, frozen=True, tag_field="$", tag="create_view", 
 
 
 class DropView(msgspec.Struct, frozen=True, tag_field="$", tag="drop_view", kw_only=True):
+    """Drops views. With ``cascade``, the materialized views that depend on them are dropped too."""
+
     names: tuple[RelationName, ...]
     if_exists: bool = False
+    cascade: bool = False
+
+
+class DropMaterializedViews(msgspec.Struct, frozen=True, tag_field="$", tag="drop_materialized_views", kw_only=True):
+    """Drops materialized views and, with ``cascade``, those that depend on them. Missing ones are ignored."""
+
+    names: tuple[RelationName, ...]
+    cascade: bool = False
+
+
+class BeginRefresh(msgspec.Struct, frozen=True, tag_field="$", tag="begin_refresh", kw_only=True):
+    """Claims a materialized view for one refresh, and creates the staging table that the claim names, if any."""
+
+    view_oid: int
+    claim: RefreshClaim
+    #: The types of the staging table's columns. If there are none, it has those of the view.
+    column_types: tuple[DataType, ...] = ()
+
+
+class EndRefresh(msgspec.Struct, frozen=True, tag_field="$", tag="end_refresh", kw_only=True):
+    """Ends the refresh that has this claim. Unless ``error`` is set, its staging table replaces the view's rows."""
+
+    view_oid: int
+    claim_id: str
+    ended_ms: int
+    is_populated: bool = True
+    error: str = ""
 
 
 class CreateSchema(msgspec.Struct, frozen=True, tag_field="$", tag="create_schema", kw_only=True):
@@ -539,6 +573,9 @@ Command = (
     | ChangeTable
     | CreateView
     | DropView
+    | DropMaterializedViews
+    | BeginRefresh
+    | EndRefresh
     | CreateSchema
     | DropSchema
     | AlterTableSettings

@@ -99,9 +99,9 @@ class PublishedTables(msgspec.Struct, frozen=True, kw_only=True):
 def is_publishable(table: TableDefinition) -> bool:
     """Return True if a subscriber can replicate the table.
 
-    BLOB tables, temporary tables, resize targets and individual partitions are excluded.
+    BLOB tables, temporary tables, materialized views, resize targets and individual partitions are excluded.
     """
-    return table.is_permanent and table.name.schema != BLOB_SCHEMA
+    return table.is_permanent and table.name.schema != BLOB_SCHEMA and table.materialized is None
 
 
 def parse_publisher_address(text: str) -> PublisherAddress:

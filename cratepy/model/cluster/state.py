@@ -188,6 +188,12 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
                 return table
         return None
 
+    def list_relation_names(self, schema: str) -> list[RelationName]:
+        """Return the names of the tables, views and foreign tables in a schema."""
+        relations = (table.definition for table in self.tables.values() if table.definition.is_relation)
+        names = (known.name for known in (*relations, *self.views.values(), *self.objects_of_kind(ForeignTable)))
+        return [name for name in names if name.schema == schema]
+
     def objects_of_kind(self, kind: type[_Object]) -> list[_Object]:
         """Return all catalog objects of the given class, such as UserType or ForeignTable."""
         return [known for known in self.objects.values() if isinstance(known, kind)]
@@ -227,6 +233,10 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
                 if former.uuid == uuid:
                     return table
         return None
+
+    def is_being_saved(self, table_uuid: str) -> bool:
+        """Return True if a running snapshot includes the table or one of its partitions."""
+        return any(snapshot.is_running and table_uuid in snapshot.relations for snapshot in self.snapshots.values())
 
     def current_uuid(self, uuid: str) -> str:
         """Return the uuid that a table or partition has now, after any resizes.

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Final, assert_never
 
-from cratepy.errors import MissingPrivilege, ObjectInUse
+from cratepy.errors import DependentObjects, MissingPrivilege, ObjectInUse
 from cratepy.model.catalog.catalog_objects import (
     CatalogObject,
     ForeignServer,
@@ -30,6 +30,7 @@ from cratepy.model.cluster import commands
 from cratepy.model.cluster.dependencies import find_dependents, find_tables_with_default
 from cratepy.model.cluster.publications import OWNER_PERMISSIONS, Publication, Subscription
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.view_dependencies import find_broken_views, find_dependent_views, list_materialized_views
 from cratepy.model.plan import plans
 
 #: The permissions that expose a table's rows. DML does so through RETURNING.
@@ -48,7 +49,8 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
         case plans.QueryPlan() | plans.DeclarePlan() | plans.ExplainPlan():
             pass  # These only read.
         case plans.InsertPlan() | plans.UpdatePlan() | plans.DeletePlan():
-            _require(access, "DML", plan.table)
+            if not _owns_view(access, state, plan.table_uuid):
+                _require(access, "DML", plan.table)
         case plans.MultiStepPlan():
             for step in plan.steps:
                 authorize_plan(step, state, access)
@@ -57,8 +59,16 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             _require(access, "DML", plan.table)
         case plans.CopyToPlan():
             raise MissingPrivilege(f"Only '{SUPERUSER}' may write files")
-        case plans.CommandPlan() | plans.RolePlan() | plans.CreateTableAsPlan() | plans.ConstraintPlan():
+        case (
+            plans.CommandPlan()
+            | plans.RolePlan()
+            | plans.CreateTableAsPlan()
+            | plans.ConstraintPlan()
+            | plans.CreateMaterializedViewPlan()
+        ):
             authorize_command(plan.command, state, access)
+        case plans.RefreshViewPlan():
+            _require(access, "DDL", plan.view)
         case plans.RefreshPlan():
             _require_on_tables(access, "DQL", state, plan.tables)
         case plans.OptimizePlan():
@@ -106,19 +116,24 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
     match command:
         case commands.CreateTable():
             _authorize_new_table(command.definition, state, access)
-        case commands.DropTable() | commands.AlterTableSettings() | commands.RenameTable():
+        case commands.DropTable():
+            _require(access, "DDL", command.name)
+            _authorize_dependent_views((command.name,), state, access, cascade=command.cascade)
+        case commands.AlterTableSettings() | commands.RenameTable():
             _require(access, "DDL", command.name)
         case commands.AddColumns() | commands.RerouteShard():
             _require_on_tables(access, "DDL", state, (command.table_uuid,))
         case commands.ChangeTable():
             _require_on_tables(access, "DDL", state, (command.definition.uuid,))
+            _authorize_changed_table(command.definition, state, access)
         case commands.SwapTables():
-            _authorize_swap(command, access)
+            _authorize_swap(command, state, access)
         case commands.CreateView(view=view):
             is_replaced = command.or_replace and str(view.name) in state.views
             access.require("DDL", view.name.schema, view.name.name if is_replaced else "")
-        case commands.DropView():
+        case commands.DropView() | commands.DropMaterializedViews():
             _require_on_all(access, "DDL", command.names)
+            _authorize_dependent_views(command.names, state, access, cascade=command.cascade)
         case commands.CreateSchema():
             access.require("DDL")
             _require_on_all(access, "DDL", (RelationName(command.name, ""),))
@@ -167,6 +182,8 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.AbortSnapshot()
             | commands.EndSnapshot()
             | commands.EndRestore()
+            | commands.BeginRefresh()
+            | commands.EndRefresh()
             | commands.BeginResize()
             | commands.AdvanceResize()
             | commands.ReportMirrors()
@@ -223,7 +240,51 @@ def _authorize_new_table(table: TableDefinition, state: ClusterState, access: Ac
     _require_on_all(access, "DML", (RelationName(*sequence.privilege_target) for sequence in used))
 
 
-def _authorize_swap(command: commands.SwapTables, access: Access) -> None:
+def _owns_view(access: Access, state: ClusterState, table_uuid: str) -> bool:
+    """Return True if the table is a materialized view that the user owns, or the staging table of one.
+
+    A refresh writes to it as that user. The analyzer refuses such a write in any other session.
+    """
+    table = state.tables.get(table_uuid)
+    if table is None or not (table.definition.is_staging or table.definition.materialized):
+        return False
+    return any(
+        view.owner == access.user and table_uuid in (known.uuid, view.claim and view.claim.staging_uuid)
+        for known, view in list_materialized_views(state)
+    )
+
+
+def _authorize_changed_table(new: TableDefinition, state: ClusterState, access: Access) -> None:
+    """Refuse to change the owner of a materialized view, or a column that a hidden materialized view reads."""
+    table = state.current(new.uuid)
+    if table is None:
+        return
+    old = table.definition
+    if old.materialized and new.materialized and old.materialized.owner != new.materialized.owner:
+        raise MissingPrivilege(f"Only '{SUPERUSER}' may change the owner of a materialized view")
+    _refuse_hidden_views((name for name, _ in find_broken_views(state, old, new)), access)
+
+
+def _authorize_dependent_views(
+    names: Collection[RelationName], state: ClusterState, access: Access, *, cascade: bool
+) -> None:
+    """Check the materialized views that depend on dropped relations. With CASCADE, the user needs DDL on them."""
+    views = [view.name for view in find_dependent_views(state, names)]
+    if cascade:
+        _require_on_all(access, "DDL", views)
+    _refuse_hidden_views(views, access)
+
+
+def _refuse_hidden_views(views: Iterable[RelationName], access: Access) -> None:
+    """Raise DependentObjects if the user cannot see one of the materialized views that are in a statement's way.
+
+    The master refuses the statement too, but its error would name the view.
+    """
+    if not all(access.sees(name.schema, name.name) for name in views):
+        raise DependentObjects("The statement would break a materialized view that reads the relation")
+
+
+def _authorize_swap(command: commands.SwapTables, state: ClusterState, access: Access) -> None:
     """Check the privileges for swapping two tables.
 
     Privileges stay with the names, so a swap must not move rows to a name on which the user has more privileges.
@@ -235,6 +296,13 @@ def _authorize_swap(command: commands.SwapTables, access: Access) -> None:
         for permission in _ROW_PERMISSIONS:
             if access.may(permission, new.schema, new.name):
                 _require(access, permission, old)
+    source, target = state.table(command.source), state.table(command.target)
+    for before, after in ((source, target), (target, source)):
+        if before is not None and after is not None:
+            broken = find_broken_views(state, before.definition, after.definition)
+            _refuse_hidden_views((name for name, _ in broken), access)
+    if command.drops_source:
+        _authorize_dependent_views((command.source,), state, access, cascade=False)
 
 
 def _authorize_drop_schema(schema: str, state: ClusterState, access: Access, *, cascade: bool) -> None:
@@ -242,10 +310,10 @@ def _authorize_drop_schema(schema: str, state: ClusterState, access: Access, *, 
     access.require("DDL", schema)
     if not cascade:
         return  # The master drops the schema only if it is empty.
-    names = [table.definition.name for table in state.tables.values()] + [view.name for view in state.views.values()]
+    names = state.list_relation_names(schema)
+    _require_on_all(access, "DDL", names)
+    _authorize_dependent_views(names, state, access, cascade=True)
     objects = [known for known in state.objects.values() if known.name.schema == schema]
-    names += [known.name for known in objects if isinstance(known, ForeignTable)]
-    _require_on_all(access, "DDL", (name for name in names if name.schema == schema))
     sequences = [sequence for sequence in state.sequences.values() if sequence.name.schema == schema]
     _authorize_drop_sequences(sequences, state, access, cascade=True)
     _refuse_hidden_dependents(objects, state, access)
@@ -284,6 +352,8 @@ def _authorize_drop_objects(objects: Collection[CatalogObject], state: ClusterSt
     for known in objects:
         _authorize_object(known, access)
     _refuse_hidden_dependents(objects, state, access)
+    tables = [known.name for known in objects if isinstance(known, ForeignTable)]
+    _authorize_dependent_views(tables, state, access, cascade=False)
 
 
 def _authorize_object(known: CatalogObject, access: Access) -> None:

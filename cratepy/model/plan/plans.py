@@ -26,7 +26,7 @@ from cratepy.model.catalog.catalog_facts import CatalogFacts
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, SettingValue
 from cratepy.model.catalog.sequences import SequenceDefinition
-from cratepy.model.cluster.commands import AlterRole, Command, CreateRole
+from cratepy.model.cluster.commands import AlterRole, Command, CreateRole, CreateTable
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.model.plan.expressions import Expression, Literal
@@ -384,6 +384,20 @@ class CreateTableAsPlan(msgspec.Struct, frozen=True, tag_field="$", tag="create_
     insert: InsertPlan
 
 
+class CreateMaterializedViewPlan(msgspec.Struct, frozen=True, tag_field="$", tag="create_materialized", kw_only=True):
+    """The plan of CREATE MATERIALIZED VIEW WITH DATA: create the view's table, and fill it."""
+
+    command: CreateTable
+
+
+class RefreshViewPlan(msgspec.Struct, frozen=True, tag_field="$", tag="refresh_view", kw_only=True):
+    """The plan of REFRESH MATERIALIZED VIEW. ``has_data`` is False for WITH NO DATA."""
+
+    view: RelationName
+    view_oid: int
+    has_data: bool
+
+
 class PutRepositoryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="put_repository", kw_only=True):
     """The plan of CREATE REPOSITORY, or of ALTER REPOSITORY if ``replaced`` is set.
 
@@ -629,6 +643,8 @@ Plan = (
     | CopyStreamPlan
     | CommandPlan
     | CreateTableAsPlan
+    | CreateMaterializedViewPlan
+    | RefreshViewPlan
     | ImportSchemaPlan
     | RefreshPlan
     | OptimizePlan

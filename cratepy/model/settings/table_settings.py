@@ -80,6 +80,10 @@ _DECLARATIONS: Final = (
         "TABLE.", minimum=1,
     ),
     _declare(
+        "refresh.every", "text", None,
+        "How often a materialized view is refreshed in the background, such as '5 minutes', or 'never'.",
+    ),
+    _declare(
         "refresh_interval", "time", "1000ms",
         "How often new writes become visible to queries that do not read by primary key. 0 turns periodic refreshes "
         "off.",

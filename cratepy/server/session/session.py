@@ -49,6 +49,7 @@ from cratepy.model.plan.plans import (
     CompiledStatement,
     CopyFromPlan,
     CopyToPlan,
+    CreateMaterializedViewPlan,
     CreateTableAsPlan,
     DeletePlan,
     ExecutePlan,
@@ -61,6 +62,7 @@ from cratepy.model.plan.plans import (
     Plan,
     PreparePlan,
     PutRepositoryPlan,
+    RefreshViewPlan,
     ResizePlan,
     RestoreSnapshotPlan,
     RolePlan,
@@ -114,6 +116,8 @@ _WRITE_PLANS: Final = (
     CommandPlan,
     MultiStepPlan,
     CreateTableAsPlan,
+    CreateMaterializedViewPlan,
+    RefreshViewPlan,
     RolePlan,
     ResizePlan,
     RestoreSnapshotPlan,
@@ -261,6 +265,8 @@ class Session:
         self.deallocate: Callable[[str | None], bool] = lambda name: False
         #: None until the session creates its first temporary table or view.
         self.temporary_relations: TemporaryRelations | None = None
+        #: See :attr:`SessionView.maintained_uuid`. It is set before the first statement.
+        self.maintained_uuid = ""
         self._written = UnrefreshedWrites()
         self._view_version = -1
         self._view = SessionView(user=user)
@@ -310,12 +316,14 @@ class Session:
                 search_path=self.settings.search_path,
                 settings=planning,
                 sees_blob_parts=self.protocol == "blob",
+                maintained_uuid=self.maintained_uuid,
             )
             self._view_key = (
                 self.user,
                 self.settings.search_path,
                 tuple(sorted(planning.items())),
                 self._view.sees_blob_parts,
+                self.maintained_uuid,
                 self.settings.styles,
             )
             self._context_settings = changed

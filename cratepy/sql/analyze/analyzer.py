@@ -163,6 +163,8 @@ def _analyze_statement(
         case (
             statement_tree.CreateTableNode()
             | statement_tree.CreateViewNode()
+            | statement_tree.CreateMaterializedViewNode()
+            | statement_tree.RefreshMaterializedViewNode()
             | statement_tree.CreateSchemaNode()
             | statement_tree.CreateAnalyzerNode()
             | statement_tree.DropAnalyzerNode()

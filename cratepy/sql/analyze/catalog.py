@@ -22,6 +22,7 @@ from cratepy.errors import (
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction, user_type, user_types_in
 from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.model.catalog.materialized_views import MAINTAINED
 from cratepy.model.catalog.names import (
     BLOB_SCHEMA,
     CATALOG_NAME,
@@ -115,6 +116,8 @@ class CatalogView:
         self._has_postgres_types = has_postgres_types
         self.state = state
         self.sees_blob_content = False
+        #: The table that a refresh fills. Its statements name it ``MAINTAINED``, and need no privilege on it.
+        self.maintained: TableDefinition | None = None
         #: False inside another user's view, where a suggestion would name a relation that only the owner can see.
         self.suggests_names = True
         #: True while a table's default, generated column or check is analyzed. These may use functions and types that
@@ -252,6 +255,8 @@ class CatalogView:
         Raise RelationUnknown, SchemaUnknown or MissingPrivilege otherwise. With ``permission=None``, the relation only
         has to be visible.
         """
+        if self.maintained is not None and parts == (MAINTAINED.schema, MAINTAINED.name):
+            return self.maintained
         found = self.find(parts)
         if found is not None:
             # A request that writes a blob also reads its chunks, and needs only DML.
@@ -280,6 +285,8 @@ class CatalogView:
             raise OperationOnInaccessibleRelation(
                 f'The relation "{found.name}" doesn\'t support or allow {operation_display_name(operation)} operations'
             )
+        if found.materialized is not None and found is not self.maintained and _PERMISSIONS.get(operation) == "DML":
+            raise OperationOnInaccessibleRelation(f'cannot change materialized view "{found.name}"')
         check_blocks(found, operation)
         if not is_local:
             check_replication(found, operation)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
@@ -21,6 +21,7 @@ from cratepy.types.data_types import UNDEFINED, DataType
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.query.scope import WithBinding
+    from cratepy.sql.parse.tree import TableName
 
 #: A function that evaluates deterministic calls with constant arguments (``execution.engine.constants.fold``).
 Fold = Callable[[Sequence[Expression]], list[Expression]]
@@ -50,6 +51,9 @@ class Context:
         self.parameter_types = list(parameter_types)
         #: Uuids of user tables read, in order.
         self.tables: dict[str, None] = {}
+        #: Each place outside views where the statement names a relation, its qualified name, and the names of the
+        #: columns of a table that are read there. Those are complete once the analysis has ended.
+        self.named_relations: list[tuple[TableName, RelationName, Collection[str]]] = []
         self.is_cacheable = True
         #: True if the statement calls a function that looks up names or definitions by oid.
         self.reads_catalog = False

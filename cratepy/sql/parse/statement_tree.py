@@ -83,8 +83,24 @@ class CreateViewNode(msgspec.Struct, frozen=True, kw_only=True):
     or_replace: bool = False
 
 
+class CreateMaterializedViewNode(msgspec.Struct, frozen=True, kw_only=True):
+    """CREATE MATERIALIZED VIEW. ``table`` has its name and layout, and ``text`` is its query."""
+
+    table: CreateTableNode
+    columns: tuple[str, ...]
+    text: str
+    has_data: bool
+
+
+class RefreshMaterializedViewNode(msgspec.Struct, frozen=True, kw_only=True):
+    """REFRESH MATERIALIZED VIEW. ``has_data`` is False for WITH NO DATA."""
+
+    name: tuple[str, ...]
+    has_data: bool
+
+
 class DropNode(msgspec.Struct, frozen=True, kw_only=True):
-    """A DROP statement. ``kind`` is table, view, schema or sequence."""
+    """A DROP statement. ``kind`` is table, view, materialized view, schema, sequence or type."""
 
     kind: str
     names: tuple[tuple[str, ...], ...]
@@ -625,6 +641,8 @@ Statement = (
     Query
     | CreateTableNode
     | CreateViewNode
+    | CreateMaterializedViewNode
+    | RefreshMaterializedViewNode
     | CreateSchemaNode
     | DropNode
     | CreateAnalyzerNode

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from cratepy import limits
 from cratepy.errors import (
     DependentObjects,
+    OperationOnInaccessibleRelation,
     RelationAlreadyExists,
     RelationUnknown,
     SchemaAlreadyExists,
@@ -46,7 +47,7 @@ from cratepy.model.settings.session_settings import RESTORE
 from cratepy.sql.analyze.admin.settings import optimize_option
 from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl import table_definitions, text_analyzers
+from cratepy.sql.analyze.ddl import materialized_views, table_definitions, text_analyzers
 from cratepy.sql.analyze.ddl.alter_columns import column_at, with_column
 from cratepy.sql.analyze.ddl.alter_tables import alter_table, swap_tables
 from cratepy.sql.analyze.ddl.blob_tables import create_blob_table
@@ -64,6 +65,8 @@ from cratepy.sql.parse import statement_tree
 _Node = (
     statement_tree.CreateTableNode
     | statement_tree.CreateViewNode
+    | statement_tree.CreateMaterializedViewNode
+    | statement_tree.RefreshMaterializedViewNode
     | statement_tree.CreateSchemaNode
     | statement_tree.DropNode
     | statement_tree.CreateAnalyzerNode
@@ -94,6 +97,10 @@ def analyze_ddl(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
             return wrap_plan(table_definitions.create_table(context, node), "CREATE")
         case statement_tree.CreateViewNode():
             return _wrap_command(_create_view(context, node), "CREATE")
+        case statement_tree.CreateMaterializedViewNode():
+            return wrap_plan(materialized_views.create_view(context, node), "CREATE")
+        case statement_tree.RefreshMaterializedViewNode():
+            return wrap_plan(materialized_views.refresh_view(context, node), "REFRESH")
         case statement_tree.CreateSchemaNode():
             return _create_schema(context, node)
         case statement_tree.DropNode():
@@ -102,6 +109,8 @@ def analyze_ddl(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
             return _wrap_command(text_analyzers.create_analyzer(context, node), "CREATE")
         case statement_tree.DropAnalyzerNode():
             return _wrap_command(text_analyzers.drop_analyzer(context, node), "DROP")
+        case statement_tree.AlterTableNode() if (plan := materialized_views.alter_view(context, node)) is not None:
+            return wrap_plan(plan, "ALTER")
         case statement_tree.AlterTableNode():
             altered = alter_table(context, node)
             return (
@@ -234,6 +243,8 @@ def _drop(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStat
             return _wrap_command(drop_sequences(context, node), "DROP")
         case "type":
             return _wrap_command(drop_types(context, node), "DROP")
+        case "materialized view":
+            return wrap_plan(materialized_views.drop_views(context, node), "DROP")
         case "view":
             return _drop_view(context, node)
         case _:
@@ -254,7 +265,9 @@ def _drop_table(context: Context, node: statement_tree.DropNode) -> tuple[Analyz
         catalog.relation(node.names[0])
         raise AssertionError("looking up an unknown relation must raise")
     table = catalog.table(node.names[0], "DROP")
-    return _wrap_command(DropTable(name=table.name, if_exists=node.if_exists), "DROP")
+    if table.materialized is not None:
+        raise OperationOnInaccessibleRelation(f'"{table.name}" is not a table. Use DROP MATERIALIZED VIEW')
+    return _wrap_command(DropTable(name=table.name, if_exists=node.if_exists, cascade=node.cascade), "DROP")
 
 
 def _drop_view(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:
@@ -270,7 +283,7 @@ def _drop_view(context: Context, node: statement_tree.DropNode) -> tuple[Analyze
             missing.append(found.name if found is not None else context.catalog.new_name(parts))
     if missing and not node.if_exists:
         raise RelationUnknown(f"Relations not found: {', '.join(map(str, missing))}")
-    return _wrap_command(DropView(names=tuple(names), if_exists=node.if_exists), "DROP")
+    return _wrap_command(DropView(names=tuple(names), if_exists=node.if_exists, cascade=node.cascade), "DROP")
 
 
 def _drop_schema(context: Context, node: statement_tree.DropNode) -> tuple[AnalyzedStatement, str]:

@@ -25,7 +25,7 @@ def like_definition(
     Optional properties, such as defaults, constraints and indexes, are kept only if ``including`` names them.
     """
     found = context.catalog.relation(source)
-    if not isinstance(found, TableDefinition):
+    if not isinstance(found, TableDefinition) or found.materialized is not None:
         raise OperationOnInaccessibleRelation(
             f'The relation "{found.name}" doesn\'t support or allow SHOW CREATE operations'
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -33,7 +33,7 @@ from cratepy.model.cluster.machines import count_machines, is_surplus
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import CommandPlan, InsertPlan
-from cratepy.model.plan.relations import ExternalScan, Project, Relation, Scan, children, output_columns
+from cratepy.model.plan.relations import ExternalScan, OutputColumn, Project, Relation, Scan, children, output_columns
 from cratepy.model.plan.walk import subexpressions
 from cratepy.sql.analyze.admin.settings import table_settings
 from cratepy.sql.analyze.context import Context
@@ -430,27 +430,45 @@ def create_table_as(context: Context, node: statement_tree.CreateTableNode, quer
     if context.catalog.find((name.schema, name.name)) is not None and not node.if_not_exists:
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
     result = analyze_query(context, query, parent=None, with_names={})
-    guessed = _find_guessed(context, result.relation)
-    columns: list[ColumnDefinition] = []
-    for oid, column in enumerate(result.columns, 1):
-        if any(known.name == column.name for known in columns):
-            raise SQLParseError(f'column "{column.name}" specified more than once')
-        check_new_column_name(column.name)
-        is_open_numeric = column.type.kind == TypeKind.NUMERIC and column.type.precision is None
-        kind = numeric(38, 18) if is_open_numeric else column.type
-        check_storable(kind)
-        defined = ColumnDefinition(oid=oid, name=column.name, type=kind)
-        if (origin := guessed.get(column.id)) is not None:
-            defined = msgspec.structs.replace(defined, is_guessed=origin.is_guessed, guessed_keys=origin.guessed_keys)
-        columns.append(defined)
-    definition = TableDefinition(name=name, uuid=context.new_uuid(), oid=0, columns=tuple(columns))
-    definition = _with_layout(context, definition, node, {})
+    definition = define_query_table(context, node, name, result.relation, result.columns)
     plan = InsertPlan(
         table_uuid=definition.uuid, table=name, targets=tuple(column.name for column in definition.columns)
     )
-    relation = cast_columns(context, result, [column.type for column in columns])
+    relation = cast_columns(context, result, [column.type for column in definition.columns])
     source = AnalyzedQuery(relation=relation, columns=output_columns(relation), tables=tuple(context.tables))
     return AnalyzedCreateTableAs(
         command=CreateTable(definition=definition, if_not_exists=node.if_not_exists),
         insert=AnalyzedInsert(plan=plan, query=source, columns=None),
     )
+
+
+def define_query_table(
+    context: Context,
+    node: statement_tree.CreateTableNode,
+    name: RelationName,
+    relation: Relation,
+    outputs: Sequence[OutputColumn],
+) -> TableDefinition:
+    """Return the definition of a table for the rows of a query, with the statement's partitions,
+    shards and settings.
+    """
+    guessed = _find_guessed(context, relation)
+    columns: list[ColumnDefinition] = []
+    for oid, column in enumerate(outputs, 1):
+        if any(known.name == column.name for known in columns):
+            raise SQLParseError(f'column "{column.name}" specified more than once')
+        check_new_column_name(column.name)
+        defined = ColumnDefinition(oid=oid, name=column.name, type=to_column_type(column.type))
+        if (origin := guessed.get(column.id)) is not None:
+            defined = msgspec.structs.replace(defined, is_guessed=origin.is_guessed, guessed_keys=origin.guessed_keys)
+        columns.append(defined)
+    definition = TableDefinition(name=name, uuid=context.new_uuid(), oid=0, columns=tuple(columns))
+    definition = msgspec.structs.replace(definition, clustered_by=_clustered_by(node, definition, ()))
+    return _with_layout(context, _with_partitioning(definition, node), node, table_settings(context, node.settings))
+
+
+def to_column_type(kind: DataType) -> DataType:
+    """Return the type of a column that stores a query's values of this type. Raise an error if none can."""
+    stored = numeric(38, 18) if kind.kind == TypeKind.NUMERIC and kind.precision is None else kind
+    check_storable(stored)
+    return stored

@@ -14,6 +14,7 @@ from cratepy.errors import (
     SQLParseError,
     UnsupportedFeature,
     ViewCycle,
+    ViewNotPopulated,
 )
 from cratepy.functions import registry
 from cratepy.model.catalog.catalog_objects import ForeignTable
@@ -188,6 +189,9 @@ def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -
     found = built_in_views().get(found.name, found)
     alias = table.alias if table.alias is not None else found.name.name
     schema = None if table.alias is not None else found.name.schema
+    used: dict[str, ScanColumn] = {}
+    if not context.open_views:
+        context.named_relations.append((table, found.name, used))
     if isinstance(found, ForeignTable):
         scan = foreign_scan(context, found)
         return _make_derived_source(scan, output_columns(scan), alias, schema, table.columns)
@@ -198,10 +202,11 @@ def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -
         return _expand_view(context, table, found, alias, schema)
     if isinstance(found, TableDefinition):
         check_blocks(found, "READ")
+        _check_populated(context, found)
         if context.dump_mode == DUMP:
             _refuse_closed_partitions(context, found)
         context.tables[found.uuid] = None
-    source = TableSource(context, found, alias, schema)
+    source = TableSource(context, found, alias, schema, used=used)
     if isinstance(found, TableDefinition):
         source.partition_columns = stored_expressions.partition_columns(context, found)
     if table.columns:
@@ -214,6 +219,17 @@ def _refuse_closed_partitions(context: Context, table: TableDefinition) -> None:
     for entry in (one.definition for one in context.catalog.state.tables.values()):
         if entry.is_closed and entry.partition is not None and entry.partition.table_uuid == table.uuid:
             raise UnsupportedFeature(f"Table {table.name} has a closed partition. Open it, or exclude the table")
+
+
+def _check_populated(context: Context, table: TableDefinition) -> None:
+    """Raise ViewNotPopulated if the statement would read a materialized view that has no data."""
+    is_only_defined = context.is_ddl and not context.stores_rows
+    if table.materialized is None or table.materialized.is_populated or is_only_defined:
+        return
+    if table is not context.catalog.maintained:
+        raise ViewNotPopulated(
+            f'materialized view "{table.name}" has not been populated. Use REFRESH MATERIALIZED VIEW'
+        )
 
 
 def _expand_view(

@@ -32,7 +32,6 @@ _UNSUPPORTED_OBJECTS: Final = {
     "domain": "use the base type with a CHECK",
     "extension": "all functions are built in",
     "trigger": "use a generated column",
-    "materialized view": "use CREATE TABLE AS",
     "database": "use a schema",
 }
 
@@ -76,7 +75,7 @@ def parse_comment(cursor: Cursor) -> Statement:
     """Parse COMMENT ON. For anything but a table, view or column it is a statement without effect."""
     cursor.advance()
     cursor.expect("on")
-    kind = cursor.any_word()
+    kind = "view" if cursor.take_words("materialized", "view") else cursor.any_word()
     if kind not in ("table", "view", "column"):
         cursor.skip_rest()
         return NoOperation("COMMENT", notice="COMMENT does nothing: only tables, their columns and views keep one")

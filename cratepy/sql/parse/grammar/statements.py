@@ -22,8 +22,9 @@ from cratepy.sql.parse.grammar.dml import (
     parse_update,
     parse_with,
 )
-from cratepy.sql.parse.grammar.expressions import parse_list, parse_value
+from cratepy.sql.parse.grammar.expressions import parse_value
 from cratepy.sql.parse.grammar.foreign import parse_foreign, parse_import
+from cratepy.sql.parse.grammar.materialized_views import parse_create_materialized_view, parse_refresh_materialized_view
 from cratepy.sql.parse.grammar.postgres_statements import (
     parse_comment,
     parse_execute,
@@ -67,13 +68,13 @@ from cratepy.sql.parse.grammar.table_elements import (
     parse_like,
     parse_settings,
     parse_table_elements,
+    parse_table_layout,
     parse_tables,
 )
 from cratepy.sql.parse.grammar.user_functions import parse_function_statement
 from cratepy.sql.parse.grammar.user_types import parse_alter_type, parse_create_type
 from cratepy.sql.parse.statement_tree import Statement
 from cratepy.sql.parse.tokens import Cursor
-from cratepy.sql.parse.tree import Node
 
 
 def parse_statement(cursor: Cursor) -> Statement:
@@ -118,6 +119,8 @@ def _parse_create(cursor: Cursor) -> Statement:
         return statement_tree.CreateViewNode(
             name=name, query=query, text=cursor.snippet(text_start, cursor.index), or_replace=or_replace
         )
+    if not or_replace and cursor.take_words("materialized", "view"):
+        return parse_create_materialized_view(cursor)
     if not or_replace and cursor.take("schema"):
         if_not_exists = cursor.take_words("if", "not", "exists")
         return statement_tree.CreateSchemaNode(name=parse_qualified_name(cursor), if_not_exists=if_not_exists)
@@ -200,26 +203,9 @@ def _parse_table_hint(cursor: Cursor, node: statement_tree.CreateTableNode) -> s
 
 def _parse_table_clauses(cursor: Cursor, node: statement_tree.CreateTableNode) -> statement_tree.CreateTableNode:
     """Return the CREATE TABLE with the PARTITIONED BY, CLUSTERED and WITH clauses that follow its elements."""
-    partitioned_by: tuple[Node, ...] = ()
-    clustered_by = shards = None
-    while cursor.key in ("partitioned", "clustered"):
-        if cursor.take_words("partitioned", "by"):
-            cursor.expect("(")
-            partitioned_by = parse_list(cursor)
-            cursor.expect(")")
-            continue
-        cursor.expect("clustered")
-        if cursor.take("by"):
-            cursor.expect("(")
-            clustered_by = parse_value(cursor)
-            cursor.expect(")")
-        if cursor.take("into"):
-            shards = parse_value(cursor)
-            cursor.expect("shards")
-        elif clustered_by is None:
-            raise cursor.error("expecting {'BY', 'INTO'}")
-    settings = parse_settings(cursor) if cursor.take("with") else ()
-    return replace(node, partitioned_by=partitioned_by, clustered_by=clustered_by, shards=shards, settings=settings)
+    return parse_table_layout(
+        cursor, statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, **elements)
+    )
 
 
 def _parse_create_blob_table(cursor: Cursor) -> Statement:
@@ -262,9 +248,10 @@ def _parse_drop(cursor: Cursor) -> Statement:
     if cursor.key in ("user", "role") and cursor.peek() != "mapping":
         cursor.advance()
         return parse_drop_role(cursor)
-    if cursor.key not in ("table", "view", "schema", "sequence", "type"):
+    is_materialized = cursor.take_words("materialized", "view")
+    if not is_materialized and cursor.key not in ("table", "view", "schema", "sequence", "type"):
         return parse_foreign(cursor, "drop") or _parse_no_op_or_fail(cursor, start)
-    kind = cursor.advance()
+    kind = "materialized view" if is_materialized else cursor.advance()
     if_exists = cursor.take_words("if", "exists")
     names = [parse_qualified_name(cursor)]
     while cursor.take(","):
@@ -274,7 +261,8 @@ def _parse_drop(cursor: Cursor) -> Statement:
         cursor.take("restrict")
     if kind == "table" and len(names) > 1:
         head = "DROP TABLE IF EXISTS" if if_exists else "DROP TABLE"
-        return statement_tree.ScriptNode("DROP", tuple(f"{head} {quoted_name(*name)}" for name in dict.fromkeys(names)))
+        texts = (f"{head} {quoted_name(*name)}{' CASCADE' if cascade else ''}" for name in dict.fromkeys(names))
+        return statement_tree.ScriptNode("DROP", tuple(texts))
     return statement_tree.DropNode(kind=kind, names=tuple(names), if_exists=if_exists, cascade=cascade)
 
 
@@ -299,7 +287,7 @@ def _parse_alter(cursor: Cursor) -> Statement:
         return parse_alter_repository(cursor)
     if cursor.key in ("publication", "subscription"):
         return parse_alter_replication(cursor)
-    if not (cursor.take("table") or cursor.take("view")):
+    if not (cursor.take("table") or cursor.take("view") or cursor.take_words("materialized", "view")):
         return parse_foreign(cursor, "alter") or _parse_no_op_or_fail(cursor, start)
     return parse_alter_table(cursor)
 
@@ -309,6 +297,8 @@ def _parse_alter(cursor: Cursor) -> Statement:
 
 def _parse_refresh(cursor: Cursor) -> Statement:
     cursor.advance()
+    if cursor.take_words("materialized", "view"):
+        return parse_refresh_materialized_view(cursor)
     cursor.expect("table")
     return statement_tree.RefreshNode(parse_tables(cursor))
 

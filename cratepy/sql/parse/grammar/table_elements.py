@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from cratepy.errors import ParsingError, UnsupportedFeature
 from cratepy.model.catalog.dump_hints import read_hints
@@ -116,6 +117,30 @@ def open_hint(text: str) -> Iterator[Cursor]:
     yield cursors[0]
     if cursors[0].key:
         raise cursors[0].error("expecting the end of the hint")
+
+
+def parse_table_layout(cursor: Cursor, table: statement_tree.CreateTableNode) -> statement_tree.CreateTableNode:
+    """Parse the optional clauses PARTITIONED BY, CLUSTERED and WITH, and return the table with them."""
+    partitioned_by: tuple[Node, ...] = ()
+    clustered_by = shards = None
+    while cursor.key in ("partitioned", "clustered"):
+        if cursor.take_words("partitioned", "by"):
+            cursor.expect("(")
+            partitioned_by = parse_list(cursor)
+            cursor.expect(")")
+            continue
+        cursor.expect("clustered")
+        if cursor.take("by"):
+            cursor.expect("(")
+            clustered_by = parse_value(cursor)
+            cursor.expect(")")
+        if cursor.take("into"):
+            shards = parse_value(cursor)
+            cursor.expect("shards")
+        elif clustered_by is None:
+            raise cursor.error("expecting {'BY', 'INTO'}")
+    settings = parse_settings(cursor) if cursor.take("with") else ()
+    return replace(table, partitioned_by=partitioned_by, clustered_by=clustered_by, shards=shards, settings=settings)
 
 
 def parse_column_path(cursor: Cursor) -> tuple[str, ...]:

@@ -1,0 +1,67 @@
+"""Finds the materialized views of a cluster state, and those that depend on a relation or on its columns."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from cratepy.errors import DependentObjects
+from cratepy.model.catalog.materialized_views import MaterializedView
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.state import ClusterState
+from cratepy.types.data_types import DataType, TypeKind, innermost
+
+
+def list_materialized_views(state: ClusterState) -> Iterator[tuple[TableDefinition, MaterializedView]]:
+    """Yield the table definition and the record of each materialized view. This is linear in the number of tables."""
+    for table in state.tables.values():
+        if table.definition.materialized is not None:
+            yield table.definition, table.definition.materialized
+
+
+def find_materialized_view(state: ClusterState, oid: int) -> TableDefinition | None:
+    """Return the materialized view with this oid, which unlike its uuid survives a refresh, or None."""
+    return next((table for table, _ in list_materialized_views(state) if table.oid == oid), None)
+
+
+def find_dependent_views(state: ClusterState, names: Collection[RelationName]) -> list[TableDefinition]:
+    """Return the other materialized views that read one of the relations, directly or through materialized views."""
+    views = list(list_materialized_views(state))
+    reached, found = set(names), list[TableDefinition]()
+    while readers := [
+        table
+        for table, view in views
+        if table.name not in reached and any(source.name in reached for source in view.sources)
+    ]:
+        found += readers
+        reached.update(table.name for table in readers)
+    return found
+
+
+def find_broken_views(
+    state: ClusterState, old: TableDefinition, new: TableDefinition
+) -> Iterator[tuple[RelationName, str]]:
+    """Yield the name of each materialized view that reads a column of ``old`` which ``new`` lacks or has with another
+    type, and the name of that column.
+    """
+    for table, view in list_materialized_views(state):
+        for name in (name for source in view.sources if source.name == old.name for name in source.columns):
+            before, after = old.column(name), new.column(name)
+            if before is not None and (after is None or not has_same_shape(before.type, after.type)):
+                yield table.name, name
+
+
+def refuse_broken_views(state: ClusterState, old: TableDefinition, new: TableDefinition) -> None:
+    """Raise DependentObjects if a materialized view reads a column of ``old`` that ``new`` drops,
+    renames or retypes.
+    """
+    for view, column in find_broken_views(state, old, new):
+        raise DependentObjects(
+            f"Cannot drop, rename or change the type of column '{column}' of '{old.name}': "
+            f"materialized view '{view}' reads it"
+        )
+
+
+def has_same_shape(first: DataType, second: DataType) -> bool:
+    """Return True if two types are equal except for the sub-columns of objects, which writes can add at any time."""
+    return first == second or (first.name == second.name and innermost(first).kind == TypeKind.OBJECT)

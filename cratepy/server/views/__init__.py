@@ -1,0 +1,1 @@
+"""Refreshes materialized views, on request and on their schedules, by running SQL statements as their owners."""

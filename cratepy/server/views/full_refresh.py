@@ -1,0 +1,62 @@
+"""Fills the empty table of a full refresh with the rows of a materialized view's query."""
+
+from __future__ import annotations
+
+from cratepy.errors import TypeMismatch
+from cratepy.model.catalog.guessed_types import is_widening
+from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.view_dependencies import has_same_shape
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
+from cratepy.sql.analyze.ddl.table_definitions import to_column_type
+from cratepy.types.data_types import DataType
+
+
+async def find_column_types(session: MaintenanceSession, view: TableDefinition) -> tuple[DataType, ...]:
+    """Return the types that the view's columns need for the rows that its query gives now.
+
+    Writes to a source table can add sub-columns and widen inferred integers, and the view follows. Raise TypeMismatch
+    if a type has changed in any other way.
+    """
+    outputs, positions = await _describe_query(session, view)
+    types = [column.type for column in view.columns]
+    for index, position in enumerate(positions):
+        old, new = types[index], to_column_type(outputs[position].type)
+        if not has_same_shape(old, new) and not is_widening(old, new):
+            raise TypeMismatch(
+                f"The query of materialized view '{view.name}' now gives {new.name} instead of {old.name} for column "
+                f"'{view.columns[index].name}'. Drop the view and create it again"
+            )
+        types[index] = new
+    return tuple(types)
+
+
+async def fill_from_query(session: MaintenanceSession, view: TableDefinition) -> int:
+    """Insert the rows of the view's query into the session's table, and return their number."""
+    assert view.materialized is not None
+    outputs, positions = await _describe_query(session, view)
+    targets = ", ".join(quoted_name(column.name) for column in view.columns)
+    chosen, aliases = (", ".join(f"c{index}" for index in indexes) for indexes in (positions, range(len(outputs))))
+    query = f"SELECT {chosen} FROM (\n{view.materialized.sql}\n) AS q ({aliases})"
+    return (await session.run(f"INSERT INTO {MAINTAINED_SQL} ({targets}) {query}")).rowcount
+
+
+async def _describe_query(
+    session: MaintenanceSession, view: TableDefinition
+) -> tuple[tuple[OutputColumn, ...], list[int]]:
+    """Return the columns that the view's query has now, and the position among them of each of its original columns.
+
+    A ``*`` stands for more columns once they have been added to a table. Raise TypeMismatch if a column is gone.
+    """
+    assert view.materialized is not None
+    outputs = (await session.compile(view.materialized.sql)).columns or ()
+    unused = dict(enumerate(column.name for column in outputs))
+    positions: list[int] = []
+    for name in view.materialized.output_names:
+        position = next((index for index, known in unused.items() if known == name), None)
+        if position is None:
+            raise TypeMismatch(f"The query of materialized view '{view.name}' no longer has the column '{name}'")
+        positions.append(position)
+        del unused[position]
+    return outputs, positions

@@ -1,0 +1,77 @@
+"""Runs the statements of a refresh as the owner of a materialized view, in the only kind of session
+that writes to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from cratepy.errors import ShardUnavailable
+from cratepy.execution.results import Result
+from cratepy.model.catalog.materialized_views import MAINTAINED
+from cratepy.model.catalog.names import SUPERUSER, quoted_name
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.plan.plans import CompiledStatement, RefreshPlan
+from cratepy.model.plan.scanned_tables import find_scanned_tables
+from cratepy.model.settings.session_settings import TIME_ZONE
+from cratepy.server.session.session import Session, SessionServices
+from cratepy.types.time_zones import UTC
+
+#: The name of the table that a maintenance session fills, as it is written in that session's statements.
+MAINTAINED_SQL: Final = quoted_name(MAINTAINED.schema, MAINTAINED.name)
+
+
+class MaintenanceSession:
+    """A session with the privileges of a view's owner and the settings under which the view was created.
+
+    In its statements, :data:`MAINTAINED_SQL` names the table with the uuid ``target_uuid``: the view itself or its
+    staging table. Use it with ``contextlib.aclosing``.
+    """
+
+    def __init__(self, services: SessionServices, view: TableDefinition, target_uuid: str) -> None:
+        record = view.materialized
+        assert record is not None
+        self._services = services
+        # The comment shows the view in ``sys.jobs``. Names contain no asterisks, so none can end it.
+        self._comment = f"/* refresh of {view.name} */ "
+        self._session = Session(services, user=record.owner, aborts_transactions=False, protocol="refresh")
+        self._session.maintained_uuid = target_uuid
+        settings = self._session.settings
+        settings.reset(None)  # The owner's own defaults, such as a statement timeout, are for interactive use.
+        settings.set("search_path", ", ".join(map(quoted_name, record.search_path)))
+        for name, value in {TIME_ZONE: UTC.name, **record.settings}.items():
+            settings.set(name, value)
+
+    async def compile(self, text: str) -> CompiledStatement:
+        """Compile one statement. Raises the CrateError for an invalid statement or a missing privilege."""
+        return await self._session.compile(self._comment + text)
+
+    async def run(self, text: str, parameters: Sequence[Any] = ()) -> Result:
+        """Run one statement so that it sees every write acknowledged so far. The caller drains or closes the result."""
+        compiled = await self.compile(text)
+        await self.refresh_tables(sorted({uuid for _, uuid in find_scanned_tables(compiled.plan)}))
+        return await self._session.execute(compiled, parameters)
+
+    async def refresh_tables(self, uuids: Sequence[str]) -> None:
+        """Make all writes to these tables or partitions visible. Raises ShardUnavailable if a shard is not reached."""
+        if not uuids:
+            return
+        compiled = CompiledStatement(
+            text=f"{self._comment}REFRESH TABLE",
+            plan=RefreshPlan(tables=tuple(uuids)),
+            columns=None,
+            parameter_types=(),
+            tag="REFRESH",
+            may_recompile=False,
+        )
+        # The owner may read a table through another user's view, and then has no privilege on the table.
+        context = replace(self._session.make_context(compiled, ()), user=SUPERUSER)
+        for warning in (await self._services.execution.execute(compiled, context, timeout_s=None)).warnings:
+            raise ShardUnavailable(f"The latest writes cannot be read: {warning}")
+
+    async def aclose(self) -> None:
+        """Close the session."""
+        await self._session.aclose()

@@ -1,0 +1,146 @@
+"""Analyzes CREATE, REFRESH and DROP MATERIALIZED VIEW, and the forms of ALTER that treat such a view specially."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from cratepy.errors import (
+    OperationOnInaccessibleRelation,
+    RelationAlreadyExists,
+    RoleUnknown,
+    SQLParseError,
+    UnsupportedFeature,
+)
+from cratepy.model.catalog.materialized_views import MaterializedView, SourceReference, ViewSource
+from cratepy.model.catalog.names import SUPERUSER, SYSTEM_SCHEMAS, RelationName, check_relation_name
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.temporary_schemas import is_temporary
+from cratepy.model.cluster.commands import ChangeTable, CreateTable, DropMaterializedViews
+from cratepy.model.plan.plans import CommandPlan, CreateMaterializedViewPlan, NoOperationPlan, Plan, RefreshViewPlan
+from cratepy.model.settings.access_paths import CLOSED_PATHS
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl.table_definitions import define_query_table
+from cratepy.sql.analyze.query.queries import analyze_query
+from cratepy.sql.parse import statement_tree, tree
+from cratepy.sql.parse.grammar.queries import parse_qualified_name
+from cratepy.sql.parse.parser import parse
+from cratepy.sql.parse.tokenizer import tokenize_statements
+
+#: The prefixes of the session settings that choose among plans with the same result. A view does not keep them.
+_TUNING_SETTINGS: Final = (CLOSED_PATHS, "optimizer_", "enable_hashjoin", "insert_select_fail_fast")
+#: The actions of ALTER TABLE that leave a view's columns and rows as its query defines them.
+_ALLOWED_ALTERS: Final = frozenset({"rename", "set", "reset", "reroute", "open", "close", "owner"})
+
+
+def create_view(context: Context, node: statement_tree.CreateMaterializedViewNode) -> Plan:
+    """Analyze CREATE MATERIALIZED VIEW into the definition of the table that stores the view."""
+    context.require(Capability.MATERIALIZED_VIEWS, "Materialized views")
+    name = context.catalog.new_relation(node.table.name)
+    check_relation_name(name)
+    if context.catalog.find((name.schema, name.name)) is not None:
+        if node.table.if_not_exists:
+            return NoOperationPlan(notice=f'relation "{name.name}" already exists, skipping')
+        raise RelationAlreadyExists(f"Relation '{name}' already exists.")
+    # The text is parsed on its own, so that the positions of its names are relative to it.
+    (parsed,) = parse(node.text)
+    assert isinstance(parsed.tree, tree.Query)
+    result = analyze_query(context, parsed.tree, parent=None, with_names={})
+    if context.parameter_types:
+        raise SQLParseError("Cannot use parameters in CREATE MATERIALIZED VIEW")
+    sources = _collect_sources(context)
+    if any(is_temporary(used.schema) for used in (name, *(source.name for source in sources))):
+        raise UnsupportedFeature("A materialized view cannot be temporary or read temporary tables or views")
+    if len(node.columns) > len(result.columns):
+        raise SQLParseError("too many column names were specified")
+    output_names = tuple(column.name for column in result.columns)
+    view = MaterializedView(
+        query=_split_at_names(context, node.text),
+        sources=sources,
+        output_names=output_names,
+        owner=context.session.user,
+        search_path=tuple(schema for schema in context.catalog.search_path if not is_temporary(schema)),
+        settings={k: v for k, v in context.session.settings.items() if not k.startswith(_TUNING_SETTINGS)},
+    )
+    names = (*node.columns, *output_names[len(node.columns) :])
+    columns = tuple(replace(column, name=given) for column, given in zip(result.columns, names, strict=True))
+    definition = replace(define_query_table(context, node.table, name, result.relation, columns), materialized=view)
+    command = CreateTable(definition=definition, if_not_exists=node.table.if_not_exists)
+    return CreateMaterializedViewPlan(command=command) if node.has_data else CommandPlan(command=command)
+
+
+def _collect_sources(context: Context) -> tuple[ViewSource, ...]:
+    """Return the user relations that the analyzed query names, each with the columns that the query reads."""
+    found: dict[RelationName, dict[str, None]] = {}
+    for _, name, columns in context.named_relations:
+        if name.schema not in SYSTEM_SCHEMAS:
+            found.setdefault(name, {}).update(dict.fromkeys(columns))
+    return tuple(ViewSource(name, tuple(columns)) for name, columns in found.items())
+
+
+def _split_at_names(context: Context, text: str) -> tuple[str | SourceReference, ...]:
+    """Split the text of the analyzed query into the names of relations and the pieces between them."""
+    named = {written.start: (written, name) for written, name, _ in context.named_relations}
+    (cursor,) = tokenize_statements(text)
+    parts: list[str | SourceReference] = []
+    copied_to = 0
+    while cursor.key:
+        start = cursor.start
+        if start not in named:
+            cursor.advance()
+            continue
+        written, name = named[start]
+        parse_qualified_name(cursor)
+        parts += (text[copied_to:start], SourceReference(name, name.name if written.alias is None else ""))
+        copied_to = start + len(cursor.snippet(start, cursor.index))
+    return (*parts, text[copied_to:])
+
+
+def refresh_view(context: Context, node: statement_tree.RefreshMaterializedViewNode) -> RefreshViewPlan:
+    """Analyze REFRESH MATERIALIZED VIEW."""
+    view = _resolve_view(context, node.name)
+    return RefreshViewPlan(view=view.name, view_oid=view.oid, has_data=node.has_data)
+
+
+def drop_views(context: Context, node: statement_tree.DropNode) -> Plan:
+    """Analyze DROP MATERIALIZED VIEW."""
+    names = [parts for parts in node.names if not node.if_exists or context.catalog.find(parts) is not None]
+    if not names:
+        return NoOperationPlan(notice=f'materialized view "{node.names[0][-1]}" does not exist, skipping')
+    for parts in names:
+        _resolve_view(context, parts)
+    views = dict.fromkeys(context.catalog.table(parts, "DROP").name for parts in names)
+    return CommandPlan(command=DropMaterializedViews(names=tuple(views), cascade=node.cascade))
+
+
+def alter_view(context: Context, node: statement_tree.AlterTableNode) -> Plan | None:
+    """Return the plan of an ALTER that gives a materialized view another owner, or None for any other ALTER.
+
+    Raise OperationOnInaccessibleRelation if the statement would change the columns or constraints of such a view.
+    """
+    found = context.catalog.find(node.name)
+    if not isinstance(found, TableDefinition) or found.materialized is None:
+        return None
+    context.catalog.access.require("DDL", found.name.schema, found.name.name)
+    if node.action not in _ALLOWED_ALTERS:
+        raise OperationOnInaccessibleRelation(
+            f'The columns of materialized view "{found.name}" are those of its query. Drop the view and create it again'
+        )
+    if node.action != "owner":
+        return None
+    (owner,) = node.names
+    role = context.catalog.state.roles.get(owner)
+    if context.catalog.access.is_superuser and owner != SUPERUSER and (role is None or not role.is_user):
+        raise RoleUnknown(f"User '{owner}' does not exist")
+    changed = replace(found, materialized=replace(found.materialized, owner=owner))
+    return CommandPlan(command=ChangeTable(definition=changed))
+
+
+def _resolve_view(context: Context, parts: tuple[str, ...]) -> TableDefinition:
+    """Return the materialized view with this name, after checking that the user has DDL on it."""
+    found = context.catalog.relation(parts, permission="DDL")
+    if not isinstance(found, TableDefinition) or found.materialized is None:
+        raise OperationOnInaccessibleRelation(f'"{found.name}" is not a materialized view')
+    return found
