@@ -66,6 +66,7 @@ from cratepy.cluster.state.state_saver import Done
 from cratepy.cluster.transport.transport import Transport
 from cratepy.model.cluster.new_types import find_new_type
 from cratepy.model.cluster.state import ClusterState, NodeInfo, TableState
+from cratepy.model.cluster.view_dependencies import has_materialized_views
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 
@@ -212,7 +213,7 @@ class Driver:
         self._transport.retry_now(source)
 
     def _post_packet(self, arrived: QueuedPacket) -> None:
-        """Post a packet of a connected node, unless it is the join of a node that would misread the cluster's types."""
+        """Post a packet of a connected node, unless it is the join of a node that would misread the cluster state."""
         packet = arrived.packet
         if (
             isinstance(packet, JoinRequest)
@@ -220,6 +221,13 @@ class Driver:
             and (found := find_new_type(self._core.coordination_state.accepted)) is not None
         ):
             logger.warning("node %s may not join: its version does not have the type %s", packet.node.name, found.name)
+            return
+        if (
+            isinstance(packet, JoinRequest)
+            and self._transport.message_version(packet.node.id) < Capability.MATERIALIZED_VIEWS
+            and has_materialized_views(self._core.coordination_state.accepted.tables)
+        ):
+            logger.warning("node %s may not join: its version does not have materialized views", packet.node.name)
             return
         self.post(arrived)
 

@@ -18,7 +18,7 @@ from cratepy.cluster.metadata import table_commands
 from cratepy.cluster.metadata.catalog_objects import put_objects
 from cratepy.cluster.metadata.restored_partitions import check_partition_fits
 from cratepy.cluster.metadata.snapshots import get_repository, trim_finished
-from cratepy.errors import PartitionAlreadyExists, RelationAlreadyExists
+from cratepy.errors import OperationOnInaccessibleRelation, PartitionAlreadyExists, RelationAlreadyExists
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_replication
 from cratepy.model.cluster.commands import BeginRestore, RestoredTable
@@ -83,6 +83,8 @@ def _add_restored_tables(
             existing = state.table(definition.name)
             if existing is not None and table.may_join and existing.definition.partitioned_by:
                 check_replication(existing.definition, "RESTORE SNAPSHOT")
+                if existing.definition.materialized is not None:
+                    raise OperationOnInaccessibleRelation(f'cannot change materialized view "{definition.name}"')
                 is_same_table = table.saved_uuid == existing.definition.uuid
                 check_partition_fits(definition, existing.definition, is_same_table=is_same_table)
                 state = _reserve_column_oids(state, existing, definition)

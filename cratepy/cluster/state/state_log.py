@@ -37,6 +37,7 @@ import msgspec
 from cratepy import limits
 from cratepy.cluster.state.diff import BaseMismatch, StateDiff, diff, patch
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.view_dependencies import has_materialized_views
 from cratepy.storage.io.filesystem import DISK_FULL_ERRNOS, AppendFile, FileSystem, RealFileSystem, is_disk_full
 
 _MAGIC: Final = b"cpS1"
@@ -66,8 +67,16 @@ class DiffRecord(msgspec.Struct, frozen=True, tag_field="$", tag="change"):
     diff: StateDiff | None
 
 
+class FullStateWithViews(FullStateRecord, frozen=True, tag="state with materialized views"):
+    """A full state that has materialized views. Earlier versions refuse the tag, and so cannot take them for tables."""
+
+
+class DiffWithViews(DiffRecord, frozen=True, tag="change with materialized views"):
+    """A diff that adds a materialized view, under a tag that earlier versions refuse."""
+
+
 _encode = msgspec.msgpack.Encoder().encode
-_record_decoder = msgspec.msgpack.Decoder(FullStateRecord | DiffRecord)
+_record_decoder = msgspec.msgpack.Decoder(FullStateRecord | DiffRecord | FullStateWithViews | DiffWithViews)
 
 
 class StateLog:
@@ -184,7 +193,8 @@ class StateLog:
             return
         self._is_usable = False
         if self._end <= self._renew_at or not self._try_begin_generation(term, state):
-            self._append(_frame_record(_encode(DiffRecord(term, change)), self._end))
+            kind = DiffWithViews if change is not None and has_materialized_views(change.new_tables) else DiffRecord
+            self._append(_frame_record(_encode(kind(term, change)), self._end))
         self.term, self.state = term, state
         self._is_usable = True
 
@@ -255,7 +265,8 @@ class StateLog:
         Raise _OutOfResources or OSError on failure.
         """
         old_file: AppendFile | None = getattr(self, "_file", None)
-        record = _frame_record(_encode(FullStateRecord(term, state)), 0)
+        kind = FullStateWithViews if has_materialized_views(state.tables) else FullStateRecord
+        record = _frame_record(_encode(kind(term, state)), 0)
         path = self._file_path(self._generation + 1)
         temporary = path.with_name(path.name + ".tmp")
         try:

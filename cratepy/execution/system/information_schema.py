@@ -100,7 +100,7 @@ def _tables(view: SystemView) -> Iterator[Row]:
             "table_catalog": CATALOG_NAME,
             "table_schema": definition.name.schema,
             "table_name": definition.name.name,
-            "table_type": "LOCAL TEMPORARY" if is_temporary(definition.name.schema) else "BASE TABLE",
+            "table_type": _table_type(definition),
             "number_of_shards": definition.shards,
             "number_of_replicas": definition.replicas,
             "clustered_by": _clustered_by(definition),
@@ -119,6 +119,12 @@ def _tables(view: SystemView) -> Iterator[Row]:
         yield _unsharded_table_row(foreign.name, "FOREIGN")
     for name in sorted(system_tables()):
         yield _unsharded_table_row(name, "BASE TABLE")
+
+
+def _table_type(definition: TableDefinition) -> str:
+    if definition.materialized is not None:
+        return "MATERIALIZED VIEW"
+    return "LOCAL TEMPORARY" if is_temporary(definition.name.schema) else "BASE TABLE"
 
 
 def _clustered_by(definition: TableDefinition) -> str:

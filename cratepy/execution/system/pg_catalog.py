@@ -24,6 +24,7 @@ from cratepy.model.catalog.oids import (
     SUPERUSER_OID,
     constraint_oid,
     default_oid,
+    role_oid,
     schema_oid,
     system_relation_oids,
 )
@@ -69,7 +70,12 @@ def _pg_database(view: SystemView) -> Iterable[Row]:
 def _relations(view: SystemView) -> Iterator[tuple[int, RelationName, str, tuple[tuple[str, DataType], ...]]]:
     """Yield (oid, name, relkind, columns) for every table, view and composite type."""
     for definition in user_tables(view.state):
-        yield definition.oid, definition.name, "r", visible_columns(definition)
+        yield (
+            definition.oid,
+            definition.name,
+            "r" if definition.materialized is None else "m",
+            visible_columns(definition),
+        )
     for foreign in view.state.objects_of_kind(ForeignTable):
         yield foreign.oid, foreign.name, "f", tuple((column.name, column.type) for column in foreign.columns)
     described = view.describe_views(view.state)
@@ -94,6 +100,8 @@ def _pg_class(view: SystemView) -> Iterator[Row]:
     for oid, name, kind, columns in _relations(view):
         table = tables.get(oid)
         row = _class_row(oid, name, kind, len(columns), has_index=table is not None and bool(table.primary_key))
+        if table is not None and (stored := table.materialized) is not None:
+            row |= {"relispopulated": stored.is_populated, "relowner": role_oid(stored.owner)}
         yield row if table is None else row | {"relchecks": len(table.checks)}
     for sequence in view.state.all_sequences():
         yield _class_row(sequence.oid, sequence.name, "S", 0, has_index=False)

@@ -248,7 +248,8 @@ def _get_indexdef(context: StatementContext, oid: int, column: int = 0, _pretty:
 
 def _get_viewdef(context: StatementContext, oid: int, _pretty: object = None) -> str | None:
     """Return the SQL text of a view's query, or None if the oid is not that of a view."""
-    view = _get_catalog_index(context).views.get(oid)
+    index = _get_catalog_index(context)
+    view = index.tables[oid].materialized if oid in index.tables else index.views.get(oid)
     return None if view is None else f" {show_view_query(view.sql)};"
 
 

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cratepy.model.catalog.names import RelationName, quoted_name
+from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
 
 #: The name under which the statements of a refresh read and write the view's rows. No other session can use it.
 MAINTAINED: Final = RelationName("sys", "maintained_view")
@@ -81,6 +81,17 @@ class MaterializedView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     def sql(self) -> str:
         """The text of the query, with the current names of the relations that it reads."""
         return "".join(part if isinstance(part, str) else part.sql for part in self.query)
+
+    def compute_lag_ms(self, now_ms: int) -> int | None:
+        """Return the age of the oldest write that the stored rows may lack, or None if the view has no data."""
+        return None if self.refreshed_ms is None else max(0, now_ms - self.refreshed_ms)
+
+    def prepare_for_restore(self, new_names: Mapping[RelationName, RelationName], user: str) -> MaterializedView:
+        """Return the record of the view as ``user`` restores it, together with the relations in ``new_names``.
+
+        Only the superuser can bring back a query that runs with another user's privileges.
+        """
+        return replace(self.rename_sources(new_names), owner=self.owner if user == SUPERUSER else user)
 
     def rename_sources(self, new_names: Mapping[RelationName, RelationName]) -> MaterializedView:
         """Return the record with the relations that the query reads under their new names."""

@@ -6,9 +6,10 @@ from collections.abc import Mapping
 
 from cratepy.model.catalog.catalog_objects import user_type
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
+from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.names import quote_identifier, quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, SettingValue, TableDefinition
-from cratepy.model.catalog.sql_text import quote_literal, strip_line_comments
+from cratepy.model.catalog.sql_text import quote_literal, show_view_query, strip_line_comments
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.types.data_types import DataType, Field, TypeKind
 
@@ -20,6 +21,8 @@ def _quoted_key(table: TableDefinition, name: str) -> str:
 
 def create_table_text(table: TableDefinition) -> str:
     """Return the CREATE TABLE statement for the table, formatted as CrateDB does."""
+    if table.materialized is not None:
+        return _create_view_text(table, table.materialized)
     part_indexes, rules = subcolumn_clauses(table)
     elements = [_column_text(column, part_indexes, rules) for column in table.columns]
     elements += key_and_index_elements(table)
@@ -28,9 +31,21 @@ def create_table_text(table: TableDefinition) -> str:
     ]
     inner = ",\n".join(f"   {element}" for element in elements)
     name = quoted_name(table.name.schema, table.name.name)
+    return f"CREATE TABLE IF NOT EXISTS {name} (\n{inner}\n)\n{_storage_text(table)}"
+
+
+def _create_view_text(table: TableDefinition, view: MaterializedView) -> str:
+    """Return the CREATE MATERIALIZED VIEW statement for a table that stores such a view."""
+    name = quoted_name(table.name.schema, table.name.name)
+    columns = ", ".join(quoted_name(column.name) for column in table.columns[: len(view.output_names)])
+    query = show_view_query(view.sql) + ("" if view.is_populated else "\nWITH NO DATA")
+    return f"CREATE MATERIALIZED VIEW IF NOT EXISTS {name} ({columns})\n{_storage_text(table)} AS\n{query}"
+
+
+def _storage_text(table: TableDefinition) -> str:
+    """Return the table's CLUSTERED, PARTITIONED BY and WITH clauses."""
     lines = ",\n".join(f"   {setting}" for setting in setting_texts(table))
-    layout = "\n".join(layout_clauses(table))
-    return f"CREATE TABLE IF NOT EXISTS {name} (\n{inner}\n)\n{layout}\nWITH (\n{lines}\n)"
+    return "\n".join((*layout_clauses(table), f"WITH (\n{lines}\n)"))
 
 
 def subcolumn_clauses(table: TableDefinition) -> tuple[dict[str, IndexDefinition], dict[str, str]]:

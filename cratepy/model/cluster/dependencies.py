@@ -48,7 +48,9 @@ def find_tables_with_default(state: ClusterState, sequences: Iterable[SequenceDe
 
 
 def _list_expressions(table: TableDefinition) -> Iterator[tuple[str, str]]:
-    """Yield a description and the SQL text of each default, generated column and check of a table."""
+    """Yield a description and the SQL text of each default, generated column, check and query of a table."""
     yield from ((f"column '{c.name}'", c.generated_sql or c.default_sql or "") for c in table.columns)
     yield from ((f"column '{part.path}'", part.sql) for part in table.part_defaults)
     yield from ((f"constraint '{check.name}'", check.sql) for check in table.checks)
+    if table.materialized is not None:
+        yield "the query", table.materialized.sql

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 
 from cratepy.errors import DependentObjects
 from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.types.data_types import DataType, TypeKind, innermost
 
 
@@ -17,6 +17,11 @@ def list_materialized_views(state: ClusterState) -> Iterator[tuple[TableDefiniti
     for table in state.tables.values():
         if table.definition.materialized is not None:
             yield table.definition, table.definition.materialized
+
+
+def has_materialized_views(tables: Mapping[str, TableState]) -> bool:
+    """Return True if one of the tables stores a materialized view."""
+    return any(table.definition.materialized is not None for table in tables.values())
 
 
 def find_materialized_view(state: ClusterState, oid: int) -> TableDefinition | None:

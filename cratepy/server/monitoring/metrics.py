@@ -21,6 +21,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.cluster.siblings import ask_siblings
 from cratepy.execution.job_metrics import DURATION_BOUNDS, DurationHistogram
 from cratepy.model.cluster.table_health import table_health
+from cratepy.model.cluster.view_dependencies import list_materialized_views
 from cratepy.server.statement_services import StatementServices, engine_memory_bytes
 from cratepy.storage.shard_stats import SHARD_METRICS
 
@@ -105,6 +106,30 @@ class Metrics:
             *self._collect_shard_gauges(),
         ):
             yield GaugeMetricFamily(f"cratepy_{name}", text, value)
+        yield from self._collect_view_gauges()
+
+    def _collect_view_gauges(self) -> Iterator[Any]:
+        """Yield the gauges of each materialized view. Only the master reports them, so that each has one series.
+
+        The label is the oid, because the reader of the metrics may have no privilege to know the name.
+        """
+        from prometheus_client.core import GaugeMetricFamily
+
+        lag, refreshed, failed = (
+            GaugeMetricFamily(f"cratepy_view_{name}", text, labels=["oid"])
+            for name, text in (
+                ("lag_seconds", "Time since the start of a materialized view's last successful refresh"),
+                ("last_refresh_timestamp_seconds", "Start of a materialized view's last successful refresh"),
+                ("refresh_failed", "1 if a materialized view's last refresh failed"),
+            )
+        )
+        now_ms = self._services.for_sessions.clock.wall_ms()
+        for table, view in list_materialized_views(self._cluster.state) if self._cluster.is_master else ():
+            failed.add_metric([str(table.oid)], bool(view.error))
+            if view.refreshed_ms is not None:
+                lag.add_metric([str(table.oid)], (view.compute_lag_ms(now_ms) or 0) / 1000)
+                refreshed.add_metric([str(table.oid)], view.refreshed_ms / 1000)
+        yield from (lag, refreshed, failed)
 
     def _collect_cluster_gauges(self) -> Iterator[tuple[str, str, float]]:
         """Yield the name, help text and value of each gauge about the cluster."""

@@ -66,11 +66,15 @@ def build_restore_command(
     for one in chosen:
         # This comes first because the error for an invalid new name would show the name of a hidden table.
         authorize_restored_table(one.table, one.table.name, state, access)
-        name = _rename_relation(plan, one.table.name)
+    new_names = {one.table.name: _rename_relation(plan, one.table.name) for one in chosen}
+    for one in chosen:
+        name = new_names[one.table.name]
         authorize_restored_table(one.table, name, state, access)
         uuid = new_id()
         source = None if one.table.partitioned_by else RestoreSource(restore_id, one.table.uuid)
         made = replace(one.table.make_standalone(), name=name, uuid=uuid, oid=0, version=1, restored_from=source)
+        if made.materialized is not None:
+            made = replace(made, materialized=made.materialized.prepare_for_restore(new_names, user))
         tables.append(
             RestoredTable(
                 definition=made,

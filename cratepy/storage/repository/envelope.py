@@ -20,15 +20,17 @@ from cratepy.storage.repository.object_store import ObjectDamaged
 
 T = TypeVar("T")
 
-FORMAT: Final = 1
+#: The newest format. It differs from the first only in that the content may have materialized views, which earlier
+#: versions would restore as ordinary tables. Everything else is still written in the first format.
+FORMAT: Final = 2
 _HEADER: Final = struct.Struct("<8sIIQ")
 _CHECKSUM: Final = struct.Struct("<I")
 
 
-def encode_envelope(magic: bytes, content: Any, *, is_compressed: bool) -> bytes:
+def encode_envelope(magic: bytes, content: Any, *, is_compressed: bool, has_views: bool = False) -> bytes:
     """Serialize ``content`` with msgpack, optionally compress it, and prepend the header and checksum."""
     data = msgspec.msgpack.encode(content)
-    header = _HEADER.pack(magic, FORMAT, is_compressed, len(data))
+    header = _HEADER.pack(magic, FORMAT if has_views else 1, is_compressed, len(data))
     body = pa.compress(data, codec="zstd", asbytes=True) if is_compressed else data
     return header + _CHECKSUM.pack(google_crc32c.extend(google_crc32c.value(header), body)) + body
 

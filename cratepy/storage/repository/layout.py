@@ -187,7 +187,8 @@ class SnapshotLibrary:
         ``describe`` builds the head from the name and size of the contents object. ``check`` raises if a cleanup may
         have removed the files, in which case no snapshot is created.
         """
-        data = encode_envelope(_CONTENTS, contents, is_compressed=self._is_compressed)
+        has_views = any(table.materialized is not None for table in contents.tables)
+        data = encode_envelope(_CONTENTS, contents, is_compressed=self._is_compressed, has_views=has_views)
         name = f"{CONTENTS}/{snapshot_id}-{attempt}"
         self.store.put(name, [data], len(data))
         head = describe(name, len(data))

@@ -21,7 +21,7 @@ from cratepy.model.catalog.roles import (
     Role,
     Securable,
 )
-from cratepy.model.catalog.schema import SettingValue, ViewDefinition
+from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefinition
 from cratepy.model.cluster.commands import AlterRole, ChangePrivileges, Command, CreateRole, DropRole, GrantRoles
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import CommandPlan, RolePlan
@@ -204,7 +204,8 @@ def _resolve_securable(context: Context, node: statement_tree.PrivilegesNode, na
         missing = context.catalog.new_name(name)
         return Securable(missing.schema, missing.name, node.kind == "view")
     is_view = isinstance(found, ViewDefinition)
-    if is_view != (node.kind == "view"):
+    is_either = isinstance(found, TableDefinition) and found.materialized is not None
+    if is_view != (node.kind == "view") and not is_either:
         raise OperationOnInaccessibleRelation(
             f"Expected {found.name} to be a {node.kind.upper()} securable but got a relation of type "
             f"{'VIEW' if is_view else 'BASE_TABLE'}"

@@ -23,11 +23,12 @@ from cratepy.model.settings.access_paths import CLOSED_PATHS
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.table_definitions import define_query_table
+from cratepy.sql.analyze.expression.stored_expressions import qualify_user_objects
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.parser import parse
-from cratepy.sql.parse.tokenizer import tokenize_statements
+from cratepy.sql.parse.tokens import tokenize_statements
 
 #: The prefixes of the session settings that choose among plans with the same result. A view does not keep them.
 _TUNING_SETTINGS: Final = (CLOSED_PATHS, "optimizer_", "enable_hashjoin", "insert_select_fail_fast")
@@ -45,7 +46,8 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
             return NoOperationPlan(notice=f'relation "{name.name}" already exists, skipping')
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
     # The text is parsed on its own, so that the positions of its names are relative to it.
-    (parsed,) = parse(node.text)
+    text = qualify_user_objects(context, node.text)
+    (parsed,) = parse(text)
     assert isinstance(parsed.tree, tree.Query)
     result = analyze_query(context, parsed.tree, parent=None, with_names={})
     if context.parameter_types:
@@ -57,7 +59,7 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
         raise SQLParseError("too many column names were specified")
     output_names = tuple(column.name for column in result.columns)
     view = MaterializedView(
-        query=_split_at_names(context, node.text),
+        query=_split_at_names(context, text),
         sources=sources,
         output_names=output_names,
         owner=context.session.user,

@@ -137,7 +137,7 @@ def parse_show(cursor: Cursor) -> Statement:
         schema = cursor.name() if cursor.take("from") or cursor.take("in") else None
         like, where = _parse_show_filter(cursor)
         return statement_tree.ShowStatement(kind="columns", name=name, schema=schema, like=like, where=where)
-    if cursor.take_words("create", "table"):
+    if cursor.take_words("create", "table") or cursor.take_words("create", "materialized", "view"):
         return statement_tree.ShowStatement(kind="create_table", name=parse_qualified_name(cursor))
     if cursor.take("all"):
         return statement_tree.ShowStatement(kind="all")

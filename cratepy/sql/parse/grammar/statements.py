@@ -183,7 +183,7 @@ def _parse_create_table(cursor: Cursor, *, is_temporary: bool) -> Statement:
         return statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, like=like, like_parts=like_parts)
     elements = parse_table_elements(cursor)
     _skip_on_commit(cursor)
-    node = _parse_table_clauses(
+    node = parse_table_layout(
         cursor, statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, **elements)
     )
     for column in node.columns:
@@ -198,14 +198,7 @@ def _parse_table_hint(cursor: Cursor, node: statement_tree.CreateTableNode) -> s
     if cursor.key == "(":
         elements = parse_table_elements(cursor)
         node = replace(node, **{name: value for name, value in elements.items() if value and name != "columns"})
-    return _parse_table_clauses(cursor, node)
-
-
-def _parse_table_clauses(cursor: Cursor, node: statement_tree.CreateTableNode) -> statement_tree.CreateTableNode:
-    """Return the CREATE TABLE with the PARTITIONED BY, CLUSTERED and WITH clauses that follow its elements."""
-    return parse_table_layout(
-        cursor, statement_tree.CreateTableNode(name=name, if_not_exists=if_not_exists, **elements)
-    )
+    return parse_table_layout(cursor, node)
 
 
 def _parse_create_blob_table(cursor: Cursor) -> Statement:
