@@ -201,7 +201,9 @@ class _Run:
             has_written = _WRITES.match(sql) is not None
 
     def _drop(self, writer: Client) -> None:
-        drops = [f"DROP VIEW {name}" for name in _relations(writer, self._schema, "VIEW")]
+        stored = _relations(writer, self._schema, "MATERIALIZED VIEW")
+        drops = [f"DROP MATERIALIZED VIEW IF EXISTS {name} CASCADE" for name in stored]
+        drops += [f"DROP VIEW {name}" for name in _relations(writer, self._schema, "VIEW")]
         drops += [f"DROP TABLE {name}" for name in _relations(writer, self._schema, "BASE TABLE")]
         texts = (*self._setup, self._group[0].record.sql)
         drops += [f"DROP ANALYZER {match[1]}" for text in texts if (match := _ANALYZER.match(text))]

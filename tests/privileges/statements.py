@@ -28,6 +28,9 @@ SETUP = (
     " WITH (refresh_interval = 2000)",
     "INSERT INTO vault.shifts VALUES (1, 'shifts_value', 1)",
     "CREATE VIEW vault.recap AS SELECT id, id AS recap_column FROM own.decoy",
+    f"CREATE TABLE own.feed (id int) {_ONE_SHARD}",
+    "INSERT INTO own.feed VALUES (1)",
+    f"CREATE MATERIALIZED VIEW vault.digest {_ONE_SHARD} AS SELECT id, 'digest_value' AS digest_column FROM own.feed",
     "CREATE SEQUENCE vault.tickets",
     "CREATE TYPE vault.motive AS ENUM ('motive_label')",
     "CREATE TYPE vault.couple AS (couple_field int)",
@@ -59,7 +62,7 @@ PROTECTED = (
     "vault",
     "blob.scans",
     *(f"vault.{name}" for name in ("wages", "shifts", "recap", "tickets", "motive", "couple", "formula", "abroad")),
-    *("vault.former", "vault.bygone"),
+    *("vault.former", "vault.bygone", "vault.digest"),
 )
 _RESTORE = "RESTORE SNAPSHOT store.everything"
 
@@ -78,6 +81,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "CREATE [TEMPORARY TABLE made|TABLE own.made|TABLE IF NOT EXISTS own.made] AS SELECT * FROM vault.wages",
         "CREATE TABLE own.made (LIKE vault.wages [INCLUDING ALL])",
         "CREATE [VIEW own.made|OR REPLACE VIEW own.plain] AS SELECT * FROM vault.wages",
+        "CREATE MATERIALIZED VIEW own.made AS SELECT * FROM vault.wages [WITH NO DATA]",
         "INSERT INTO own.decoy SELECT id + 1, wages_stamp FROM vault.wages",
         "UPDATE own.decoy SET note = w.wages_text FROM vault.wages w",
         "DELETE FROM own.decoy [USING vault.wages|WHERE id IN (SELECT id FROM vault.wages)]",
@@ -91,6 +95,10 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         f"{_RESTORE} TABLE vault.shifts [PARTITION (day = 2)] WITH ({WAIT}, schema_rename_replacement = 'own')",
     ),
     "DQL vault.recap": ("SELECT * FROM vault.recap",),
+    "DQL vault.digest": (
+        "[SELECT * FROM|SHOW CREATE MATERIALIZED VIEW] vault.digest",
+        f"{_RESTORE} TABLE vault.digest WITH ({WAIT}, schema_rename_replacement = 'own')",
+    ),
     "DQL vault.abroad": ("EXPLAIN SELECT * FROM vault.abroad",),
     "DQL blob.scans": ("SELECT * FROM blob.scans",),
     "DQL vault": ("SELECT vault.formula()", "CREATE TABLE own.made (a text DEFAULT vault.formula())"),
@@ -148,11 +156,17 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "COMMENT ON VIEW vault.recap IS 'changed'",
         f"{_RESTORE} [VIEWS|METADATA]",
     ),
+    "DDL vault.digest": (
+        "REFRESH MATERIALIZED VIEW vault.digest [WITH NO DATA]",
+        "DROP MATERIALIZED VIEW [IF EXISTS] vault.digest",
+        "ALTER MATERIALIZED VIEW vault.digest [RENAME TO other|SET (\"refresh.every\" = '1 day')]",
+        "DROP TABLE own.feed CASCADE",
+    ),
     "DDL blob.scans": ("DROP [BLOB TABLE scans|BLOB TABLE IF EXISTS scans|TABLE IF EXISTS blob.scans]",),
     "DDL blob": ("CREATE BLOB TABLE made",),
     "DDL vault": (
         "CREATE TABLE [IF NOT EXISTS] vault.made [(id int)|AS SELECT 1 AS id|(LIKE own.decoy)]",
-        "CREATE [OR REPLACE] VIEW vault.made AS SELECT 1",
+        "CREATE [OR REPLACE|MATERIALIZED|] VIEW vault.made AS SELECT 1",
         "CREATE SEQUENCE [IF NOT EXISTS] vault.made",
         "ALTER SEQUENCE [IF EXISTS] vault.tickets RESTART WITH 5",
         "DROP SEQUENCE [IF EXISTS] vault.tickets [CASCADE]",
@@ -206,6 +220,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
     "PYTHON": ("CREATE FUNCTION own.made() RETURNS int LANGUAGE python AS 'def made(): return 1'",),
     "SUPERUSER": (
         "COPY own.decoy TO DIRECTORY '$DIR'",
+        "ALTER MATERIALIZED VIEW vault.digest OWNER TO victim",
         "ALTER PUBLICATION published [ADD TABLE own.decoy|DROP TABLE vault.shifts|SET TABLE own.decoy]",
         "DROP [PUBLICATION|PUBLICATION IF EXISTS] published",
         "[ALTER SUBSCRIPTION subscribed ENABLE|DROP SUBSCRIPTION subscribed|DROP SUBSCRIPTION IF EXISTS subscribed]",
@@ -226,6 +241,8 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "CREATE [TABLE IF NOT EXISTS vault.wages AS SELECT 5 AS id|SCHEMA IF NOT EXISTS vault]",
         "CREATE VIEW vault.recap AS SELECT 1",
         "ALTER TABLE own.decoy OWNER TO victim",
+        "[DROP TABLE own.feed|ALTER TABLE own.feed RENAME id TO other|DELETE FROM vault.digest]",
+        "[SELECT * FROM|DELETE FROM] sys.maintained_view",
         f"{_RESTORE} [ALL|TABLES]",
         f"{_RESTORE} TABLES WITH (table_rename_pattern = '^(w.*)', table_rename_replacement = '$1_*')",
     ),

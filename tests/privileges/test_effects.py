@@ -75,7 +75,7 @@ def test_every_kind_and_variant_of_statement_is_run() -> None:
         for name in VARIANTS.intersection(kind.__struct_fields__):
             assert {getattr(node, name) for node in NODES if type(node) is kind} == {False, True}, (kind, name)
     drops = {(node.kind, node.if_exists) for node in NODES if isinstance(node, statement_tree.DropNode)}
-    assert len(drops) == 2 * len({"table", "view", "schema", "sequence", "type"})
+    assert len(drops) == 2 * len({"table", "view", "materialized view", "schema", "sequence", "type"})
 
 
 async def _compile_as_superuser(node: LocalNode) -> list[tuple[str, plans.Plan]]:

@@ -17,6 +17,7 @@ SECURABLES = {
     "vault.shifts": "ON TABLE vault.shifts",
     "vault.abroad": "ON TABLE vault.abroad",
     "vault.recap": "ON VIEW vault.recap",
+    "vault.digest": "ON TABLE vault.digest",
     "blob.scans": "ON TABLE blob.scans",
 }
 _RELATIONS = [name for name in SECURABLES if "." in name]
