@@ -515,6 +515,39 @@ COPY_SUMMARY_LINES_MAX: Final = 50
 #: Bytes of a text value; CrateDB's limit with an index or column store.
 TEXT_BYTES_MAX: Final = 32_766
 
+# --- data from agents ------------------------------------------------------------------------------------------------
+#: The body of a request after decompression. InfluxDB allows 25 MB. An Arrow stream may be as large as any HTTP body.
+INGEST_BODY_BYTES_MAX: Final = 32 * MIB
+#: The requests that a node serves at once, and the bytes of their bodies above which it refuses more with status 429.
+INGEST_REQUESTS_MAX: Final = 256
+INGEST_HELD_BYTES_MAX: Final = 256 * MIB
+INGEST_RETRY_AFTER_S: Final = 1
+INGEST_DECODE_THREADS_MAX: Final = 2
+#: The tables of one request, and those of them that are written at the same time.
+INGEST_TABLES_MAX: Final = 1_000
+INGEST_CONCURRENT_TABLES_MAX: Final = 8
+#: Over all tables of one request: the columns, rows times columns, and the bytes of the rows as they are stored.
+INGEST_COLUMNS_MAX: Final = 20_000
+INGEST_CELLS_MAX: Final = 64_000_000
+INGEST_EXPANDED_BYTES_MAX: Final = 1024 * MIB
+#: The rows and bytes that one statement writes.
+INGEST_BLOCK_ROWS: Final = 65_536
+INGEST_BLOCK_BYTES: Final = 16 * MIB
+#: The refused rows that a reply names, and the characters of each message.
+INGEST_ERRORS_MAX: Final = 20
+INGEST_ERROR_CHARS_MAX: Final = 300
+#: Line protocol: the lines of one request, and its separators of one kind, each of which takes about 100 bytes.
+INGEST_LINES_MAX: Final = 500_000
+INGEST_SEPARATORS_MAX: Final = 4_000_000
+#: The batches into which the lines of one measurement are split if they disagree about the types of fields.
+INGEST_TYPE_VARIANTS_MAX: Final = 16
+#: The parsed series keys that a node keeps, and the longest that it keeps.
+INGEST_CACHED_SERIES_MAX: Final = 32_768
+INGEST_CACHED_SERIES_BYTES_MAX: Final = 512
+#: The rows and the messages of one Arrow stream.
+INGEST_STREAM_ROWS_MAX: Final = 10_000_000
+INGEST_STREAM_MESSAGES_MAX: Final = 10_000
+
 # --- storage ---------------------------------------------------------------------------------------------------------
 #: Bytes of rows not yet in a segment, over all shards of a node; writers wait above it.
 WRITE_BUFFER_BYTES_MAX: Final = 512 * MIB

@@ -41,6 +41,17 @@ class BulkItem:
     error: CrateError | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class BatchResult:
+    """The outcome of inserting an Arrow batch. Rows are named by their index in the batch."""
+
+    written: int
+    errors: dict[int, CrateError]
+    #: The rows that ON CONFLICT left out.
+    skipped: set[int]
+    warnings: tuple[str, ...]
+
+
 def run_length_encode(items: Sequence[BulkItem]) -> Iterator[tuple[BulkItem, int]]:
     """Run-length encode bulk items as (item, count) pairs.
 

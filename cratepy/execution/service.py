@@ -10,11 +10,12 @@ from __future__ import annotations
 import contextlib
 import logging
 import tempfile
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
+import pyarrow as pa
 import trio
 from msgspec.structs import replace
 
@@ -46,7 +47,7 @@ from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry, no_entries
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.plan_executor import MaterializedViews, PlanExecutor
-from cratepy.execution.results import BulkItem, Result, run_length_encode
+from cratepy.execution.results import BatchResult, BulkItem, Result, run_length_encode
 from cratepy.execution.routing_retry import Recompile, RoutingRetrier
 from cratepy.execution.scan.inline_searches import InlineSearches
 from cratepy.execution.scan.key_reads import KeyReads
@@ -77,6 +78,10 @@ from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.service import ShardServices
 
+if TYPE_CHECKING:
+    from cratepy.execution.external.batch_inserts import BatchInserter
+
+_T = TypeVar("_T")
 log = logging.getLogger(__name__)
 
 
@@ -99,6 +104,7 @@ class ExecutionService:
         sequences: Sequences | None = None,
     ) -> None:
         self._background_copies = 0
+        self._batch_inserts: BatchInserter | None = None
         self._cluster = cluster
         self._shards = shards
         self._store = store = shards.store
@@ -334,16 +340,51 @@ class ExecutionService:
                     raise
                 return done + rest if done else rest
 
+        items = await self._run_write(job, compiled, context, write)
+        rowcount = sum(max(item.rowcount, 0) * count for item, count in run_length_encode(items))
+        self._jobs.finish(job, error=None, rowcount=rowcount)
+        return items
+
+    async def insert_batch(
+        self, compiled: CompiledStatement, context: StatementContext, batch: pa.RecordBatch, *, timeout_s: float | None
+    ) -> BatchResult:
+        """Execute an INSERT for the rows of an Arrow batch. See :mod:`~cratepy.execution.external.batch_inserts`."""
+        if self._batch_inserts is None:
+            self._batch_inserts = await trio.to_thread.run_sync(self._load_batch_inserts)
+        inserter = self._batch_inserts
+        await self._check_master(compiled.plan)
+        job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
+
+        async def write(current: CompiledStatement) -> BatchResult:
+            assert isinstance(current.plan, InsertPlan)
+            with job.scope():
+                return await inserter.insert(current.plan, context, batch)
+
+        result = await self._run_write(job, compiled, context, write)
+        self._jobs.finish(job, error=None, rowcount=result.written)
+        return result
+
+    def _load_batch_inserts(self) -> BatchInserter:
+        """Import the conversions of Arrow batches, which most nodes never need, and return their executor."""
+        from cratepy.execution.external.batch_inserts import BatchInserter
+
+        return BatchInserter(cluster=self._cluster, blocks=self._writes.blocks, objects=self._writes.objects)
+
+    async def _run_write(
+        self,
+        job: Job,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        write: Callable[[CompiledStatement], Awaitable[_T]],
+    ) -> _T:
+        """Call ``write`` with the plan, again while its routing is stale, and fail the job if it raises."""
         try:
-            items = await self.rerouting.run_with_retries(job, compiled, context, write)
+            return await self.rerouting.run_with_retries(job, compiled, context, write)
         except BaseException as raised:
             error = self._fail_job(job, raised)
             if error is raised:
                 raise
             raise error from raised
-        rowcount = sum(max(item.rowcount, 0) * count for item, count in run_length_encode(items))
-        self._jobs.finish(job, error=None, rowcount=rowcount)
-        return items
 
     async def _check_master(self, plan: Plan) -> None:
         """Require an elected master if the plan writes, or if it reads tables while the node refuses reads. Raises

@@ -47,9 +47,9 @@ from cratepy.types.data_types import DataType
 
 DUPLICATE_KEY_MESSAGE = "A document with the same primary key exists already"
 
-#: Produces the target columns on the thread that completes the rows, adding unreadable rows to the given errors. It is
-#: called again if the schema has to change first.
-ReadColumns: TypeAlias = Callable[[dict[int, CrateError]], Sequence[TargetValues]]
+#: Produces the target columns of a block on the thread that completes its rows, adding unreadable rows to its errors.
+#: It is called again if the schema has to change first.
+ReadColumns: TypeAlias = Callable[[RowBlock], Sequence[TargetValues]]
 
 
 @dataclass(slots=True)
@@ -131,13 +131,15 @@ class BlockWriter:
         *,
         is_raw: bool,
         only_if_new: bool = False,
+        may_inline: bool = True,
     ) -> tuple[RowBlock, StartedWrite | None]:
         """Build complete rows like `build`, and try to write them to their shards on the same thread.
 
         They are written only if all are valid and local, and the block is not so small that it is built on the event
         loop. Return the block and the started write, or None in its place if nothing was written. With ``only_if_new``,
         nothing is written if one of the keys may exist. This saves a thread switch, and ``read`` runs on that thread
-        too. The caller must call `write` afterwards in either case.
+        too. Without ``may_inline`` even a few rows go to a thread, as they must if their values may be large. The
+        caller must call `write` afterwards in either case.
         """
         return await self._build(
             program,
@@ -149,6 +151,7 @@ class BlockWriter:
             absent=None,
             starts_write=True,
             only_if_new=only_if_new,
+            may_inline=may_inline,
         )
 
     async def _build(
@@ -163,6 +166,7 @@ class BlockWriter:
         absent: Mapping[str, Sequence[int]] | None,
         starts_write: bool,
         only_if_new: bool = False,
+        may_inline: bool = True,
     ) -> tuple[RowBlock, StartedWrite | None]:
         """Complete the rows of a write, allocating sequence values and evolving the schema as needed.
 
@@ -192,7 +196,7 @@ class BlockWriter:
             fill = partial(self._fill, block, program, read, numbers, context, is_raw=is_raw)
             started: StartedWrite | None = None
             try:
-                if is_small and not context.calls_user_functions:
+                if is_small and may_inline and not context.calls_user_functions:
                     grown = fill()
                 elif starts_write:
                     work = partial(self._fill_and_start_write, fill, program, block, only_if_new=only_if_new)
@@ -235,7 +239,7 @@ class BlockWriter:
         """
         grown: dict[str, DataType] = {}
         planned_types = {field.name: field.type for field in program.new_columns}
-        for name, values in zip(program.targets, read(block.errors), strict=True):
+        for name, values in zip(program.targets, read(block), strict=True):
             coerce_column(block, name, values, planned_types.get(name), grown, is_raw=is_raw)
         if not grown:
             add_sequence_values(block, dict(program.numbered), numbers)

@@ -42,7 +42,7 @@ from cratepy.execution.writes.rows.known_objects import KnownObjects
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.execution.writes.rows.program import RowProgramCache, compile_row_insert, insert_program
-from cratepy.execution.writes.rows.row_block import TargetValues
+from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.single_changes import SingleRowChanges
@@ -69,6 +69,7 @@ class InsertExecutor:
         run_query: RunQuery,
         reader: RowReader,
         changes: SingleRowChanges,
+        objects: ObjectCache,
     ) -> None:
         self._cluster = cluster
         self._engine = engine
@@ -79,7 +80,7 @@ class InsertExecutor:
         self._reader = reader
         self._singles = RowProgramCache(compile_row_insert)
         self._changes = changes
-        self._objects = ObjectCache()
+        self._objects = objects
         self._combinable = RowProgramCache(can_combine)
         self._combiner = InsertCombiner()
 
@@ -220,7 +221,7 @@ class InsertExecutor:
         return await compute_inline_or_in_thread(context, self._returning, plan, pieces, layout, context)
 
     def _read_unnested(
-        self, plan: InsertPlan, arrays: UnnestedArrays, context: StatementContext, _refused: dict[int, CrateError]
+        self, plan: InsertPlan, arrays: UnnestedArrays, context: StatementContext, _block: RowBlock
     ) -> Sequence[TargetValues]:
         """Return the elements of unnested arrays as target columns, or raise `_NeedsQuery`.
 
@@ -312,13 +313,13 @@ class InsertExecutor:
         context: StatementContext,
         parameter_rows: Sequence[Sequence[Any]],
         keeps_errors: bool,
-        refused: dict[int, CrateError],
+        block: RowBlock,
     ) -> list[TargetValues]:
         """Return the target columns of a bulk INSERT.
 
-        An unconvertible value raises an error or, with ``keeps_errors``, is added to ``refused`` for its row.
+        An unconvertible value raises an error or, with ``keeps_errors``, is added to the block's errors.
         """
-        layout = self._layout(plan)
+        layout, refused = self._layout(plan), block.errors
         columns, errors = bulk_columns(plan, layout, parameter_rows, self._engine, context, refused, self._objects)
         if errors and not keeps_errors:
             raise first_error(errors)
@@ -340,7 +341,7 @@ def _single_batch_unnest(query: QueryPlan, context: StatementContext) -> Unneste
     return arrays if arrays is not None and 0 < max(arrays.lengths(context)) <= BATCH_ROWS else None
 
 
-def _read_given_columns(columns: Sequence[TargetValues], _refused: dict[int, CrateError]) -> Sequence[TargetValues]:
+def _read_given_columns(columns: Sequence[TargetValues], _block: RowBlock) -> Sequence[TargetValues]:
     """Return ``columns`` unchanged. This adapts ready columns to the `ReadColumns` interface."""
     return columns
 

@@ -38,6 +38,7 @@ from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.routing.pending import PendingWrite
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.rows.layout import LayoutCache
+from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.execution.writes.schema_evolution import SchemaEvolution
 from cratepy.execution.writes.single_changes import SingleRowChanges
 from cratepy.execution.writes.update_delete import UpdateDeleteExecutor
@@ -127,6 +128,7 @@ class WriteService:
             sequences=sequences,
         )
         singles = SingleRowChanges(cluster=cluster, router=router, primary=self._primary, key_reads=key_reads)
+        self.objects = ObjectCache()
         self._inserter = InsertExecutor(
             cluster=cluster,
             engine=engine,
@@ -136,6 +138,7 @@ class WriteService:
             run_query=run_query,
             reader=reader,
             changes=singles,
+            objects=self.objects,
         )
         self._update_delete = UpdateDeleteExecutor(
             cluster=cluster,
@@ -148,7 +151,7 @@ class WriteService:
             run_query=run_query,
             singles=singles,
         )
-        #: COPY FROM writes its rows through this.
+        #: COPY FROM and Arrow batches write their rows through this.
         self.blocks = blocks
 
     def register(self) -> None:

@@ -63,7 +63,11 @@ def retention_policy(table: TableDefinition) -> RetentionPolicy | None:
 
 def parse_period_ms(table: TableDefinition, name: str) -> int | None:
     """Parse a table setting such as ``'30 days'`` into milliseconds. Return None if it is not set."""
-    value = table.settings.get(name)
+    return parse_age_ms(name, table.settings.get(name))
+
+
+def parse_age_ms(name: str, value: object) -> int | None:
+    """Parse the value of the setting ``name``, an age or None, into milliseconds. Raises SQLParseError."""
     if value is None:
         return None
     found = _AGE.fullmatch(str(value))

@@ -26,6 +26,7 @@ from cratepy.clock import Clock
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
 from cratepy.model.cluster.bulk_routing import hash_routing_values
+from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import DataType, TypeKind
 
@@ -115,6 +116,29 @@ def composite_id(texts: Sequence[str], clustered_position: int | None) -> str:
         encoded += vint(len(data))
         encoded += data
     return base64.b64encode(encoded).decode()
+
+
+def composite_ids(columns: Sequence[pa.StringArray], clustered_position: int | None) -> pa.StringArray:
+    """Return :func:`composite_id` of each row of key strings, which must not be NULL."""
+    ordered = [column.view(pa.binary()) for column in columns]
+    if clustered_position:
+        ordered.insert(0, ordered.pop(clustered_position))
+    parts, sizes = [vint(len(ordered))], np.full(len(ordered[0]), len(vint(len(ordered))))
+    for column in ordered:
+        lengths = pc.binary_length(column)
+        distinct = lengths.dictionary_encode()
+        prefixes = pa.array(map(vint, distinct.dictionary.to_pylist()), pa.binary()).take(distinct.indices)
+        parts += [prefixes, column]
+        sizes += lengths.to_numpy() + pc.binary_length(prefixes).to_numpy()
+    # With each row filled up to whole groups of three bytes, one call encodes all rows.
+    fill = -sizes % 3
+    joined = pc.binary_join_element_wise(*parts, pa.array([b"", b"\0", b"\0\0"]).take(fill), b"")
+    ends = np.cumsum(sizes + fill) // 3 * 4
+    size = int(ends[-1]) // 4 * 3 if len(ends) else 0
+    characters = np.frombuffer(bytearray(base64.b64encode(memoryview(joined.buffers()[2])[:size])), np.uint8)
+    characters[ends[fill > 0] - 1] = characters[ends[fill > 1] - 2] = ord("=")
+    offsets = pa.py_buffer(np.concatenate(([0], ends)))
+    return pa.LargeStringArray.from_buffers(len(ends), offsets, pa.py_buffer(characters)).cast(pa.string())
 
 
 def clustered_position(definition: TableDefinition) -> int | None:

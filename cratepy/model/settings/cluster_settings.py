@@ -160,6 +160,27 @@ _DECLARATIONS: Final = (
         "The bytes per second at which a node sends shard copies to other nodes. 0 means no limit.",
     ),
     _declare(
+        "ingest.max_tables_per_schema", "integer", "1000",
+        "Data from agents creates no table in a schema that has this many. With 0, agents create no tables.", minimum=0,
+    ),
+    _declare(
+        "ingest.number_of_replicas", "replicas", "0-1",
+        "The number_of_replicas of the tables that data from agents creates.",
+    ),
+    _declare(
+        "ingest.number_of_shards", "integer", "0",
+        "The shards of each partition of the tables that data from agents creates. 0 means one for each data node.",
+        minimum=0,
+    ),
+    _declare(
+        "ingest.partition_interval", ("hour", "day", "week", "month", "quarter", "year"), "month",
+        "The time that one partition covers in the tables that data from agents creates.",
+    ),
+    _declare(
+        "ingest.retention_period", "age", None,
+        "The retention.period, such as '30 days', of the tables that data from agents creates. Unset, rows are kept.",
+    ),
+    _declare(
         "memory.operation_limit", "size", "0",
         "The memory that one part of a query may use on a node, unless the session sets it. 0 leaves it to the node.",
     ),

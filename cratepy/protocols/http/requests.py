@@ -10,10 +10,11 @@ request, so its head is parsed again without the header.
 
 from __future__ import annotations
 
+import base64
 import zlib
 from collections.abc import Mapping
 from typing import Any, Final
-from urllib.parse import unquote
+from urllib.parse import parse_qsl, unquote
 
 import httptools
 
@@ -24,6 +25,8 @@ _INFLATE_AUTO: Final = 47
 _INFLATE_RAW: Final = -15
 #: Headers that a request must not repeat, because a proxy in front of this server might have used the other value.
 _SINGLE: Final = ("host", "authorization")
+#: The requests of InfluxDB 1, whose clients may put the user and the password into the query string.
+_INFLUX_1_TARGETS: Final = (b"/write?", b"/query?")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -171,6 +174,8 @@ class RequestParser:
             return
         if is_http_1_0 and "transfer-encoding" in self._headers:
             self._refuse(400, "HTTP/1.0 has no Transfer-Encoding")
+        if self._url.startswith(_INFLUX_1_TARGETS) and "authorization" not in self._headers:
+            self._headers.update(_query_credentials(self._url))
         length = self._headers.get("content-length", "0")
         if length.isdigit() and int(length) > self._body_bytes_max:
             self._refuse(413, _too_large_text(self._body_bytes_max))
@@ -264,6 +269,13 @@ def _parse_target(url: bytes) -> tuple[str, str]:
         url = (parsed.path or b"/") + (b"" if parsed.query is None else b"?" + parsed.query)
     path, _, query = url.decode("latin-1").partition("?")
     return (unquote(path) if "%" in path else path), query
+
+
+def _query_credentials(url: bytes) -> dict[str, str]:
+    """Return the Authorization header for the parameters ``u`` and ``p`` of a request target, if it names a user."""
+    query = dict(parse_qsl(_parse_target(url)[1]))
+    credentials = base64.b64encode(f"{query.get('u')}:{query.get('p', '')}".encode()).decode()
+    return {"authorization": f"Basic {credentials}"} if "u" in query else {}
 
 
 def _too_large_text(bytes_max: int) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import traceback
 from collections.abc import Callable, Mapping
+from dataclasses import field
 from functools import partial
 from typing import assert_never
 from urllib.parse import parse_qsl
@@ -42,6 +43,9 @@ from cratepy.server.http.login import HttpLogin
 from cratepy.server.http.readiness import LEVELS, unready_reason
 from cratepy.server.http.sql_reply import SqlReply, state_header
 from cratepy.server.http.uploads import UPLOAD_PATH, upload
+from cratepy.server.ingest import influx
+from cratepy.server.ingest.endpoint import Endpoint, IngestLoad, serve
+from cratepy.server.ingest.routes import find_endpoint
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.session.session import Session, SessionServices
@@ -58,6 +62,7 @@ class HttpSettings:
     is_ready: Callable[[], bool]
     body_bytes_max: int
     metrics: Callable[[], bytes]
+    ingest_load: IngestLoad = field(default_factory=IngestLoad)
 
 
 class _ResponseAborted(Exception):
@@ -178,15 +183,25 @@ class HttpConnection:
         if is_for_console(request):
             self._client.write(await trio.to_thread.run_sync(console_reply, request, extra))
             return request.is_kept_alive
+        if (public := influx.reply_without_login(request, is_ready=self._settings.is_ready)) is not None:
+            self._client.write(public.encode(request, extra))
+            return request.is_kept_alive
+        endpoint = find_endpoint(request)
         try:
             user = await self._login.authenticate(request.headers)
         except NotJoined as error:
+            if endpoint is not None:
+                self._client.write(endpoint.describe_error(request, 503, error).encode(request, extra))
+                return request.is_kept_alive
             body, is_head = replies.error_body(error, None), request.method == "HEAD"
             self._client.write(replies.reply(error.http_status, body, extra=extra, is_head=is_head))
             return request.is_kept_alive
         except Unauthorized as error:
             self._refuse_login(error, request.headers, is_head=request.method == "HEAD")
             return False
+        if endpoint is not None:
+            await self._handle_agent(endpoint, request, user, extra)
+            return request.is_kept_alive
         if BLOB_PATH.fullmatch(request.path):
             self._client.write(await handle_blob_request(self._services, user, request, extra))
             return request.is_kept_alive
@@ -200,6 +215,15 @@ class HttpConnection:
         else:
             self._handle_page(request, extra)
         return request.is_kept_alive
+
+    async def _handle_agent(self, endpoint: Endpoint, request: Request, user: str, extra: str) -> None:
+        """Serve the request of an agent in a session of its own, which no earlier SET can have changed."""
+        session, settings = self._open_session(request, user), self._settings
+        try:
+            reply = await serve(endpoint, request, session, settings.ingest_load, settings.body_bytes_max)
+        finally:
+            self._services.sessions.remove(session.id)
+        self._client.write(reply.encode(request, extra + state_header(self._services)))
 
     # --- pages -------------------------------------------------------------------------------------------------------
 
@@ -266,20 +290,25 @@ class HttpConnection:
         if self._session is None or self._session.login_user != user:
             if self._session is not None:
                 self._services.sessions.remove(self._session.id)
-            self._session = Session(
-                self._services,
-                user=user,
-                aborts_transactions=False,
-                protocol="http",
-                client_address=self._client.peer_address,
-                is_encrypted=self._client.is_encrypted,
-            )
-            schema = request.headers.get("default-schema")
-            if schema:
-                # Headers are decoded as latin-1 (RFC 9110), but clients send UTF-8.
-                name = schema.encode("latin-1").decode("utf-8", "replace").replace('"', '""')
-                self._session.settings.set("search_path", [f'"{name}"'])
+            self._session = self._open_session(request, user)
         return self._session
+
+    def _open_session(self, request: Request, user: str) -> Session:
+        """Return a new session for the user, with the request's Default-Schema."""
+        session = Session(
+            self._services,
+            user=user,
+            aborts_transactions=False,
+            protocol="http",
+            client_address=self._client.peer_address,
+            is_encrypted=self._client.is_encrypted,
+        )
+        schema = request.headers.get("default-schema")
+        if schema:
+            # Headers are decoded as latin-1 (RFC 9110), but clients send UTF-8.
+            name = schema.encode("latin-1").decode("utf-8", "replace").replace('"', '""')
+            session.settings.set("search_path", [f'"{name}"'])
+        return session
 
     async def _handle_sql(self, request: Request, user: str, extra: str) -> bool:
         """Handle a ``/_sql`` or upload request, including its errors.

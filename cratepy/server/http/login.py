@@ -60,6 +60,7 @@ class HttpLogin:
         credentials are valid. Raises Unauthorized.
         """
         client = self._client
+        header = _from_influx_token(header)
         scheme, _, token = (header or "").partition(" ")
         if scheme.lower() == "bearer":
             return await self._authenticator.check_token(
@@ -107,3 +108,21 @@ class HttpLogin:
         except (binascii.Error, UnicodeDecodeError) as error:
             raise Unauthorized("Malformed credentials") from error
         return user, password
+
+
+def _from_influx_token(header: str | None) -> str | None:
+    """Return the standard form of the Authorization header that InfluxDB's clients send, and any other unchanged.
+
+    Their token is ``user:password``, as in InfluxDB 1.8, or a JSON Web Token, which has no colon. They send the scheme
+    even if they have no token.
+    """
+    scheme, _, token = (header or "").partition(" ")
+    if scheme.lower() not in ("token", "bearer"):
+        return header
+    if ":" in token:
+        return f"Basic {base64.b64encode(token.encode('latin-1')).decode()}"
+    if scheme.lower() == "bearer" or token.count(".") == 2:
+        return f"Bearer {token}"
+    if token.strip():
+        raise Unauthorized("A token has to be user:password, or a JSON Web Token")
+    return None

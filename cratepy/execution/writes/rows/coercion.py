@@ -10,7 +10,6 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Any
 
-import msgspec
 import pyarrow as pa
 
 from cratepy.errors import ColumnUnknown, InvalidColumnName
@@ -19,7 +18,7 @@ from cratepy.execution.writes.rows.inferred_types import InferredTypeTracker, co
 from cratepy.execution.writes.rows.known_objects import FittedObjects, holds_objects
 from cratepy.execution.writes.rows.object_cache import EncodedObjects
 from cratepy.execution.writes.rows.objects import fit_objects, guess_type
-from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, encode_json_column, make_string_array
+from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, encode_json_column
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, too_many_columns
 from cratepy.types.arrow import from_arrow
@@ -47,10 +46,10 @@ def coerce_column(
     column = block.layout.find(name)
     if isinstance(values, EncodedObjects):
         if values.column is column:
-            block.columns[values.column.oid] = make_string_array(values)
+            block.columns[values.column.oid] = values.to_array()
             return
         # The column has changed since they were checked.
-        values = [None if text is None else msgspec.json.decode(text) for text in values]
+        values = values.decode()
     if column is not None and holds_objects(column.type):
         data_type = _coerce_objects(block, column, values, source_type)
     elif column is None or is_undetermined(column.type):

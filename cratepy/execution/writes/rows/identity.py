@@ -19,6 +19,7 @@ from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.cluster.partitions import NO_SHARD, PartitionValues, make_shard_key, partitions_of, shard_key_of_row
 from cratepy.model.cluster.routing import (
     composite_id,
+    composite_ids,
     key_array,
     key_text,
     key_texts,
@@ -100,9 +101,12 @@ def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
     is_big = block.count >= limits.WRITE_ARRAY_IDS_ROWS
     if not layout.key:
         block.ids = block.ids or take_ids(block.count)
-    elif len(layout.key) == 1 and is_big:
-        array = key_column(block, layout.key[0], layout.key_leaves[0])
-        block.ids = IdArray(_key_string_array(array, layout.key_types[0], block.count))
+    elif is_big:
+        arrays = [
+            _key_string_array(key_column(block, oid, leaf), data_type, block.count)
+            for oid, leaf, data_type in zip(layout.key, layout.key_leaves, layout.key_types, strict=True)
+        ]
+        block.ids = IdArray(arrays[0] if len(arrays) == 1 else composite_ids(arrays, layout.clustered_position))
     else:
         texts = [
             _key_strings(key_column(block, oid, leaf), data_type, block.count)

@@ -11,9 +11,13 @@ import threading
 from dataclasses import field
 from typing import Any, Final
 
+import msgspec
+import numpy as np
+import pyarrow as pa
+
 from cratepy import limits
 from cratepy.execution.writes.rows.known_objects import KnownObjects
-from cratepy.execution.writes.rows.row_block import encode_json
+from cratepy.execution.writes.rows.row_block import encode_json, make_string_array
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.parameter_columns import ObjectTexts
 from cratepy.records import dataclass
@@ -26,6 +30,18 @@ class EncodedObjects(list[Any]):
     """The texts that ``column`` stores for some objects that fit it, with None for NULL."""
 
     column: ColumnDefinition
+    #: The index of each row's text, if the rows share texts. Otherwise there is one text for each row.
+    indices: np.ndarray | None = None
+
+    def to_array(self) -> pa.Array:
+        """Return the stored array of the rows."""
+        texts = make_string_array(self)
+        return texts if self.indices is None else texts.take(self.indices)
+
+    def decode(self) -> list[Any]:
+        """Return the object of each row."""
+        texts = self if self.indices is None else map(self.__getitem__, self.indices.tolist())
+        return [None if text is None else msgspec.json.decode(text) for text in texts]
 
 
 @dataclass(slots=True)

@@ -10,6 +10,7 @@ import re
 from typing import Any, Final
 
 from cratepy.errors import SQLParseError, UnsupportedFeature, suggest_name
+from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.model.settings.table_settings import TABLE_SETTINGS
@@ -234,6 +235,11 @@ def parse_cluster_value(name: str, value: Any) -> SettingValue:
             return size_bytes(name, value)
         case "share":
             return _parse_percent_or_size(name, value)
+        case "replicas":
+            return _parse_replicas(value)
+        case "age":
+            parse_age_ms(name, value)
+            return value if value is None else text_value(value)
         case _:
             return value if value is None else text_value(value)
 

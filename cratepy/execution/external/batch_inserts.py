@@ -1,0 +1,238 @@
+"""Inserts an Arrow batch that a client has sent. Its columns are converted like those of a Parquet file.
+
+The plan is that of ``INSERT INTO t (…) VALUES (?, …)``, with a target for each column of the batch. Where it has
+another expression than a parameter, such as DEFAULT, that gives the value for the column's NULLs. A row that fails does
+not stop the others.
+
+Objects come as structs, maps or JSON texts (the extension type ``arrow.json``). The tags of a series repeat, so each
+distinct object is checked and encoded once.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Sequence
+from decimal import Decimal
+from functools import partial
+from typing import Any, Final
+
+import numpy as np
+import orjson
+import pyarrow as pa
+import trio
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import ConversionError, CrateError, VersionConflict
+from cratepy.execution.column_values import column_of_values, evaluate_constants
+from cratepy.execution.external.files.formats.parquet_rows import column_type, parse_parquet
+from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats
+from cratepy.execution.external.files.options import parse_copy_options
+from cratepy.execution.external.files.values.cells import convert_strings
+from cratepy.execution.external.files.values.guessed_columns import undo_parquet_casts
+from cratepy.execution.results import BatchResult
+from cratepy.execution.writes.block_writer import BlockWriter
+from cratepy.execution.writes.rows.known_objects import KnownObjects
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.object_cache import EncodedObjects, ObjectCache
+from cratepy.execution.writes.rows.program import insert_program
+from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, encode_json
+from cratepy.execution.writes.schema_evolution import definition_of, submit_inferred_columns
+from cratepy.model.plan.expressions import Expression, Parameter
+from cratepy.model.plan.parameter_columns import ObjectTexts
+from cratepy.model.plan.plans import InsertPlan, StatementContext
+from cratepy.model.plan.walk import subexpressions
+from cratepy.protocols.http import json_numbers
+from cratepy.records import dataclass
+from cratepy.types import lazy_compute as pc
+from cratepy.types.data_types import OBJECT, TEXT, DataType, TypeKind, is_undetermined
+
+_OPTIONS: Final = parse_copy_options({}, None)
+#: The number of combinations of a struct's values at which their codes are renumbered, so that they cannot overflow.
+_CODES_MAX: Final = 2**31
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BatchInserter:
+    """Executes INSERT statements whose rows are Arrow batches."""
+
+    cluster: ClusterService
+    blocks: BlockWriter
+    objects: ObjectCache
+
+    async def insert(self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch) -> BatchResult:
+        """Add the batch's new columns to the table, write its rows, and return the rows that failed or were skipped."""
+        assert tuple(batch.schema.names) == plan.targets
+        if plan.new_columns:
+            await _add_columns(plan, batch, self.cluster)
+        if not batch.num_rows:
+            return BatchResult(0, {}, set(), ())
+        warnings: dict[str, str] = {}
+
+        def read(block: RowBlock) -> list[TargetValues]:
+            known = block.layout.known_objects if block.recognizes_objects else {}
+            columns = _ColumnReader(block.layout, known, self.objects, warnings).read(batch, block.errors)
+            assert plan.rows is not None
+            return [_fill_nulls(values, given, context) for values, given in zip(columns, plan.rows[0], strict=True)]
+
+        # The values reach the writer in the types that the columns have by then.
+        program = dataclasses.replace(insert_program(plan), new_columns=())
+        block, started = await self.blocks.build_and_start_write(
+            program, read, batch.num_rows, context, is_raw=True, may_inline=False
+        )
+        outcome = await self.blocks.write(program, block, context, started=started)
+        return BatchResult(outcome.written, outcome.errors, outcome.skipped, tuple(warnings.values()))
+
+
+def _infer_type(array: pa.Array) -> DataType:
+    """Return the type of a new column for these values, or an undetermined type if they can only be NULL."""
+    if _is_json(array.type):
+        texts = (array.dictionary if pa.types.is_dictionary(array.type) else array).storage.cast(pa.large_string())
+        return TEXT if pc.all(pc.starts_with(texts, "{")).as_py() is False else OBJECT
+    seen = ParquetValueStats(narrows_decimals=True)
+    seen.observe(array)
+    return column_type(array.type, seen)
+
+
+async def _add_columns(plan: InsertPlan, batch: pa.RecordBatch, cluster: ClusterService) -> None:
+    """Add the columns that the table lacks. If another writer adds one first, its type stays."""
+
+    def infer_types() -> dict[str, DataType]:
+        return {new.name: _infer_type(batch.column(new.name)) for new in plan.new_columns}
+
+    types = await trio.to_thread.run_sync(infer_types)
+    definition = definition_of(cluster, plan.table_uuid, plan.table)
+    for _ in range(limits.DYNAMIC_ROUNDS_MAX):
+        known = {column.name for column in definition.columns}
+        missing = {name: kind for name, kind in types.items() if name not in known and not is_undetermined(kind)}
+        if not missing:
+            return
+        definition = await submit_inferred_columns(cluster, definition, missing)
+    raise VersionConflict(f"Other writers changed the columns of {plan.table} again and again")
+
+
+@dataclass(frozen=True, slots=True)
+class _ColumnReader:
+    """Converts the columns of batches for one version of a table."""
+
+    layout: TableLayout
+    #: The checks of the object columns, or nothing if every object has to take the general path.
+    known: dict[str, KnownObjects]
+    cache: ObjectCache
+    warnings: dict[str, str]
+
+    def read(self, batch: pa.RecordBatch, errors: dict[int, CrateError]) -> list[TargetValues]:
+        """Return the values of each column, and add the rows with a value that cannot be converted to ``errors``."""
+        names, columns = batch.schema.names, dict[str, TargetValues]()
+        for name, array in zip(names, batch.columns, strict=True):
+            if name in self.layout.known_objects and _is_json(array.type):
+                columns[name] = self._read_json(name, array, errors)
+            elif name in self.known and pa.types.is_struct(array.type):
+                if (encoded := self._encode_structs(name, array)) is not None:
+                    columns[name] = encoded
+        columns |= self._convert(batch.select([name for name in names if name not in columns]), errors)
+        return [columns[name] for name in names]
+
+    def _convert(self, batch: pa.RecordBatch, errors: dict[int, CrateError]) -> dict[str, TargetValues]:
+        """Convert columns as COPY FROM converts those of a Parquet file."""
+        parsed = parse_parquet(batch, batch.schema.names, self.layout, 1, unknown="ignored")
+        undo_parquet_casts(parsed, batch, self.layout)
+        convert_strings(parsed, self.layout, _OPTIONS, is_csv=False, may_widen=True)
+        errors.update(parsed.errors)
+        self.warnings.update(parsed.warnings)
+        return dict(zip(parsed.targets, parsed.columns, strict=True))
+
+    def _read_json(self, name: str, array: pa.Array, errors: dict[int, CrateError]) -> TargetValues:
+        """Return the values of an object column that are given as JSON texts."""
+        if pa.types.is_dictionary(array.type):
+            array = pa.DictionaryArray.from_arrays(array.indices, array.dictionary.storage, safe=False)
+        else:
+            array = array.storage.cast(pa.large_string()).dictionary_encode()
+        # The dictionary may have texts that no row uses, which must not add keys to the table.
+        used, indices = np.unique(array.indices.cast(pa.int64()).fill_null(-1).to_numpy(), return_inverse=True)
+        distinct = array.dictionary.cast(pa.large_binary()).take(pa.array(used, mask=used < 0))
+        texts: list[bytes] = distinct.fill_null(b"null").to_pylist()
+        if name in self.known and self.layout.column(name).type.kind == TypeKind.OBJECT:
+            try:
+                encoded = self.cache.encode(ObjectTexts(texts, partial(_decode_all, name)), self.known[name])
+            except ConversionError:
+                encoded = None
+            if encoded is not None:
+                encoded.indices = indices
+                return encoded
+        values: list[Any] = []
+        for row, index in enumerate(indices.tolist()):
+            try:
+                values += _decode_all(name, texts[index : index + 1])
+            except ConversionError as error:
+                errors.setdefault(row, error)
+                values.append(None)
+        return values
+
+    def _encode_structs(self, name: str, array: pa.StructArray) -> EncodedObjects | None:
+        """Return the stored texts of structs of scalars, or None if one of them needs the general path."""
+        known = self.known[name]
+        if known.column.type.kind != TypeKind.OBJECT or (codes := _number_structs(array)) is None:
+            return None
+        _, first_rows, indices = np.unique(codes, return_index=True, return_inverse=True)
+        errors: dict[int, CrateError] = {}
+        given = self._convert(pa.record_batch({name: array.take(first_rows)}), errors)[name]
+        if errors or not isinstance(given, list):
+            return None
+        values, others = known.convert_all(given)
+        if others:
+            return None
+        encoded = EncodedObjects(None if value is None else encode_json(value) for value in values)
+        encoded.column, encoded.indices = known.column, indices
+        return encoded
+
+
+def _is_json(arrow_type: pa.DataType) -> bool:
+    """Return True for JSON texts, or a dictionary of them."""
+    return isinstance(arrow_type.value_type if pa.types.is_dictionary(arrow_type) else arrow_type, pa.JsonType)
+
+
+def _decode_all(name: str, texts: Sequence[bytes]) -> list[Any]:
+    """Decode the JSON texts of a column, keeping the digits of long numbers. Raises ConversionError."""
+    try:
+        return list(map(json_numbers.loads, texts))
+    except (orjson.JSONDecodeError, RecursionError) as error:
+        raise ConversionError(f"A value of column {name} is not JSON: {error}") from None
+
+
+def _number_structs(array: pa.StructArray) -> np.ndarray | None:
+    """Return a number for each struct that only equal structs share, or None if a field is not a plain scalar."""
+    codes, combinations = array.is_valid().to_numpy(zero_copy_only=False).astype(np.int64), 2
+    for part in array.flatten():
+        if pa.types.is_floating(part.type):
+            return None  # They rarely repeat, and Arrow's hashing need not tell 0.0 from -0.0.
+        try:
+            encoded = part.dictionary_encode()
+        except pa.ArrowNotImplementedError:
+            return None
+        if combinations > _CODES_MAX:
+            distinct, codes = np.unique(codes, return_inverse=True)
+            combinations = len(distinct)
+        size = len(encoded.dictionary) + 1
+        codes = codes * size + encoded.indices.cast(pa.int64()).fill_null(size - 1).to_numpy()
+        combinations *= size
+    return codes
+
+
+def _fill_nulls(values: TargetValues, expression: Expression, context: StatementContext) -> TargetValues:
+    """Replace each NULL of a column by a value of the plan's expression for it, unless that is a parameter."""
+    if any(isinstance(part, Parameter) for part in subexpressions(expression)):
+        return values
+    if isinstance(values, list):
+        values = values.decode() if isinstance(values, EncodedObjects) else values
+        given = iter(evaluate_constants((expression,) * values.count(None), context))
+        return [_as_raw(next(given)) if value is None else value for value in values]
+    fills = column_of_values(evaluate_constants((expression,) * values.null_count, context), expression.type)
+    is_null = values.is_null().to_numpy(zero_copy_only=False)
+    order = np.where(is_null, len(values) + np.cumsum(is_null) - 1, np.arange(len(values)))
+    return pa.concat_arrays([values, fills.cast(values.type)]).take(order)
+
+
+def _as_raw(value: Any) -> Any:
+    """Return a SQL value in a form that the writer can cast, which a Decimal is not."""
+    return format(value, "f") if isinstance(value, Decimal) else value

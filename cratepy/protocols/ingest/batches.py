@@ -1,0 +1,122 @@
+"""Defines what a decoder returns: batches of rows, each with its table and the template that creates the table."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import field
+from enum import StrEnum
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+import xxhash
+
+from cratepy import limits
+from cratepy.errors import CrateError
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.records import dataclass
+
+#: The generated column by which a table with a time column is partitioned.
+PARTITION_COLUMN: Final = "time_partition"
+#: A percent sign is encoded only where it would be mistaken for an encoded character.
+AMBIGUOUS_PERCENT: Final = r"%(?=[0-9A-F]{2})"
+_NOT_IN_TABLE_NAMES: Final = re.compile(rf'[\\/*?"<>| ,#.\x00]|{AMBIGUOUS_PERCENT}')
+
+
+class OnDuplicate(StrEnum):
+    """What happens to a row whose primary key exists."""
+
+    FAIL = "fail"
+    SKIP = "skip"
+    #: The row's values replace the stored ones. A NULL is an absent value: it replaces nothing, and in a new row it
+    #: gives the column's default.
+    MERGE = "merge"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TableTemplate:
+    """The layout of a table that is created for the first rows that are sent to it."""
+
+    #: The column definitions of CREATE TABLE, as SQL text.
+    columns: str
+    #: The column whose time decides a row's partition and age. Without one, the table has neither.
+    time_column: str | None = None
+    #: The primary key, to which the partition column is added.
+    key: tuple[str, ...] = ()
+    #: The CLUSTERED BY column.
+    routing: str | None = None
+    settings: Mapping[str, bool | int | str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TableBatch:
+    """Rows for one table. Their columns are matched by name, and converted like those of a Parquet file."""
+
+    table: RelationName
+    template: TableTemplate
+    rows: pa.RecordBatch
+    on_duplicate: OnDuplicate
+    #: The number by which an error names each row, such as its line. By default the rows count from 1.
+    positions: np.ndarray | None = None
+    #: The columns that the decoder has added. They are left out if the user's own table lacks them.
+    derived: frozenset[str] = frozenset()
+    #: Rearranges the columns for a table that may not follow the template. It runs on a worker thread.
+    adapt: Callable[[pa.RecordBatch, TableDefinition], pa.RecordBatch] | None = None
+
+
+@dataclass(slots=True)
+class Outcome:
+    """The numbers of written and refused rows of a request, and the errors of the first refused ones by position."""
+
+    written: int = 0
+    #: Those of the written rows whose key existed, and that were therefore left out.
+    skipped: int = 0
+    refused: int = 0
+    errors: list[tuple[int, CrateError]] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+    def refuse(self, positions: Sequence[int] | np.ndarray, error: CrateError) -> None:
+        """Record that the rows at these ascending positions were refused for one reason."""
+        kept = limits.INGEST_ERRORS_MAX
+        self.refused += len(positions)
+        if len(positions) and (len(self.errors) < kept or positions[0] < self.errors[-1][0]):
+            self.errors += [(int(position), error) for position in positions[:kept]]
+            self.errors.sort(key=lambda entry: entry[0])
+            del self.errors[kept:]
+
+    def describe(self, noun: str) -> str:
+        """Return a message about the refused rows. ``noun`` is the sender's word for a row, such as "line"."""
+        shown = "; ".join(f"{noun} {position}: {shorten(error.message)}" for position, error in self.errors)
+        return f"{self.refused} of {self.refused + self.written} {noun}s were refused, and the others written: {shown}"
+
+
+def shorten(text: str) -> str:
+    """Cut a text that may quote a sender's data to the length that a reply shows."""
+    return text if len(text) <= limits.INGEST_ERROR_CHARS_MAX else text[: limits.INGEST_ERROR_CHARS_MAX] + "…"
+
+
+def json_column(texts: Sequence[bytes | str | None] | pa.Array, indices: Any = None) -> pa.Array:
+    """Return a column of objects, or of arrays of objects, from their JSON texts.
+
+    With ``indices``, a sequence or array of integers, row ``i`` has the text ``texts[indices[i]]``.
+    """
+    strings = texts if isinstance(texts, pa.Array) else pa.array(texts, pa.string())
+    values = pa.ExtensionArray.from_storage(pa.json_(), strings)
+    return values if indices is None else pa.DictionaryArray.from_arrays(pa.array(indices, pa.int32()), values)
+
+
+def series_id(labels: bytes) -> int:
+    """Return the 64-bit id of a series from the canonical text of its labels. Ids are stored, so this never changes."""
+    return int.from_bytes(xxhash.xxh3_64_digest(labels), "big", signed=True)
+
+
+def table_name(schema: str, name: str) -> RelationName:
+    """Return the table for a sender's names, with the characters percent-encoded that a table's name cannot hold."""
+    return RelationName(*(percent_encode(part, _NOT_IN_TABLE_NAMES) for part in (schema, name)))
+
+
+def percent_encode(name: str, characters: re.Pattern[str]) -> str:
+    """Replace each ASCII character that the pattern matches by a percent sign and its code, as in a URL."""
+    return characters.sub(lambda found: f"%{ord(found[0]):02X}", name)

@@ -1,0 +1,239 @@
+"""Arranges the points of line protocol as batches, with a table for each measurement and a column for each field.
+
+A point is identified by its series and its time, as in InfluxDB. A timestamp column has microseconds, so the remaining
+nanoseconds are a key column of their own. See ``docs/ingest.md`` for the layout.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Iterator
+from typing import Final
+
+import numpy as np
+import orjson
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.errors import BadRequest, BodyTooLarge
+from cratepy.model.catalog.schema import SYSTEM_COLUMNS, TableDefinition
+from cratepy.protocols.ingest.batches import (
+    AMBIGUOUS_PERCENT,
+    PARTITION_COLUMN,
+    OnDuplicate,
+    Outcome,
+    TableBatch,
+    TableTemplate,
+    json_column,
+    percent_encode,
+    series_id,
+    table_name,
+)
+from cratepy.protocols.ingest.line_protocol import FieldKind, Points, parse_points
+
+_TIME, _TAGS, _SERIES, _NANOS = _OWN_COLUMNS = ("time", "tags", "series_id", "time_nanos")
+TEMPLATE: Final = TableTemplate(
+    columns=f'"{_TIME}" TIMESTAMPTZ(6), {_TAGS} OBJECT(DYNAMIC), {_SERIES} BIGINT, {_NANOS} SMALLINT',
+    time_column=_TIME,
+    key=(_SERIES, _TIME, _NANOS),
+    routing=_SERIES,
+)
+_RESERVED: Final = "|".join((*_OWN_COLUMNS, PARTITION_COLUMN, *SYSTEM_COLUMNS))
+#: What a column's name cannot hold, and the first character of a name that is taken.
+_NOT_IN_COLUMN_NAMES: Final = re.compile(rf"[.\x00]|\[(?=['\d])|{AMBIGUOUS_PERCENT}|\A(?=(?:{_RESERVED})\Z).")
+_COMMA: Final = re.compile(r"(?<!\\),")
+_EQUALS: Final = re.compile(r"(?<!\\)=")
+_ESCAPE_IN_MEASUREMENT: Final = re.compile(r"\\(?=[, ])")
+_ESCAPE_IN_NAME: Final = re.compile(r"\\(?=[, =])")
+#: Unsigned integers need all 20 digits.
+_UNSIGNED: Final = pa.decimal128(20, 0)
+
+#: A series as its measurement, the JSON text of its tags and its id; or the reason why its key is malformed.
+_Series = tuple[str, bytes, int] | str
+
+
+def decode_lines(body: bytes, *, schema: str, unit_ns: int | None, now_ns: int) -> tuple[list[TableBatch], Outcome]:
+    """Return the batches for a body, and an outcome with its malformed lines. Raises BodyTooLarge.
+
+    A measurement has one batch, unless its lines disagree about the type of a field.
+    """
+    points, outcome = parse_points(body, unit_ns=unit_ns, now_ns=now_ns), Outcome()
+    is_good = np.ones(len(points.numbers), dtype=bool)
+
+    def refuse(lines: np.ndarray, reason: str) -> None:
+        if len(lines):
+            lines = np.unique(lines[is_good[lines]])
+            outcome.refuse(points.numbers[lines], BadRequest(f"unable to parse: {reason}"))
+            is_good[lines] = False
+
+    for fault in points.faults:
+        refuse(*fault)
+    parsed, line_series = (
+        list(map(_find_series, points.series.dictionary.to_pylist())),
+        points.series.indices.to_numpy(),
+    )
+    for reason in sorted({one for one in parsed if isinstance(one, str)}):
+        refuse(np.flatnonzero(np.array([one == reason for one in parsed])[line_series]), reason)
+    if not is_good.any():
+        return [], outcome
+    names, tags, ids = zip(*(("", b"{}", 0) if isinstance(one, str) else one for one in parsed), strict=True)
+    measurements = pa.array(names, pa.string()).dictionary_encode()
+    tag_texts, line_ids = pa.array(tags, pa.string()), np.array(ids, np.int64)[line_series]
+    groups = measurements.indices.to_numpy()[line_series].astype(np.int64) * limits.INGEST_TYPE_VARIANTS_MAX
+    refuse(_separate_types(points, groups, line_ids, is_good), "field type conflict with other fields of the request")
+    batches = []
+    for lines, fields in _gather_columns(points, groups, is_good):
+        used, indices = np.unique(line_series[lines], return_inverse=True)
+        micros, nanos = np.divmod(points.times[lines], 1000)
+        columns = {
+            _TIME: pa.array(micros).view(pa.timestamp("us", "UTC")),
+            _TAGS: json_column(tag_texts.take(used), indices.astype(np.int32)),
+            _SERIES: pa.array(line_ids[lines]),
+            _NANOS: pa.array(nanos.astype(np.int16)),
+        }
+        batch = TableBatch(
+            table=table_name(schema, names[used[0]]),
+            template=TEMPLATE,
+            rows=pa.record_batch(columns | fields),
+            on_duplicate=OnDuplicate.MERGE,
+            positions=points.numbers[lines],
+            derived=frozenset((_TAGS, _SERIES, _NANOS)),
+            adapt=_adapt_to_table,
+        )
+        batches.append(batch)
+    return batches, outcome
+
+
+# --- series ----------------------------------------------------------------------------------------------------------
+
+
+def _find_series(key: bytes) -> _Series:
+    """Return the series of a key. Agents send the same ones again and again, so short keys are cached."""
+    return _parse_cached_series(key) if len(key) <= limits.INGEST_CACHED_SERIES_BYTES_MAX else _parse_series(key)
+
+
+def _parse_series(key: bytes) -> _Series:
+    """Parse the measurement and the tags of a line."""
+    text = key.decode(errors="replace")
+    if "\\" in text:
+        measurement, *parts = _COMMA.split(text)
+        measurement = _ESCAPE_IN_MEASUREMENT.sub("", measurement)
+        pairs = [[_ESCAPE_IN_NAME.sub("", name) for name in _EQUALS.split(part)] for part in parts]
+    else:
+        measurement, *parts = text.split(",")
+        pairs = [part.split("=") for part in parts]
+    if not measurement:
+        return "missing measurement"
+    if not all(len(pair) == 2 and pair[0] and pair[1] for pair in pairs):
+        return "a tag is not key=value"
+    tags = dict(pairs)
+    if len(tags) < len(pairs):
+        return "duplicate tags"
+    canonical = orjson.dumps(tags, option=orjson.OPT_SORT_KEYS)
+    return measurement, bytes(memoryview(canonical)), series_id(canonical)  # The copy drops orjson's spare capacity.
+
+
+_parse_cached_series: Final = functools.lru_cache(limits.INGEST_CACHED_SERIES_MAX)(_parse_series)
+
+
+# --- fields ----------------------------------------------------------------------------------------------------------
+
+
+def _separate_types(points: Points, groups: np.ndarray, series_ids: np.ndarray, is_good: np.ndarray) -> np.ndarray:
+    """Move lines to later groups of their measurement, in place, until each field has one type in each group.
+
+    The table then decides which types it takes. A point's lines keep their order. Return the lines without a group.
+    """
+    fields = np.flatnonzero(is_good[points.field_lines])
+    lines, keys, kinds = points.field_lines[fields], points.keys.indices.to_numpy()[fields], points.kinds[fields]
+    columns = groups[lines] * len(points.keys.dictionary) + keys
+    typed_columns = np.sort(pa.array(columns * len(FieldKind) + kinds).unique().to_numpy()) // len(FieldKind)
+    mixed = typed_columns[1:][np.diff(typed_columns) == 0]
+    if not len(mixed):
+        return mixed
+    is_mixed = np.isin(columns, mixed)
+    wanted: dict[int, set[tuple[int, int]]] = {}
+    for line, key, kind in zip(*(part[is_mixed].tolist() for part in (lines, keys, kinds)), strict=True):
+        wanted.setdefault(line, set()).add((key, kind))
+    types: dict[tuple[int, int], int] = {}
+    latest: dict[tuple[int, int, int], int] = {}
+    refused = []
+    for line in np.flatnonzero(is_good & np.isin(groups, groups[lines[is_mixed]])).tolist():
+        first, own = int(groups[line]), wanted.get(line, set())
+        point = first, int(series_ids[line]), int(points.times[line])
+        candidates = range(latest.get(point, first), first + limits.INGEST_TYPE_VARIANTS_MAX)
+        group = next((one for one in candidates if all(types.get((one, key), kind) == kind for key, kind in own)), None)
+        if group is None or len(dict(own)) < len(own):
+            refused.append(line)
+        else:
+            groups[line] = latest[point] = group
+            types.update(((group, key), kind) for key, kind in own)
+    return np.array(refused, np.int64)
+
+
+def _gather_columns(
+    points: Points, groups: np.ndarray, is_good: np.ndarray
+) -> Iterator[tuple[np.ndarray, dict[str, pa.Array]]]:
+    """Yield the lines of each group, in the order of the groups, and their fields as columns by name."""
+    good = np.flatnonzero(is_good)
+    members = {int(groups[lines[0]]): lines for lines in _group_by(groups[good], good)}
+    rows = np.zeros(len(groups), np.int64)
+    for lines in members.values():
+        rows[lines] = np.arange(len(lines))
+    fields, keys = np.flatnonzero(is_good[points.field_lines]), points.keys.indices.to_numpy()
+    parts = _group_by(groups[points.field_lines[fields]] * len(points.keys.dictionary) + keys[fields], fields)
+    owners = [int(groups[points.field_lines[own[0]]]) for own in parts]
+    if sum(len(members[group]) for group in owners) > limits.INGEST_CELLS_MAX:
+        raise BodyTooLarge("The lines have too many different fields. Send smaller batches.")
+    columns: dict[int, dict[str, pa.Array]] = {group: {} for group in members}
+    for group, own in zip(owners, parts, strict=True):
+        indexes = np.full(len(members[group]), -1, np.int32)
+        # If a line repeats a field, the last value counts.
+        np.maximum.at(indexes, rows[points.field_lines[own]], points.value_indexes[own])
+        kind = FieldKind(points.kinds[own[0]])
+        values = points.values[kind].take(pa.array(indexes, mask=indexes < 0))
+        name = _ESCAPE_IN_NAME.sub("", points.keys.dictionary[keys[own[0]]].as_py().decode())
+        columns[group][_column_name(name)] = values.cast(_UNSIGNED) if kind == FieldKind.UNSIGNED else values
+    return ((members[group], columns[group]) for group in sorted(members))
+
+
+def _group_by(keys: np.ndarray, items: np.ndarray) -> list[np.ndarray]:
+    """Return the items of each key, in the order in which the keys first occur. Raises BodyTooLarge for too many."""
+    encoded = pa.array(keys).dictionary_encode()
+    if len(encoded.dictionary) > limits.INGEST_COLUMNS_MAX:
+        raise BodyTooLarge(f"The lines have more than {limits.INGEST_COLUMNS_MAX:,} different fields in all")
+    codes = encoded.indices.to_numpy().astype(np.uint16)  # NumPy sorts these in linear time.
+    return np.split(items[np.argsort(codes, kind="stable")], np.cumsum(np.bincount(codes)))[:-1]
+
+
+def _column_name(key: str) -> str:
+    return percent_encode(key, _NOT_IN_COLUMN_NAMES)
+
+
+# --- tables that a user has declared ---------------------------------------------------------------------------------
+
+
+def _adapt_to_table(rows: pa.RecordBatch, table: TableDefinition) -> pa.RecordBatch:
+    """Send the time to the table's timestamp column, and tags to the columns that have their names.
+
+    A table without the column ``tags`` needs a column for every tag. Raises BadRequest if a field has its name too.
+    """
+    given, has_tags = set(rows.schema.names), table.column(_TAGS) is not None
+    unfilled = [one for one in table.columns if not (one.is_guessed or one.generated_sql or one.name in given)]
+    if table.column(_TIME) is None and (others := [one.name for one in unfilled if one.type.is_timestamp]):
+        rows = rows.rename_columns({_TIME: others[0]})
+    declared = {one.name for one in unfilled}.difference(rows.schema.names)
+    if has_tags and not declared:
+        return rows
+    tags = rows.column(_TAGS)
+    series = list(map(orjson.loads, tags.dictionary.storage.to_pylist()))
+    names = {key: _column_name(key) for key in dict.fromkeys(key for one in series for key in one)}
+    wanted = {key: name for key, name in names.items() if name in declared or not has_tags}
+    if len(wanted) > limits.INGEST_COLUMNS_MAX or len(wanted) * rows.num_rows > limits.INGEST_CELLS_MAX:
+        raise BodyTooLarge("The lines have too many different tags. Send smaller batches.")
+    if taken := set(wanted.values()).intersection(rows.schema.names):
+        raise BadRequest(f'Table {table.name} has no column {_TAGS}, and "{min(taken)}" is not only a tag')
+    encoded = [pa.array([one.get(key) for one in series], pa.string()).dictionary_encode() for key in wanted]
+    columns = [values.take(tags.indices) for values in encoded]
+    return pa.record_batch([*rows.columns, *columns], names=[*rows.schema.names, *wanted.values()])

@@ -1,0 +1,22 @@
+"""Lists the endpoints of agents by path. Their decoders are imported on first use."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from cratepy.protocols.http.requests import Request
+from cratepy.server.ingest import arrow, influx
+from cratepy.server.ingest.endpoint import Endpoint
+
+ENDPOINTS: Final[Mapping[str, Endpoint]] = {
+    "/write": influx.WRITE,
+    "/api/v2/write": influx.WRITE,
+    "/api/v3/write_lp": influx.WRITE,
+    "/query": influx.QUERY,
+}
+
+
+def find_endpoint(request: Request) -> Endpoint | None:
+    """Return the endpoint that serves the request, or None if it is not a request of an agent."""
+    return arrow.INSERT if arrow.is_stream_upload(request) else ENDPOINTS.get(request.path)

@@ -1,0 +1,91 @@
+"""Finds the table for an agent's rows, or creates it from its template and the cluster settings ``ingest.*``.
+
+The table is created by ``CREATE TABLE IF NOT EXISTS`` in the sender's session. The sender therefore needs the privilege
+for that statement, and the master lets only one of several nodes that try at once create it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+
+from cratepy.errors import BadRequest, MissingPrivilege
+from cratepy.model.catalog.names import RelationName, check_relation_name, quoted_name
+from cratepy.model.catalog.retention import COLUMN, PERIOD
+from cratepy.model.catalog.schema import SettingValue, TableDefinition
+from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
+from cratepy.protocols.ingest.batches import PARTITION_COLUMN, TableTemplate
+from cratepy.server.session.nested_statements import run_text
+from cratepy.server.session.session import Session
+from cratepy.sql.analyze.catalog import CatalogView
+
+
+def find_table(session: Session, name: RelationName) -> TableDefinition | None:
+    """Return the table if it exists and the user can see it. Raises CrateError if the user cannot insert into it."""
+    catalog, parts = session_catalog(session), (name.schema, name.name)
+    return None if catalog.find(parts) is None else catalog.table(parts, "INSERT")
+
+
+async def create_table(session: Session, name: RelationName, template: TableTemplate) -> TableDefinition:
+    """Create the table unless another request has done so, and return it."""
+    check_relation_name(name)
+    await run_text(session, create_statement(name, template, session.services.cluster.state))
+    if (table := find_table(session, name)) is None:
+        raise MissingPrivilege(f"Missing 'DML' privilege on {name} for user '{session.user}'")
+    return table
+
+
+def find_excess_tables(session: Session, names: Collection[RelationName]) -> dict[RelationName, BadRequest]:
+    """Return an error for each missing table that would take its schema beyond ``ingest.max_tables_per_schema``.
+
+    The tables that come first get the room that is left.
+    """
+    catalog = session_catalog(session)
+    missing = [name for name in names if catalog.find((name.schema, name.name)) is None]
+    if not missing:
+        return {}
+    allowed = int(str(_setting(catalog.state, "max_tables_per_schema")))
+    counts = Counter(one.definition.name.schema for one in catalog.state.tables.values() if one.definition.is_relation)
+    excess = {}
+    for name in missing:
+        counts[name.schema] += 1
+        if counts[name.schema] > allowed:
+            excess[name] = BadRequest(f"Table {name} is not created, because ingest.max_tables_per_schema is {allowed}")
+    return excess
+
+
+def create_statement(name: RelationName, template: TableTemplate, state: ClusterState) -> str:
+    """Return the CREATE TABLE statement for a template."""
+    elements, key, partitioning = [template.columns] if template.columns else [], template.key, ""
+    settings = {"column_policy": "dynamic", "number_of_replicas": _setting(state, "number_of_replicas")}
+    if template.time_column is not None:
+        start = f"date_trunc('{_setting(state, 'partition_interval')}', {quoted_name(template.time_column)})"
+        elements.append(f"{PARTITION_COLUMN} TIMESTAMPTZ GENERATED ALWAYS AS {start}")
+        key, partitioning = key and (*key, PARTITION_COLUMN), f" PARTITIONED BY ({PARTITION_COLUMN})"
+        if period := _setting(state, "retention_period"):
+            settings |= {COLUMN: template.time_column, PERIOD: period}
+    if key:
+        elements.append(f"PRIMARY KEY ({', '.join(map(quoted_name, key))})")
+    routing = "" if template.routing is None else f" BY ({quoted_name(template.routing)})"
+    shards = _setting(state, "number_of_shards") or max(1, sum(node.is_data for node in state.nodes.values()))
+    options = ", ".join(
+        f"{quoted_name(option)} = {quote_literal(value) if isinstance(value, str) else value}"
+        for option, value in {**settings, **template.settings}.items()
+    )
+    return (
+        f"CREATE TABLE IF NOT EXISTS {quoted_name(name.schema, name.name)} ({', '.join(elements)})"
+        f" CLUSTERED{routing} INTO {shards} SHARDS{partitioning} WITH ({options})"
+    )
+
+
+def session_catalog(session: Session) -> CatalogView:
+    """Return the catalog as the session's user sees it."""
+    return CatalogView(session.services.cluster.state, session.settings.search_path, session.user)
+
+
+def _setting(state: ClusterState, name: str) -> SettingValue:
+    """Return the value of the cluster setting ``ingest.<name>``, or its default."""
+    value = state.setting(f"ingest.{name}")
+    return CLUSTER_SETTINGS[f"ingest.{name}"].default_value if value is None else value

@@ -1,0 +1,306 @@
+"""Writes the decoded batches of one request as INSERT statements of the sender's session.
+
+The tables of a request are written concurrently, and the batches of one table in order. A row that its table will never
+accept is counted as refused, and the others are written. Any other error fails the request, so that it is sent again.
+
+A merge takes two steps. All rows are inserted with ``ON CONFLICT DO NOTHING``, which also adds new columns. The rows
+that were skipped, usually none, are then sent with ``DO UPDATE``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from itertools import pairwise
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import trio
+
+from cratepy import errors, limits
+from cratepy.errors import BadRequest, BodyTooLarge, ColumnUnknown, CrateError, InvalidColumnName, NotJoined
+from cratepy.model.catalog.guessed_types import may_reference
+from cratepy.model.catalog.names import RelationName, check_column_name, quoted_name
+from cratepy.model.catalog.schema import (
+    SYSTEM_COLUMNS,
+    TableDefinition,
+    allowed_columns,
+    too_many_columns,
+    total_columns,
+)
+from cratepy.model.catalog.subcolumns import split_path
+from cratepy.protocols.ingest.batches import OnDuplicate, Outcome, TableBatch
+from cratepy.protocols.ingest.row_sizes import measure_rows
+from cratepy.records import dataclass
+from cratepy.server.ingest.tables import create_table, find_excess_tables, find_table
+from cratepy.server.session.session import Session
+
+#: The errors below 500 that pass without a change of the data: by themselves, or once an operator has acted.
+_TEMPORARY: Final = (
+    errors.ClusterBlock,
+    errors.DiskFull,
+    errors.PartitionUnknown,
+    errors.ReadOnlyNode,
+    errors.RelationClosed,
+    errors.RelationUnknown,
+    errors.VersionConflict,
+)
+#: A schema in which the user has no privilege is unknown to them.
+_FORBIDDEN: Final = (errors.MissingPrivilege, errors.SchemaUnknown, errors.ReadOnlyTransaction)
+#: The errors from 500 on that a row's values cause.
+_PERMANENT: Final = (errors.RowOverflow, errors.ScriptFailed)
+
+
+def status_of(error: CrateError) -> int:
+    """Return the HTTP status that tells an agent what to do after an error. With 400, the data is at fault."""
+    if isinstance(error, _FORBIDDEN):
+        return 403
+    if isinstance(error, errors.InternalError | BodyTooLarge | errors.TooManyRequests):
+        return error.http_status
+    is_temporary = isinstance(error, _TEMPORARY) or (error.http_status >= 500 and not isinstance(error, _PERMANENT))
+    return 503 if is_temporary else 400
+
+
+async def write_batches(session: Session, batches: Sequence[TableBatch], outcome: Outcome) -> None:
+    """Write the batches, creating tables and columns as needed, and count their rows in the outcome.
+
+    On return, all rows that were not refused are durable. If this raises CrateError, some rows may have been written.
+    """
+    if not session.services.cluster.is_joined:
+        raise NotJoined("node has not joined the cluster yet")
+    by_table: dict[RelationName, list[TableBatch]] = {}
+    for batch in batches:
+        by_table.setdefault(batch.table, []).append(batch)
+    if len(by_table) > limits.INGEST_TABLES_MAX:
+        raise BodyTooLarge(f"A request may write to {limits.INGEST_TABLES_MAX} tables. Send smaller batches.")
+    excess = find_excess_tables(session, by_table)
+    waiting, failures = iter(by_table.items()), list[CrateError]()
+
+    async def write_tables() -> None:
+        # A failure does not cancel the other tables, whose rows would then be written in part.
+        for name, own in waiting:
+            try:
+                for batch in own:
+                    if name in excess:
+                        outcome.refuse(_positions(batch), excess[name])
+                    else:
+                        await _write_batch(session, batch, outcome)
+            except CrateError as error:
+                failures.append(error)
+            if failures:
+                return
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(min(len(by_table), limits.INGEST_CONCURRENT_TABLES_MAX)):
+            nursery.start_soon(write_tables)
+    if failures:
+        raise failures[0]
+
+
+@dataclass(frozen=True, slots=True)
+class _Rows:
+    """Rows with the position of each in the request."""
+
+    batch: pa.RecordBatch
+    positions: np.ndarray
+
+    def take(self, indexes: np.ndarray) -> _Rows:
+        """Return the rows at the given indexes."""
+        return _Rows(self.batch.take(indexes), self.positions[indexes])
+
+
+def _positions(batch: TableBatch) -> np.ndarray:
+    return np.arange(1, batch.rows.num_rows + 1) if batch.positions is None else batch.positions
+
+
+async def _write_batch(session: Session, batch: TableBatch, outcome: Outcome) -> None:
+    """Write one batch to its table, which is created if it is missing."""
+    try:
+        table = find_table(session, batch.table) or await create_table(session, batch.table, batch.template)
+        blocks, refused = await trio.to_thread.run_sync(_prepare_blocks, batch, table)
+    except CrateError as error:
+        _refuse(outcome, _positions(batch), error)
+        return
+    for positions, reason in refused:
+        outcome.refuse(positions, reason)
+    for block in blocks:
+        skipped = await _insert(session, table, block, batch.on_duplicate, outcome)
+        if len(skipped) and batch.on_duplicate is OnDuplicate.MERGE:
+            await _merge(session, batch.table, await trio.to_thread.run_sync(block.take, skipped), outcome)
+        else:
+            outcome.written += len(skipped)
+            outcome.skipped += len(skipped)
+
+
+def _refuse(outcome: Outcome, positions: np.ndarray, error: CrateError) -> None:
+    """Count the rows as refused if they are the cause of the error, and raise it otherwise."""
+    if status_of(error) != 400:
+        raise error
+    outcome.refuse(positions, error)
+
+
+# --- fitting a batch to its table, on a worker thread ----------------------------------------------------------------
+
+
+def _prepare_blocks(
+    batch: TableBatch, table: TableDefinition
+) -> tuple[list[_Rows], list[tuple[np.ndarray, CrateError]]]:
+    """Split a batch into blocks of a size that one statement writes, with only columns that the table accepts.
+
+    Also return the positions of the rows that have a value in another column, with the reason.
+    """
+    given = batch.rows if batch.adapt is None else batch.adapt(batch.rows, table)
+    positions, is_kept = _positions(batch), np.ones(given.num_rows, dtype=bool)
+    known = {column.name: column for column in table.columns}
+    free = allowed_columns(table) - total_columns(table.columns)
+    kept, refused = [], []
+    for index, (name, array) in enumerate(zip(given.schema.names, given.columns, strict=True)):
+        if name not in known and name in batch.derived:
+            continue
+        try:
+            if name not in known:
+                _check_new_column(table, name, has_room=free > 0)
+                free -= 1
+            kept.append(index)
+        except CrateError as error:
+            is_refused = is_kept & array.is_valid().to_numpy(zero_copy_only=False)
+            refused.append((positions[is_refused], error))
+            is_kept &= ~is_refused
+    rows = _Rows(given.select(kept), positions)
+    if not kept:
+        return [], [*refused, (positions[is_kept], BadRequest(f"The row has no value for table {table.name}"))]
+    return _split(rows.take(np.flatnonzero(is_kept)) if refused else rows), refused
+
+
+def _check_new_column(table: TableDefinition, name: str, *, has_room: bool) -> None:
+    """Raise CrateError if the table cannot get a column of this name."""
+    if table.column_policy == "strict":
+        raise ColumnUnknown(f"Column {name} unknown in table {table.name}, whose column_policy is strict")
+    check_column_name(name)
+    if not name or name in SYSTEM_COLUMNS:
+        raise InvalidColumnName(f'A column cannot be named "{name}"')
+    if not has_room:
+        raise too_many_columns(table)
+
+
+def _split(rows: _Rows) -> list[_Rows]:
+    """Split rows into blocks of limited size. Raises BodyTooLarge if values that rows share make them too large."""
+    sizes = np.maximum(measure_rows(rows.batch), 1)
+    if sizes.sum() > limits.INGEST_EXPANDED_BYTES_MAX:
+        raise BodyTooLarge(f"The rows take more than {limits.INGEST_EXPANDED_BYTES_MAX:,} bytes. Send smaller batches.")
+    weights = np.maximum(sizes, limits.INGEST_BLOCK_BYTES // limits.INGEST_BLOCK_ROWS)
+    numbers = (np.cumsum(weights) - weights) // limits.INGEST_BLOCK_BYTES
+    bounds = [0, *(np.flatnonzero(np.diff(numbers)) + 1).tolist(), len(sizes)]
+    return [_Rows(rows.batch[start:end], rows.positions[start:end]) for start, end in pairwise(bounds)]
+
+
+# --- statements ------------------------------------------------------------------------------------------------------
+
+
+async def _insert(
+    session: Session, table: TableDefinition, rows: _Rows, on_duplicate: OnDuplicate, outcome: Outcome
+) -> np.ndarray:
+    """Insert the rows that are new. Return the indexes of those that were skipped because their key exists."""
+    defaulted = set[str]()
+    if on_duplicate is OnDuplicate.MERGE:
+        defaulted = {column.name for column in table.columns if column.default_sql is not None}
+    text = _insert_statement(table.name, rows.batch.schema.names, defaulted)
+    if table.primary_key and on_duplicate is not OnDuplicate.FAIL:
+        text += " ON CONFLICT DO NOTHING"
+    failed, skipped = await _execute(session, text, rows.batch, outcome)
+    for error, indexes in failed:
+        _refuse(outcome, rows.positions[indexes], error)
+    outcome.written += rows.batch.num_rows - len(skipped) - sum(len(indexes) for _, indexes in failed)
+    return skipped
+
+
+async def _merge(session: Session, name: RelationName, rows: _Rows, outcome: Outcome) -> None:
+    """Set the values of the rows in the stored rows that have their keys."""
+    table = find_table(session, name)
+    if table is None:
+        raise errors.RelationUnknown(f"Relation '{name}' unknown")
+    names, fixed = rows.batch.schema.names, _fixed_columns(table)
+    assigned = [quoted_name(column) for column in names if column not in fixed and table.column(column)]
+    outcome.written += len(rows.positions)
+    if not assigned:
+        return
+    batch, groups = await trio.to_thread.run_sync(_combine_equal_keys, rows.batch, fixed)
+    text = (
+        f"{_insert_statement(name, names, ())} ON CONFLICT ({', '.join(map(_quote_path, table.primary_key))})"
+        f" DO UPDATE SET {', '.join(f'{column} = coalesce(excluded.{column}, {column})' for column in assigned)}"
+    )
+    for error, indexes in (await _execute(session, text, batch, outcome))[0]:
+        positions = rows.positions[np.isin(groups, indexes)]
+        outcome.written -= len(positions)
+        _refuse(outcome, positions, error)
+
+
+def _insert_statement(table: RelationName, names: Sequence[str], defaulted: Collection[str]) -> str:
+    """Return the INSERT for a batch with these columns. The NULLs of the ``defaulted`` ones get their default."""
+    values = ", ".join("DEFAULT" if name in defaulted else "?" for name in names)
+    targets = ", ".join(map(quoted_name, names))
+    return f"INSERT INTO {quoted_name(table.schema, table.name)} ({targets}) VALUES ({values})"
+
+
+async def _execute(
+    session: Session, text: str, batch: pa.RecordBatch, outcome: Outcome
+) -> tuple[list[tuple[CrateError, np.ndarray]], np.ndarray]:
+    """Execute an INSERT for a batch. Return each error with the indexes of its rows, and the skipped rows' indexes."""
+    try:
+        compiled = await session.compile(text)
+        context, timeout_s = session.make_context(compiled, ()), session.settings.statement_timeout_s
+        result = await session.services.execution.insert_batch(compiled, context, batch, timeout_s=timeout_s)
+    except CrateError as error:
+        return [(error, np.arange(batch.num_rows))], np.arange(0)
+    outcome.warnings += [warning for warning in result.warnings if warning not in outcome.warnings]
+    if not result.errors and not result.skipped:
+        return [], np.arange(0)
+    return await trio.to_thread.run_sync(_group_results, result.errors, result.skipped)
+
+
+def _group_results(
+    failed: dict[int, CrateError], skipped: Collection[int]
+) -> tuple[list[tuple[CrateError, np.ndarray]], np.ndarray]:
+    """Return errors with the indexes of their rows, and the sorted indexes of the skipped rows.
+
+    Only the first errors keep their messages, which a reply shows. Each later one stands for all of its class.
+    """
+    groups: dict[object, tuple[CrateError, list[int]]] = {}
+    for rank, row in enumerate(sorted(failed)):
+        key = row if rank < limits.INGEST_ERRORS_MAX else type(failed[row])
+        groups.setdefault(key, (failed[row], []))[1].append(row)
+    return [(error, np.array(rows)) for error, rows in groups.values()], np.array(sorted(skipped), dtype=np.int64)
+
+
+def _fixed_columns(table: TableDefinition) -> set[str]:
+    """Return the names of the columns that decide a row's primary key, directly or through a generated column."""
+    fixed = {name if table.column(name) else split_path(name)[0] for name in table.primary_key}
+    sources = [column.generated_sql for column in table.columns if column.name in fixed and column.generated_sql]
+    return fixed | {column.name for column in table.columns if any(may_reference(sql, column.name) for sql in sources)}
+
+
+def _quote_path(path: str) -> str:
+    """Return a column or sub-column of a primary key as SQL text."""
+    base = split_path(path)[0]
+    return quoted_name(base) + path[len(base) :]
+
+
+def _combine_equal_keys(batch: pa.RecordBatch, fixed: Collection[str]) -> tuple[pa.RecordBatch, np.ndarray]:
+    """Combine the rows that agree in the ``fixed`` columns into one, with the last value of each other column.
+
+    Also return the index in the result of each row. The write path would need a round for each repetition of a key.
+    """
+    keys = [array for name, array in zip(batch.schema.names, batch.columns, strict=True) if name in fixed]
+    try:
+        codes = [array.dictionary_encode("encode").indices.fill_null(-1).to_numpy() for array in keys]
+    except pa.ArrowNotImplementedError:
+        codes = []
+    if not codes:
+        return batch, np.arange(batch.num_rows)
+    groups = np.unique(np.stack(codes, axis=1), axis=0, return_inverse=True)[1].ravel()
+    columns = []
+    for array in batch.columns:
+        valid, last = np.flatnonzero(array.is_valid().to_numpy(zero_copy_only=False)), np.full(groups.max() + 1, -1)
+        np.maximum.at(last, groups[valid], valid)
+        columns.append(array.take(pa.array(last, mask=last < 0)))
+    return pa.RecordBatch.from_arrays(columns, names=batch.schema.names), groups
