@@ -63,7 +63,7 @@ from cratepy.model.plan.walk import (
     reference,
 )
 from cratepy.records import dataclass
-from cratepy.types.data_types import BIGINT, BOOLEAN
+from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT, DataType, Field, TypeKind
 
 _NONE: Final[frozenset[str]] = frozenset()
 
@@ -370,21 +370,32 @@ class DependentJoinPushdown:
     def _push_table_function(self, relation: TableFunction) -> Decorrelated:
         """Decorrelate a table function by evaluating it for each combination of outer values.
 
-        Raise UnsupportedFeature if it returns several columns, unless it is ``unnest`` without WITH ORDINALITY.
+        Raise UnsupportedFeature if it returns several columns and has WITH ORDINALITY.
         """
         own = relation.columns[:-1] if relation.with_ordinality else relation.columns
-        if len(own) != 1 and (relation.with_ordinality or relation.function != "unnest"):
+        if len(own) != 1 and relation.with_ordinality:
             raise UnsupportedFeature(f"{relation.function} of several columns cannot use columns of an outer query")
         domain = self._domain()
         arguments = tuple(bind_outer_columns(argument, domain.outer_values) for argument in relation.arguments)
         if relation.function == "unnest":
             calls = [Call("unnest", (argument,), c.type) for argument, c in zip(arguments, own, strict=True)]
+        elif len(own) != 1:
+            kind = DataType(TypeKind.RECORD, fields=tuple(Field(c.name, c.type) for c in own))
+            return self._split_records(domain, Call(relation.function, arguments, kind), own)
         else:
             calls = [Call(relation.function, arguments, relation.columns[0].type)]
         if relation.with_ordinality:
             calls.append(ordinality_of(calls[0]))
         items = tuple(Item(c.id, c.name, call) for c, call in zip(relation.columns, calls, strict=True))
         return Decorrelated(ProjectSet(domain.relation, items), domain.outer_values)
+
+    def _split_records(self, domain: Decorrelated, call: Call, columns: Sequence[OutputColumn]) -> Decorrelated:
+        """Evaluate a function that returns records for each row of ``domain``, with a column for each field."""
+        record = Column(next(self._ids), call.function, call.type)
+        fields = tuple(Item(c.id, c.name, Call("subscript", (record, Literal(c.name, TEXT)), c.type)) for c in columns)
+        records = ProjectSet(domain.relation, (Item(record.id, record.name, call),))
+        items = identity_items(output_columns(domain.relation)) + fields
+        return Decorrelated(Project(records, items), domain.outer_values)
 
     def _push_values(self, relation: Values) -> Decorrelated:
         """Decorrelate VALUES as a UNION ALL that computes each row for each combination of outer values."""

@@ -92,8 +92,9 @@ def _is_own_type(data_type: DataType) -> bool:
 
 def _postgres_type(data_type: DataType) -> str:
     """Return the name of the PostgreSQL type that holds the values of a type."""
-    if data_type.element is not None:
-        return f"{_postgres_type(innermost(data_type))}[]"
+    if (element := data_type.element) is not None:
+        is_sent_as_json = element.kind in (TypeKind.ARRAY, TypeKind.GEO_SHAPE)
+        return "json" if is_sent_as_json else f"{_postgres_type(element)}[]"
     if data_type.named is not None and data_type.named.schema != "pg_catalog":
         return format_identifier(data_type.named.schema, data_type.named.name)
     if data_type.kind in (TypeKind.TEXT, TypeKind.UNDEFINED) and data_type.length is None:

@@ -21,6 +21,8 @@ class SequenceClauses(msgspec.Struct, frozen=True, kw_only=True):
     increment: int = 1
     minvalue: int | None = None
     maxvalue: int | None = None
+    #: The SEQUENCE NAME of an identity column, without its schema.
+    name: str | None = None
 
 
 class ColumnDef(msgspec.Struct, frozen=True, kw_only=True):
@@ -38,6 +40,7 @@ class ColumnDef(msgspec.Struct, frozen=True, kw_only=True):
     #: From the hints of a dump: the paths whose types were guessed, and the text about the whole table.
     guessed: tuple[tuple[str, ...], ...] = ()
     table_hint: str = ""
+    collation: str = "default"
     index: str | None = None
     index_options: tuple[tuple[str, Node], ...] = ()
     storage: tuple[tuple[str, Node], ...] = ()
@@ -566,15 +569,16 @@ class ExecuteNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SequenceNode(msgspec.Struct, frozen=True, kw_only=True):
-    """A CREATE SEQUENCE (``action`` create) or a restart at ``clauses.start``.
+    """A CREATE SEQUENCE (``action`` create), a restart at ``clauses.start``, or OWNED BY (``action`` own).
 
-    ``is_optional`` means IF [NOT] EXISTS.
+    ``is_optional`` means IF [NOT] EXISTS, and ``owner`` is the qualified name of the owning column.
     """
 
     action: str
     name: tuple[str, ...]
     clauses: SequenceClauses
     is_optional: bool = False
+    owner: tuple[str, ...] = ()
 
 
 class CreateTypeNode(msgspec.Struct, frozen=True, kw_only=True):

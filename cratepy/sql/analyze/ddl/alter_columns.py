@@ -26,11 +26,13 @@ from cratepy.model.catalog.schema import (
     column_paths,
     primary_key_name,
 )
+from cratepy.model.catalog.sequences import shown_default
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.commands import ChangeTable, Command
 from cratepy.model.plan.plans import ConstraintPlan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql
+from cratepy.sql.analyze.ddl.sequences import with_identity
 from cratepy.sql.analyze.ddl.table_definitions import analyze_check_constraints, check_new_column_name
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.analyze.expression.partition_clause import is_partitioned_by
@@ -69,6 +71,14 @@ def change_table(context: Context, node: statement_tree.AlterTableNode, table: T
             assert node.type is not None
             column = column_at(table, node.paths[0])
             changed = with_column(table, _widen_column(context, column, resolve_type_name(context, node.type)))
+        case "add_identity":
+            changed = with_column(table, with_identity(context, table, column_at(table, node.paths[0]), *node.columns))
+        case "drop_identity":
+            column = column_at(table, node.paths[0])
+            is_identity = column.identity is not None and column.identity.kind != "serial"
+            if not is_identity and not node.if_exists:
+                raise SQLParseError(f'Column "{column.name}" is not an identity column')
+            changed = with_column(table, replace(column, identity=None)) if is_identity else table
         case "set_default" | "drop_default":
             changed = _with_default(context, node, table)
         case action:
@@ -239,7 +249,7 @@ def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinit
 
 
 def _with_default(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
-    """Return the definition after SET DEFAULT or DROP DEFAULT. Either detaches a serial column from its sequence."""
+    """Return the definition after SET DEFAULT or DROP DEFAULT. Another default takes a serial column's sequence."""
     (path,) = node.paths
     shown = subcolumn_path(path[0], *path[1:])
     if not _path_exists(table, path):
@@ -251,6 +261,8 @@ def _with_default(context: Context, node: statement_tree.AlterTableNode, table: 
     if column.generated_sql is not None or (column.identity is not None and column.identity.kind != "serial"):
         raise UnsupportedFeature(f"Generated column `{shown}` cannot have a DEFAULT")
     sql = None if node.default is None else analyze_default_sql(context, shown, node.default, column.type)
+    if column.identity is not None and sql == shown_default(table, column):
+        return table
     return with_column(table, replace(column, default_sql=sql, identity=None))
 
 

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 import msgspec
 
 from cratepy.errors import OperationOnInaccessibleRelation, SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.dump_hints import NO_OWNERS
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.kept_conflicts import KEEP_CONFLICTS, may_hold_conflicts
 from cratepy.model.catalog.names import RelationName, check_column_name, check_relation_name
@@ -59,7 +60,7 @@ def alter_table(
     if node.if_table_exists and context.catalog.find(node.name) is None:
         return NoOperationPlan(notice=f'relation "{node.name[-1]}" does not exist, skipping')
     if node.action == "owner":
-        return NoOperationPlan(notice="OWNER TO has no effect: use GRANT to give privileges")
+        return NoOperationPlan(notice=NO_OWNERS)
     if node.action == "rename":
         if node.partition:
             raise UnsupportedFeature("Renaming a single partition is not supported")
@@ -83,6 +84,8 @@ def alter_table(
             return NoOperationPlan()
         case "add_check" | "set_not_null":
             return alter_columns.add_constraint(context, node, table)
+        case "ignored":
+            return NoOperationPlan(notice=f"{node.names[0]} has no effect")
         case "set" | "reset":
             return _change_settings(context, node, table, partition)
         case "reroute":

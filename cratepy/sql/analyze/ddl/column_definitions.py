@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from cratepy.errors import (
     ColumnUnknown,
     SQLParseError,
     UnsupportedFeature,
 )
+from cratepy.model.settings.session_settings import RESTORE
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.sequences import nextval_sequence
 from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name
@@ -15,7 +19,7 @@ from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.expression.stored_expressions import to_stored_sql
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import NUMERIC, DataType, Field, TypeKind, innermost, object_of
 
 
 def resolve_column_type(context: Context, written: statement_tree.ColumnDef) -> DataType:
@@ -29,8 +33,27 @@ def resolve_column_type(context: Context, written: statement_tree.ColumnDef) -> 
             "expression"
         )
     result = resolve_type_name(context, written.type)
-    check_storable(result)
+    check_storable(object_of((Field(written.name, result),)) if written.path and _is_open(result) else result)
+    if _is_open(result):
+        context.require(Capability.NEWEST_FUNCTIONS, "A NUMERIC column without a precision")
+    if written.collation not in ("default", "C", "POSIX", "ucs_basic"):
+        context.notices.append(f"COLLATE {written.collation} has no effect: strings are compared by code point")
+    if context.dump_mode == RESTORE:
+        context.notices += _describe_changes(written.name, written.type, result)
     return result
+
+
+def _is_open(kind: DataType) -> bool:
+    """Return True for NUMERIC without a precision, and for arrays of it."""
+    return innermost(kind) == NUMERIC
+
+
+def _describe_changes(name: str, written: tree.TypeName, kind: DataType) -> Iterator[str]:
+    """Yield a notice if a column of a dump does not keep its type, or the spelling of its values."""
+    if _is_open(kind):
+        yield f"Column {name} is a NUMERIC without a precision, which keeps no trailing zeros after the point"
+    if written.name == "character varying" and not written.arguments:
+        yield f"Column {name} is a VARCHAR without a length, which becomes TEXT"
 
 
 def analyze_default_sql(context: Context, name: str, default: tuple[tree.Node, str], kind: DataType) -> str:

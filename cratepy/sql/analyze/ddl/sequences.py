@@ -10,6 +10,7 @@ from cratepy.errors import (
     BadRequest,
     DependentObjects,
     GeneratedAlways,
+    RelationAlreadyExists,
     RelationUnknown,
     SQLParseError,
     UnsupportedFeature,
@@ -21,7 +22,9 @@ from cratepy.model.catalog.schema import ColumnDefinition, Identity, SequenceOpt
 from cratepy.model.catalog.sequences import SequenceDefinition, own_sequence, own_sequences
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateSequence, DropSequences, SetCounter
+from cratepy.model.cluster.dependencies import find_tables_with_default
 from cratepy.model.plan.plans import CommandPlan, NoOperationPlan, Plan, ScriptPlan
+from cratepy.model.settings.session_settings import RESTORE
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.analyze.expression.stored_expressions import has_sequence_default
@@ -68,7 +71,7 @@ def _resolve_sequence(context: Context, name: tuple[str, ...], permission: Permi
 
 
 def analyze_sequence_ddl(context: Context, node: statement_tree.SequenceNode) -> Plan:
-    """Return the plan for CREATE SEQUENCE or ALTER SEQUENCE … RESTART."""
+    """Return the plan for CREATE SEQUENCE or ALTER SEQUENCE."""
     clauses = node.clauses
     if node.action == "create":
         name = context.catalog.new_relation(node.name)
@@ -80,11 +83,53 @@ def analyze_sequence_ddl(context: Context, node: statement_tree.SequenceNode) ->
     if node.is_optional and context.catalog.sequence(node.name) is None:
         return NoOperationPlan()
     sequence = _resolve_sequence(context, node.name, "DDL")
+    if node.action == "own":
+        return _plan_owned_by(context, sequence, node.owner)
     options = sequence.options
     start = options.start if clauses.start is None else clauses.start
     if not options.minimum <= start <= options.maximum:
         raise BadRequest(f"RESTART value ({start}) must be between {options.minimum} and {options.maximum}")
     return CommandPlan(command=SetCounter(key=sequence.key, last=start, is_taken=False))
+
+
+def _plan_owned_by(context: Context, sequence: SequenceDefinition, owner: tuple[str, ...]) -> Plan:
+    """Return the plan for OWNED BY, which has an effect only where a dump spells out a ``serial`` column.
+
+    The dump has just created the sequence, and sets the column's default next. The column gets a sequence of its own,
+    with the same name and options, in place of that one.
+    """
+    state, of = context.catalog.state, sequence.options
+    if context.dump_mode == RESTORE and len(owner) > 1 and sequence.owner is None:
+        table = context.catalog.table(owner[:-1], "ALTER")
+        column = table.column(owner[-1])
+        is_unused = sequence.key not in state.counters and not find_tables_with_default(state, [sequence])
+        if is_unused and column is not None and column.type.is_integer and not column.is_nullable:
+            serial = replace(column, identity=Identity("serial", of))
+            low, high = INTEGER_RANGES[column.type.kind]
+            if own_sequence(table, serial).name == sequence.name and low <= of.start <= high:
+                options = f"START {of.start} INCREMENT {of.increment}"
+                options += f" MINVALUE {max(of.minimum, low)} MAXVALUE {min(of.maximum, high)}"
+                drop = f"DROP SEQUENCE {quoted_name(sequence.name.schema, sequence.name.name)}"
+                add = f"ALTER TABLE {quoted_name(*owner[:-1])} ALTER {quoted_name(column.name)} ADD SERIAL ({options})"
+                return ScriptPlan(texts=(drop, add), are_independent=False)
+    return NoOperationPlan(notice=f"OWNED BY has no effect: {sequence.name} stays until it is dropped by name")
+
+
+def with_identity(
+    context: Context, table: TableDefinition, column: ColumnDefinition, written: statement_tree.ColumnDef
+) -> ColumnDefinition:
+    """Return the column after ALTER COLUMN … ADD GENERATED AS IDENTITY or ADD SERIAL."""
+    if column.is_nullable:
+        raise SQLParseError(f'Column "{column.name}" must be declared NOT NULL before it can get a sequence')
+    if column.identity is not None or column.default_sql is not None or column.generated_sql is not None:
+        raise SQLParseError(f'Column "{column.name}" already has a sequence or a default, or is generated')
+    changed = replace(column, identity=identity_of(written, column.type))
+    name = own_sequence(table, changed).name
+    if any(sequence.name == name for sequence in context.catalog.state.all_sequences()):
+        raise RelationAlreadyExists(f"Relation '{name}' already exists.")
+    if written.sequence.name not in (None, name.name):
+        context.notices.append(f"SEQUENCE NAME has no effect: the sequence is named {name}")
+    return changed
 
 
 def drop_sequences(context: Context, node: statement_tree.DropNode) -> DropSequences:

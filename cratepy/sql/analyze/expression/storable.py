@@ -31,10 +31,9 @@ def check_storable(kind: DataType) -> None:
         raise UnsupportedFeature(f"Type `{inner.name}` does not support storage")
     if inner.kind == TypeKind.UNDEFINED or inner == ANY_JSON:
         raise UnsupportedFeature(f"Type `{kind.name.upper()}` does not support storage using an index")
-    if inner.kind == TypeKind.NUMERIC:
-        if inner.precision is None:
-            raise UnsupportedFeature("NUMERIC storage is only supported if precision and scale are specified")
     for field in inner.fields:
+        if innermost(field.type).kind == TypeKind.NUMERIC and innermost(field.type).precision is None:
+            raise UnsupportedFeature("NUMERIC storage in an object is only supported if a precision is specified")
         if innermost(field.type).kind in JSON_TEXT_KINDS | CONSTRUCTED_KINDS:
             raise UnsupportedFeature(f"A part of an object cannot be of type `{field.type.name}`; use OBJECT(IGNORED)")
         if field.type.kind != TypeKind.UNDEFINED:

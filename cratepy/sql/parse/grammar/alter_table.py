@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from cratepy.errors import UnsupportedFeature
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.expressions import parse_expression
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
+from cratepy.sql.parse.grammar.sequences import parse_identity_options
 from cratepy.sql.parse.grammar.table_elements import (
     parse_column,
     parse_column_path,
+    parse_identity,
     parse_partition,
     parse_setting_name,
     parse_setting_value,
@@ -26,6 +30,13 @@ from cratepy.sql.parse.grammar.unenforced import (
 )
 from cratepy.sql.parse.statement_tree import AlterTableNode, ColumnDef, ScriptNode, Statement
 from cratepy.sql.parse.tokens import Cursor
+
+#: The first words of PostgreSQL's actions that are about its storage, its statistics, or triggers that cannot exist.
+_IGNORED_ON_TABLES: Final = (
+    "cluster on", "disable trigger", "enable trigger", "replica identity", "set logged", "set tablespace",
+    "set unlogged", "set without cluster",
+)  # fmt: skip
+_IGNORED_ON_COLUMNS: Final = ("set compression", "set statistics", "set storage")
 
 
 def parse_alter_table(cursor: Cursor) -> Statement:
@@ -55,6 +66,8 @@ def parse_alter_table(cursor: Cursor) -> Statement:
 
 def _parse_action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     """Parse one action of ALTER TABLE for the table ``name``."""
+    if (ignored := _parse_ignored_action(cursor, name, _IGNORED_ON_TABLES)) is not None:
+        return ignored
     if cursor.take("add"):
         return _parse_add(cursor, name)
     if cursor.take("set"):
@@ -84,6 +97,16 @@ def _parse_action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     if cursor.take("reroute"):
         return _parse_reroute(cursor, name)
     raise cursor.error()
+
+
+def _parse_ignored_action(cursor: Cursor, name: tuple[str, ...], actions: tuple[str, ...]) -> AlterTableNode | None:
+    """Skip one of PostgreSQL's actions that change no answer, and return it. Return None for any other action."""
+    action = next((words for words in actions if cursor.take_words(*words.split())), None)
+    if action is None:
+        return None
+    while cursor.key not in (",", ""):
+        cursor.advance()
+    return AlterTableNode(name=name, action="ignored", names=(action.upper(),))
 
 
 def _parse_reroute(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
@@ -142,6 +165,8 @@ def _parse_add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNo
     if cursor.take_words("check", "("):
         check = (constraint, *parse_with_text(cursor))
         cursor.expect(")")
+        cursor.take_words("no", "inherit")
+        cursor.take_words("not", "valid")  # The rows are checked all the same.
         return AlterTableNode(name=name, action="add_check", check=check)
     if cursor.take_words("primary", "key"):
         columns = ", ".join(parse_column_list(cursor))
@@ -180,6 +205,18 @@ def _parse_alter_column(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode
     """Parse an ALTER COLUMN action on the table ``name``: a change of NOT NULL, the type or the default."""
     cursor.take("column")
     path = parse_column_path(cursor)
+    if (ignored := _parse_ignored_action(cursor, name, _IGNORED_ON_COLUMNS)) is not None:
+        return ignored
+    if cursor.take("add"):
+        identity = "serial" if cursor.take("serial") else parse_identity(cursor)
+        if identity is None:
+            raise cursor.error("expecting {'GENERATED', 'SERIAL'}")
+        column = ColumnDef(name=path[0], identity=identity, sequence=parse_identity_options(cursor))
+        return AlterTableNode(name=name, action="add_identity", paths=(path,), columns=(column,))
+    if cursor.take_words("drop", "identity"):
+        return AlterTableNode(
+            name=name, action="drop_identity", paths=(path,), if_exists=cursor.take_words("if", "exists")
+        )
     for verb in ("set", "drop"):
         if cursor.take_words(verb, "not", "null"):
             return AlterTableNode(name=name, action=f"{verb}_not_null", paths=(path,))

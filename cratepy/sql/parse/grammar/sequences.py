@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from cratepy.errors import UnsupportedFeature
+from cratepy.model.catalog.dump_hints import NO_OWNERS
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.type_names import parse_type
 from cratepy.sql.parse.statement_tree import NoOperation, SequenceClauses, SequenceNode, Statement
@@ -26,12 +27,23 @@ def parse_sequence_clauses(cursor: Cursor) -> SequenceClauses:
             given[name] = cursor.signed_integer()
         elif cursor.take("as"):
             given["type"] = parse_type(cursor)
+        elif cursor.take_words("sequence", "name"):
+            given["name"] = parse_qualified_name(cursor)[-1]
         elif cursor.take("cache"):
             cursor.integer()  # Ignored: nodes decide how many values they reserve.
         elif cursor.take("cycle"):
             raise UnsupportedFeature("CYCLE is not supported: the numbers of a sequence are unique")
         elif not any(cursor.take_words("no", word) for word in ("minvalue", "maxvalue", "cycle")):
             return SequenceClauses(**given)
+
+
+def parse_identity_options(cursor: Cursor) -> SequenceClauses:
+    """Parse the optional list of options in parentheses that follows AS IDENTITY."""
+    if not cursor.take("("):
+        return SequenceClauses()
+    clauses = parse_sequence_clauses(cursor)
+    cursor.expect(")")
+    return clauses
 
 
 def parse_create_sequence(cursor: Cursor) -> Statement:
@@ -41,15 +53,18 @@ def parse_create_sequence(cursor: Cursor) -> Statement:
 
 
 def parse_alter_sequence(cursor: Cursor) -> Statement:
-    """Parse the rest of ALTER SEQUENCE … RESTART.
+    """Parse the rest of ALTER SEQUENCE … RESTART or OWNED BY.
 
-    OWNED BY and OWNER TO become a statement without effect. Any other action raises UnsupportedFeature.
+    OWNER TO becomes a statement without effect. Any other action raises UnsupportedFeature.
     """
     is_optional = cursor.take_words("if", "exists")
     name = parse_qualified_name(cursor)
-    if cursor.key in ("owned", "owner"):
-        cursor.skip_rest()
-        return NoOperation("ALTER", notice="the statement does nothing: a sequence stays until it is dropped by name")
+    if cursor.take_words("owner", "to"):
+        cursor.any_word()
+        return NoOperation("ALTER", notice=NO_OWNERS)
+    if cursor.take_words("owned", "by"):
+        owner = parse_qualified_name(cursor)
+        return SequenceNode(action="own", name=name, clauses=SequenceClauses(), is_optional=is_optional, owner=owner)
     if not cursor.take("restart"):
         raise UnsupportedFeature("ALTER SEQUENCE supports RESTART only")
     start = cursor.signed_integer() if cursor.take("with") or cursor.key else None

@@ -18,7 +18,7 @@ from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.expressions import parse_expression, parse_list, parse_value
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
-from cratepy.sql.parse.grammar.sequences import SERIAL_TYPES, parse_sequence_clauses
+from cratepy.sql.parse.grammar.sequences import SERIAL_TYPES, parse_identity_options
 from cratepy.sql.parse.grammar.type_names import parse_type
 from cratepy.sql.parse.grammar.unenforced import (
     parse_column_list,
@@ -182,11 +182,9 @@ def _parse_constraint(
         fields["storage"] = parse_settings(cursor)
     elif cursor.take("default"):
         fields["default"] = parse_with_text(cursor)
-    elif (identity := _parse_identity(cursor)) is not None:
+    elif (identity := parse_identity(cursor)) is not None:
         fields["identity"] = identity
-        if cursor.take("("):
-            fields["sequence"] = parse_sequence_clauses(cursor)
-            cursor.expect(")")
+        fields["sequence"] = parse_identity_options(cursor)
     elif cursor.take_words("generated", "always", "as") or cursor.take("as"):
         fields["generated"] = parse_with_text(cursor)
         cursor.take("stored")
@@ -197,6 +195,8 @@ def _parse_constraint(
     elif cursor.take("unique"):
         take_deferral(cursor)
         fields["is_unique"] = True
+    elif cursor.take("collate"):
+        fields["collation"] = parse_qualified_name(cursor)[-1]
     else:
         return take_reference(cursor)
     return True
@@ -207,7 +207,7 @@ def _is_integer(written: tree.TypeName | None) -> bool:
     return written is not None and not written.depth and TYPE_NAMES.get(written.name, UNDEFINED).is_integer
 
 
-def _parse_identity(cursor: Cursor) -> str | None:
+def parse_identity(cursor: Cursor) -> str | None:
     """Parse ``GENERATED … AS IDENTITY`` and return ``by default`` or ``always``, or None if it is not there."""
     if cursor.take_words("generated", "by", "default", "as", "identity"):
         return "by default"

@@ -148,8 +148,8 @@ def test_show_create_table_prints_a_statement_that_recreates_the_table() -> None
             "UnsupportedFeatureException[Type `time with time zone` does not support storage]",
         ),
         (
-            "create table x (a numeric)",
-            ("UnsupportedFeatureException[NUMERIC storage is only supported if precision and scale are specified]"),
+            "create table x (a object as (n numeric))",
+            ("UnsupportedFeatureException[NUMERIC storage in an object is only supported if a precision is specified]"),
         ),
         ('create table x ("a.b" int)', 'InvalidColumnNameException["a.b" contains a dot]'),
         ("create table x (_id int)", 'InvalidColumnNameException["_id" conflicts with system column]'),
