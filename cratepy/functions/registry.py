@@ -33,11 +33,12 @@ from cratepy.functions.scalar import (
     mathematics,
     objects,
     operators,
+    postgres_meanings,
     postgres_overloads,
     ranges,
 )
 from cratepy.functions.scalar.geo import functions
-from cratepy.functions.scalar.text import date_format, patterns, strings, urls
+from cratepy.functions.scalar.text import date_format, patterns, postgres_patterns, strings, urls
 from cratepy.functions.scalar.time import (
     constructors,
     interval_functions,
@@ -95,6 +96,8 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *objects.DECLARATIONS,
     *json_functions.DECLARATIONS,
     *postgres_overloads.DECLARATIONS,
+    *postgres_meanings.DECLARATIONS,
+    *postgres_patterns.DECLARATIONS,
     *enums_and_composites.DECLARATIONS,
     *ranges.DECLARATIONS,
     *functions.DECLARATIONS,

@@ -8,9 +8,9 @@ from __future__ import annotations
 import functools
 from typing import Final
 
-from cratepy.types.data_types import DataType, TypeKind, array_of
+from cratepy.types.data_types import DataType, TypeKind, array_of, innermost
 from cratepy.types.pg_types import pg_type_facts
-from cratepy.types.registry import POSTGRES_TYPES, TYPE_NAMES, type_oid
+from cratepy.types.registry import POSTGRES_TYPES, TYPE_NAMES, postgres_type_oid, type_oid
 
 #: oid → PostgreSQL's name, for the types whose name there is not CrateDB's.
 _POSTGRES_NAMES: Final[dict[int, str]] = {
@@ -130,6 +130,18 @@ def type_oid_of_name(name: str) -> int | None:
     """Return the oid of a type by its PostgreSQL or CrateDB name, or None if it is unknown."""
     plain = name.strip().lower().removeprefix("pg_catalog.").strip('"')
     return _oids_by_type_name().get(plain)
+
+
+@functools.cache
+def _short_names() -> dict[int, str]:
+    return {row["oid"]: row["typname"] for row in pg_type_facts()}
+
+
+def short_type_name(data_type: DataType) -> str:
+    """Return the name that a type has in PostgreSQL's ``pg_type``, such as ``int8`` or ``_text``."""
+    if (named := innermost(data_type).named) is not None:
+        return named.name if data_type.element is None else f"_{named.name}"
+    return _short_names().get(postgres_type_oid(data_type)) or type_name(data_type)
 
 
 def type_name(data_type: DataType) -> str:

@@ -92,6 +92,7 @@ _PG_RECORD: Final = PostgresType("record", RECORD_OID, 2287, -1)
 _STRING_CODEC: Final = Codec(str, str.encode, bytes.decode, str.encode)
 _OID_OID: Final = 26
 _FLOAT4_OID: Final = 700
+_TEXT_OID: Final = 25
 _TEXT_ARRAY_OID: Final = 1009
 
 
@@ -749,6 +750,11 @@ def http_type_id(data_type: DataType) -> int | list[object]:
     """Return the type's id in ``col_types`` of an HTTP reply: a number, or ``[100, inner]`` for an array."""
     own = definition_of(data_type).http_id
     return own if data_type.element is None else [own, http_type_id(data_type.element)]
+
+
+def postgres_type_oid(data_type: DataType) -> int:
+    """Return the type's OID for ``compatibility = postgres``, where a string without a length is not a ``varchar``."""
+    return _TEXT_OID if data_type == TEXT else type_oid(data_type)
 
 
 def type_oid(data_type: DataType) -> int:

@@ -140,6 +140,12 @@ def interval_text(value: list[int]) -> str:
     return " ".join(parts)
 
 
+def postgres_interval_text(value: list[int]) -> str:
+    """Format an interval like :func:`interval_text`, but without a time of zero and trailing zeros in the fraction."""
+    text = interval_text(value).removesuffix(" 00:00:00")
+    return text.rstrip("0") if "." in text else text
+
+
 def timetz_text(value: list[int]) -> str:
     """Format [microseconds of the day, seconds east of UTC] such as ``10:11:12.5+02:00``. UTC is printed as ``+00``."""
     micros, offset = value

@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 
+from cratepy.model.settings.session_settings import CRATEDB, POSTGRES
 from tests.fuzz.checking import GRAMMARS, SEEDS_PER_TABLES, Failure
 from tests.fuzz.servers import open_checker, postgres_dsn
 
@@ -36,12 +37,15 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=0, help="of the first statement; each has its own")
     parser.add_argument("--queries", type=int, default=10_000)
     parser.add_argument("--grammar", choices=GRAMMARS, default="all")
+    parser.add_argument("--compatibility", choices=(CRATEDB, POSTGRES), default=CRATEDB, help="of cratepy's sessions")
     parser.add_argument("--workers", type=int, default=os.cpu_count(), help="processes, each with nodes of its own")
     parser.add_argument("--nodes", type=int, default=1, help="the size of each cluster")
     parser.add_argument("--shrink", type=int, default=30, help="how many differences each worker makes smaller")
     parser.add_argument("--seconds", type=float, default=float("inf"), help="end after this time")
     parser.add_argument("--ours", metavar="DSN", help="a node that runs already; implies one worker")
     options = parser.parse_args()
+    if options.grammar == "differing" and options.compatibility != POSTGRES:
+        parser.error("the grammar differing needs --compatibility postgres")
     options.workers = 1 if options.ours else max(1, min(options.workers, options.queries // SEEDS_PER_TABLES))
     # Treat SIGTERM like Ctrl-C, so that the servers are stopped on exit.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
@@ -79,7 +83,9 @@ def _work(number: int, options: argparse.Namespace, postgres: str | None, pipe: 
     seeds = range(options.seed, options.seed + options.queries)
     own = (seed for seed in seeds if seed // SEEDS_PER_TABLES % options.workers == number)
     started, failures = time.monotonic(), []
-    with open_checker(postgres, name=f"fuzz_{number}", nodes=options.nodes, ours=options.ours) as checker:
+    with open_checker(
+        postgres, name=f"fuzz_{number}", nodes=options.nodes, ours=options.ours, compatibility=options.compatibility
+    ) as checker:
         for done, seed in enumerate(own, 1):
             if time.monotonic() - started > options.seconds:
                 break
@@ -99,7 +105,7 @@ def _print_failures(failures: list[Failure], options: argparse.Namespace) -> Non
     for kind, found in kinds.items():
         seeds = ", ".join(str(failure.seed) for failure in found[:SEEDS_SHOWN])
         print(f"\n{len(found)} × {kind} (seeds {seeds})\n{found[0]}")
-        arguments = f"--grammar {options.grammar} --nodes {options.nodes}"
+        arguments = f"--grammar {options.grammar} --nodes {options.nodes} --compatibility {options.compatibility}"
         print(f'  again: make fuzz SEED={found[0].seed} QUERIES=1 ARGS="{arguments}"')
 
 

@@ -16,16 +16,18 @@ from tests.fuzz.databases import Database, Refused, Rows, fill
 from tests.fuzz.differences import is_intended_refusal
 from tests.fuzz.marks import plain, smaller
 from tests.fuzz.nesting import NestedQueries
+from tests.fuzz.postgres_meanings import DifferingQueries
 from tests.fuzz.queries import SORTED, Queries
 from tests.fuzz.rewriting import AS_IT_IS, forms
 from tests.fuzz.tables import NAMES, random_rows
 
 #: The number of statements that share one set of tables. Filling the tables costs as much as several queries.
 SEEDS_PER_TABLES = 200
-#: The generator of each grammar. The grammar "all" rotates through them.
+#: The generator of each grammar. The grammar "all" rotates through them, and through "differing" for PostgreSQL's
+#: compatibility.
 GENERATORS = {"expressions": Queries, "nested": NestedQueries, "analytical": AnalyticalQueries}
 #: The grammar "time" has a table and a session time zone of its own, so "all" gives it every fourth set of tables.
-GRAMMARS = ("all", "time", *GENERATORS)
+GRAMMARS = ("all", "time", "differing", *GENERATORS)
 _SMALLER_TRIES_MAX = 400
 _WRITE_SHARE = 0.04
 _ERROR = " fails: "
@@ -113,6 +115,7 @@ class Checker:
         self.ours = ours
         self.postgres = postgres
         self.duckdb = duckdb
+        self.is_postgres = ours[0].is_postgres
         self.databases = [*ours, duckdb, *([postgres] if postgres else [])]
         #: The number of statements, and the outcomes of their comparisons.
         self.counts: Counter[str] = Counter()
@@ -142,10 +145,15 @@ class Checker:
     def _generate(self, seed: int, grammar: str) -> tuple[str, list[str]]:
         """Return a statement over the ordinary tables, and the templates of rewritten forms to compare it with."""
         chance = random.Random(seed)
-        queries = GENERATORS[[*GENERATORS][seed % len(GENERATORS)] if grammar == "all" else grammar](chance)
+        generators = GENERATORS | ({"differing": DifferingQueries} if self.is_postgres else {})
+        queries = generators[[*generators][seed % len(generators)] if grammar == "all" else grammar](chance)
         if chance.random() < _WRITE_SHARE:
             return queries.write("written"), []
         text, kinds = queries.statement()
+        if self.is_postgres and self.postgres:
+            while " ASOF " in text:  # PostgreSQL has none.
+                text, _ = queries.statement()
+            return text, []
         return text, [] if self.postgres and (isinstance(queries, NestedQueries) or seed % 5) else [
             forms(chance, kinds)
         ]

@@ -14,6 +14,7 @@ from typing import Any, Final
 import duckdb
 import psycopg
 
+from cratepy.model.settings.session_settings import POSTGRES
 from tests.fuzz import tables, times
 from tests.fuzz.marks import written_for
 
@@ -38,6 +39,8 @@ class Database:
     #: An (old, new) text replacement that is applied to all SQL, to inject a fault in ``test_fuzz``.
     mutation: tuple[str, str] = ("", "")
     is_ours: bool = True
+    #: True if the database gets the very text that PostgreSQL gets, also where cratepy has a shorter way to write it.
+    is_postgres: bool = False
     #: The logs of the nodes. They contain the cause of an internal error, which the client does not receive.
     logs: Sequence[Path] = ()
     _answers: dict[str, Rows] = field(default_factory=dict)
@@ -54,7 +57,7 @@ class Database:
         self._ask(sql)
 
     def _ask(self, sql: str) -> Rows:
-        sql = written_for(sql, is_ours=self.is_ours)
+        sql = written_for(sql, is_ours=self.is_ours and not self.is_postgres)
         if self.mutation[0]:
             sql = sql.replace(*self.mutation)
         try:
@@ -92,10 +95,11 @@ def comparable(value: Any) -> Any:
     return value
 
 
-def open_ours(dsn: str, shards: int, logs: Sequence[Path] = ()) -> Database:
+def open_ours(dsn: str, shards: int, logs: Sequence[Path] = (), *, compatibility: str) -> Database:
     """Connect to cratepy, and create the tables with this many shards in a separate schema."""
     database = Database(f"cratepy with {shards} shards", psycopg.connect(dsn, autocommit=True, prepare_threshold=None))
-    database.logs = logs
+    database.logs, database.is_postgres = logs, compatibility == POSTGRES
+    database.do(f"SET compatibility = {compatibility}")
     database.do(f"SET search_path TO shards_{shards}")
     database.do("SET statement_timeout = '60s'")
     settings = "number_of_replicas = 0, refresh_interval = 0, \"translog.durability\" = 'ASYNC'"

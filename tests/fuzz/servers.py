@@ -9,6 +9,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from cratepy.model.settings.session_settings import CRATEDB
 from harness.postgres import postgres_server
 from harness.processes import Cluster
 from tests.fuzz.checking import Checker
@@ -26,18 +27,20 @@ def postgres_dsn() -> Iterator[str | None]:
 
 
 @contextlib.contextmanager
-def open_checker(postgres: str | None, *, name: str, nodes: int = 1, ours: str | None = None) -> Iterator[Checker]:
+def open_checker(
+    postgres: str | None, *, name: str, nodes: int = 1, ours: str | None = None, compatibility: str = CRATEDB
+) -> Iterator[Checker]:
     """Yield a checker over an ordinary cluster and one with small batches, or over the node at ``ours`` alone.
 
     ``name`` is the database to create in PostgreSQL.
     """
     with contextlib.ExitStack() as stack:
         dsn, logs = (ours, []) if ours else stack.enter_context(_start_cluster(nodes, prefix=()))
-        databases = [open_ours(dsn, shards, logs) for shards in SHARDS]
+        databases = [open_ours(dsn, shards, logs, compatibility=compatibility) for shards in SHARDS]
         if ours is None:
             prefix = (sys.executable, "-m", "tests.fuzz.small_batches")
             dsn, logs = stack.enter_context(_start_cluster(nodes, prefix=prefix))
-            databases.append(open_ours(dsn, max(SHARDS), logs))
+            databases.append(open_ours(dsn, max(SHARDS), logs, compatibility=compatibility))
             databases[-1].name += " and small batches"
         checker = Checker(databases, open_postgres(postgres, name) if postgres else None, open_duckdb())
         for database in checker.databases:

@@ -23,7 +23,8 @@ from cratepy.protocols.postgres.styles import Styles
 from cratepy.protocols.postgres.text import text_encoder
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, is_text
-from cratepy.types.data_types import ANY_JSON, INET, DataType, TypeKind
+from cratepy.types.data_types import ANY_JSON, FLOAT_KINDS, INET, DataType, TypeKind
+from cratepy.types.float_format import postgres_float_texts
 from cratepy.types.registry import ORDERED_AS_TEXT, definition_of
 from cratepy.types.temporal import (
     POSTGRES_EPOCH_DAYS,
@@ -146,9 +147,12 @@ def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool, styles
         return _encode_each_value(array, data_type, binary_encoder(data_type))
     if styles is None or styles.writer(data_type) is None:
         text = _text_column(array, data_type)
+    elif kind in FLOAT_KINDS:
+        text = postgres_float_texts(array)
     else:
         is_iso = styles.date == "ISO" and data_type.is_timestamp
-        text = _temporal_text(array, data_type, styles.zone) if is_iso else None
+        zone = styles.zone if kind == TypeKind.TIMESTAMPTZ else None
+        text = _temporal_text(array, data_type, zone, is_trimmed=styles.is_postgres) if is_iso else None
     if text is None:
         return _encode_each_value(array, data_type, text_encoder(data_type, styles))
     return text.cast(pa.binary())
@@ -194,8 +198,13 @@ def _float_text(array: pa.Array) -> pa.Array | None:
     return pc.if_else(has_point, text, pc.binary_join_element_wise(text, "0", "."))
 
 
-def _temporal_text(array: pa.Array, data_type: DataType, zone: TimeZone | None = None) -> pa.Array | None:
-    """Format dates or timestamps with Arrow, or return None if one lies outside the years 1 to 9999."""
+def _temporal_text(
+    array: pa.Array, data_type: DataType, zone: TimeZone | None = None, *, is_trimmed: bool = False
+) -> pa.Array | None:
+    """Format dates or timestamps with Arrow, or return None if one lies outside the years 1 to 9999.
+
+    With ``is_trimmed``, milliseconds lose their trailing zeros, as microseconds always do.
+    """
     offsets_s = 0
     if zone is not None and len(array):
         moments = array.cast(pa.int64()).fill_null(0).to_numpy()
@@ -210,7 +219,7 @@ def _temporal_text(array: pa.Array, data_type: DataType, zone: TimeZone | None =
     if bounds["min"] is not None and not (bounds["min"] >= unit.year_1 and bounds["max"] < unit.year_10000):
         return None
     text = array.cast(pa.string())
-    if data_type.has_micros:
+    if data_type.has_micros or is_trimmed:
         text = pc.utf8_rtrim(pc.utf8_rtrim(text, characters="0"), characters=".")
     if data_type.kind != TypeKind.TIMESTAMPTZ:
         return text

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 from cratepy.protocols.postgres.text import json_array_encoder
-from cratepy.types.data_types import TEXT, DataType, TypeKind
-from cratepy.types.registry import codec_of, type_oid
+from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.registry import codec_of, postgres_type_oid, type_oid
 from cratepy.types.user_type_values import Bounds, parse_composite, parse_range
 from cratepy.types.wire_formats import (
     NULL_LENGTH,
@@ -22,7 +22,6 @@ from cratepy.types.wire_formats import (
 BinaryEncoder = Callable[[Any], bytes]
 
 #: Arrays of text are ``_text``, so their elements are ``text``.
-_TEXT_OID: Final = 25
 #: The flags of a range (PostgreSQL's rangetypes.h).
 RANGE_EMPTY, LOWER_INCLUDED, UPPER_INCLUDED, LOWER_INFINITE, UPPER_INFINITE = 1, 2, 4, 8, 16
 
@@ -35,7 +34,7 @@ def binary_encoder(data_type: DataType) -> BinaryEncoder:
         if element.kind in (TypeKind.ARRAY, TypeKind.GEO_SHAPE):
             return json_array_encoder(data_type)
         encode = binary_encoder(element)
-        oid = _TEXT_OID if element == TEXT else type_oid(element)
+        oid = postgres_type_oid(element)
         return lambda value: encode_array(value, encode, oid)
     if data_type.kind == TypeKind.RECORD:
         fields = [(type_oid(field.type), binary_encoder(field.type)) for field in data_type.fields]

@@ -12,9 +12,10 @@ from typing import Final
 
 from cratepy.errors import CrateError
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.protocols.postgres.styles import Styles, described_oid
 from cratepy.types.data_types import DataType
 from cratepy.types.pg_names import type_modifier
-from cratepy.types.registry import definition_of, type_oid
+from cratepy.types.registry import definition_of
 
 AUTHENTICATION_OK: Final = b"R\0\0\0\x08\0\0\0\0"
 PARSE_COMPLETE: Final = b"1\0\0\0\x04"
@@ -78,14 +79,18 @@ def parameter_description(type_oids: Sequence[int]) -> bytes:
     return _message(b"t", struct.pack(f">H{len(type_oids)}I", len(type_oids), *type_oids))
 
 
-def row_description(columns: Sequence[OutputColumn], formats: Sequence[int] = ()) -> bytes:
+def row_description(
+    columns: Sequence[OutputColumn], formats: Sequence[int] = (), styles: Styles | None = None
+) -> bytes:
     """Encode RowDescription. ``formats`` are as in Bind: none for all text, one for all columns, or one per column."""
     parts = [struct.pack(">H", len(columns))]
     codes = column_formats(formats, len(columns))
     for column, code in zip(columns, codes, strict=True):
         parts.append(column.name.encode() + b"\0")
         length = _type_length(column.type)
-        parts.append(struct.pack(">ihIhih", 0, 0, type_oid(column.type), length, type_modifier(column.type), code))
+        parts.append(
+            struct.pack(">ihIhih", 0, 0, described_oid(column.type, styles), length, type_modifier(column.type), code)
+        )
     return _message(b"T", b"".join(parts))
 
 

@@ -9,11 +9,13 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from cratepy.types import intervals
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
+from cratepy.types.float_format import postgres_float_text
+from cratepy.types.registry import postgres_type_oid, type_oid
 from cratepy.types.temporal import (
     MICROS,
 )
-from cratepy.types.time_formatting import timestamp_text, timestamptz_text
+from cratepy.types.time_formatting import postgres_interval_text, timestamp_text, timestamptz_text
 from cratepy.types.time_zones import UTC, TimeZone
 
 DATE_STYLES: Final = {"iso": "ISO", "sql": "SQL", "postgres": "Postgres", "german": "German"}
@@ -34,16 +36,31 @@ class Styles(NamedTuple):
     order: str = "MDY"
     interval: str = "postgres"
     zone: TimeZone | None = None
+    #: True if values are written, and strings are described, as by PostgreSQL and not as by CrateDB.
+    is_postgres: bool = False
 
     def writer(self, data_type: DataType) -> Callable[[Any], str] | None:
         """Return the formatter for values of the type in these styles, or None if the default format applies."""
         if data_type.kind == TypeKind.INTERVAL:
-            return INTERVAL_STYLES[self.interval]
+            return INTERVAL_STYLES[self.interval] or (postgres_interval_text if self.is_postgres else None)
+        if self.is_postgres and data_type.kind in FLOAT_KINDS:
+            return partial(postgres_float_text, is_single=data_type.kind == TypeKind.REAL)
         is_styled = self.date != "ISO" and (data_type.is_timestamp or data_type.kind == TypeKind.DATE)
         if is_styled:
             return partial(_format_datetime, self, data_type)
+        if self.is_postgres and data_type.is_timestamp:
+            # A fraction that counts microseconds has no trailing zeros.
+            write = (
+                partial(timestamptz_text, zone=self.zone) if data_type.kind == TypeKind.TIMESTAMPTZ else timestamp_text
+            )
+            return lambda ticks: write(ticks * data_type.unit.micros, MICROS)
         is_zoned = self.zone is not None and data_type.kind == TypeKind.TIMESTAMPTZ
         return partial(timestamptz_text, unit=data_type.unit, zone=self.zone) if is_zoned else None
+
+
+def described_oid(data_type: DataType, styles: Styles | None) -> int:
+    """Return the OID with which a result column or a parameter of the type is described to a session."""
+    return postgres_type_oid(data_type) if styles is not None and styles.is_postgres else type_oid(data_type)
 
 
 def _format_datetime(styles: Styles, data_type: DataType, value: int) -> str:

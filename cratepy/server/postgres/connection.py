@@ -269,7 +269,7 @@ class PostgresConnection:
         try:
             count = result.rowcount
             if result.columns is not None:
-                self._client.write(encoder.row_description(result.columns))
+                self._client.write(encoder.row_description(result.columns, (), session.settings.styles))
                 count = await send_all(self._client, result, RowEncoder(result.columns, (), session.settings.styles))
         finally:
             if result.rows is None:
@@ -444,7 +444,9 @@ class PostgresConnection:
             formats: tuple[int, ...] = ()
         elif message.name in self.session.cursors and message.name not in self._portals:
             # A SQL cursor is a portal in PostgreSQL; psycopg describes its cursors that way.
-            self._client.write(encoder.row_description(self.session.cursors[message.name].columns))
+            self._client.write(
+                encoder.row_description(self.session.cursors[message.name].columns, (), self.session.settings.styles)
+            )
             return
         else:
             portal = self._get_portal(message.name)
@@ -453,7 +455,7 @@ class PostgresConnection:
         if columns is None:
             self._client.write(encoder.NO_DATA)
         else:
-            self._client.write(encoder.row_description(columns, formats))
+            self._client.write(encoder.row_description(columns, formats, self.session.settings.styles))
 
     async def _execute(self, message: Execute) -> None:
         """Handle an Execute message: record it in the pending batch, or run the portal and send its rows."""

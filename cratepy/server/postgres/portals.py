@@ -38,7 +38,7 @@ from cratepy.protocols.postgres.parameters import (
 )
 from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.protocols.postgres.rows import RowEncoder
-from cratepy.protocols.postgres.styles import Styles
+from cratepy.protocols.postgres.styles import Styles, described_oid
 from cratepy.server.postgres.cut_keys import has_finer_parameters
 from cratepy.server.session.session import Session
 from cratepy.types.data_types import (
@@ -181,7 +181,9 @@ class PreparedStatement:
         assert self.compiled is not None
         declared = self.type_oids
         return [
-            declared[i] if i < len(declared) and declared[i] not in UNSPECIFIED_OIDS else type_oid(data_type)
+            declared[i]
+            if i < len(declared) and declared[i] not in UNSPECIFIED_OIDS
+            else described_oid(data_type, self._styles)
             for i, data_type in enumerate(self.compiled.parameter_types)
         ]
 

@@ -35,6 +35,7 @@ from cratepy.model.plan.expressions import Literal, Parameter
 from cratepy.model.plan.plans import CompiledStatement, QueryPlan
 from cratepy.model.plan.relations import Aggregation, Apply, Join
 from cratepy.sql.analyze.expression.literals import number_literal
+from cratepy.sql.analyze.expression.postgres_casts import COMPACT_DATE
 from cratepy.types.casts import convert
 from cratepy.types.data_types import (
     BIGINT,
@@ -282,8 +283,10 @@ def _choose_converter(kind: str, target: DataType, zone: TimeZone | None) -> _Co
     """
     if kind == "text" and target == TEXT:
         return _unquote
-    if kind == "text" and target.kind in TIMESTAMP_KINDS | INTEGER_KINDS | {TypeKind.DATE, TypeKind.IP}:
-        return lambda literal: convert_in_zone(_unquote(literal), TEXT, target, zone, is_implicit=True)
+    if kind == "text" and target.kind in INTEGER_KINDS | {TypeKind.IP}:
+        return lambda literal: convert(_unquote(literal), TEXT, target, is_implicit=True)
+    if kind == "text" and target.kind in TIMESTAMP_KINDS | {TypeKind.DATE}:
+        return lambda literal: _convert_time(_unquote(literal), target, zone)
     if kind == "double" and target == DOUBLE:
         return lambda literal: float(literal) if number_literal(literal.lstrip("-")).written is None else None
     if kind in ("integer", "bigint") and target.kind in INTEGER_KINDS:
@@ -293,6 +296,11 @@ def _choose_converter(kind: str, target: DataType, zone: TimeZone | None) -> _Co
     if kind in ("integer", "bigint") and target.kind in TIMESTAMP_KINDS | FLOAT_KINDS:
         return lambda literal: convert(int(literal), BIGINT, target, is_implicit=True)
     raise _Unsuitable
+
+
+def _convert_time(text: str, target: DataType, zone: TimeZone | None) -> Any:
+    """Convert a string to a timestamp or a date. Return None if its meaning depends on the session's compatibility."""
+    return None if COMPACT_DATE.match(text) else convert_in_zone(text, TEXT, target, zone, is_implicit=True)
 
 
 def _unquote(literal: str) -> str:

@@ -80,6 +80,7 @@ from cratepy.model.settings.session_settings import (
     COMPATIBILITY,
     DUMP,
     DUMP_MODE,
+    POSTGRES,
     READ_OWN_WRITES,
     RESTORE,
     SQL_DIALECT,
@@ -311,6 +312,8 @@ class Session:
                 for name, value in changed.items()
                 if name in _PLANNING_SETTINGS or name.startswith("optimizer_")
             }
+            if changed.get(SQL_DIALECT, "crate") not in ("crate", POSTGRES):
+                planning.pop(COMPATIBILITY, None)  # A translation is written for CrateDB's meaning.
             self._view = SessionView(
                 user=self.user,
                 search_path=self.settings.search_path,
@@ -414,7 +417,7 @@ class Session:
         If there are several statements, the syntax of all is checked before the first runs.
         """
         dialect = self.settings.changed_values.get(SQL_DIALECT, "crate")
-        if dialect != "crate":
+        if dialect != "crate" and not (dialect == POSTGRES and self.settings.is_postgres):
             if len(text) > limits.STATEMENT_CHARS_MAX:
                 # Do not fall back to our own dialect, in which its strings could end in different places.
                 raise StatementTooComplex(f"A text in {dialect} has at most {limits.STATEMENT_CHARS_MAX} characters")

@@ -13,6 +13,7 @@ from typing import Final, assert_never
 from cratepy.errors import CrateError, StatementTooComplex, TypeUnknown
 from cratepy.limits import PARAMETERS_MAX
 from cratepy.model.catalog.catalog_objects import user_types_in
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.sql.analyze.admin import sessions, snapshots
 from cratepy.sql.analyze.admin.privileges import check_statement_privileges
 from cratepy.sql.analyze.admin.publications import analyze_replication_statement
@@ -65,6 +66,7 @@ def analyze(
     try:
         for _ in range(2):
             context = Context(catalog, session, fold, new_id, given)
+            context.is_postgres = is_postgres_sql(parsed.text, default=session.is_postgres)
             context.stores_rows = isinstance(parsed.tree, statement_tree.CreateTableNode | statement_tree.InsertNode)
             for reason in parsed.unenforced:
                 context.report_unenforced(reason)

@@ -101,6 +101,23 @@ class Context:
         finally:
             self.zone = zone
 
+    @contextmanager
+    def with_compatibility(self, *, is_postgres: bool) -> Iterator[None]:
+        """Analyze SQL with PostgreSQL's or with CrateDB's meaning, whatever the session's compatibility is."""
+        before, self.is_postgres = self.is_postgres, is_postgres
+        try:
+            yield
+        finally:
+            self.is_postgres = before
+
+    @property
+    def has_local_times(self) -> bool:
+        """True if a timestamp without a time zone is not a moment, and 24 hours are not the same as a day.
+
+        CrateDB makes neither distinction, which is only right in UTC.
+        """
+        return self.zone is not None or self.is_postgres
+
     def next_id(self) -> int:
         """Allocate a column id that is unique within the statement."""
         self._ids += 1

@@ -27,7 +27,7 @@ from cratepy.types import lazy_compute as pc
 _PATTERNS_CACHED: Final = 256
 _SPACE: Final = ord(" ")
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
-_KNOWN_ESCAPES: Final = re.compile(r"[dDwWsSbBAntrfx]|[ -/:-@\[-`{-~]")
+_KNOWN_ESCAPES: Final = re.compile(r"[dDwWsSbBAZntrfx]|[ -/:-@\[-`{-~]")
 _CLASS: Final = re.compile(r"\[\^?\]?[^\]]*\]")
 #: Character class syntax that RE2 may read differently: named classes, set operations, a range with an escape at an
 #: end.
@@ -81,7 +81,8 @@ def _translate_for_re2(pattern: str | None, *, ignores_case: bool = False) -> _R
         return None
     if any(_ODD_CLASS.search(one[:-1]) for one in _CLASS.findall(unescaped)):
         return None
-    source = f"(?{''.join(sorted(letters))}:{pattern})"
+    pattern_for_re2 = _ESCAPE.sub(lambda escape: r"\z" if escape[1] == "Z" else escape[0], pattern)
+    source = f"(?{''.join(sorted(letters))}:{pattern_for_re2})"
     unbounded = _ESCAPE.sub(lambda escape: "(?:)" if escape[1] in "bB" else escape[0], source)
     try:
         # Try RE2 first: it immediately rejects a pattern that would expand to a million repetitions.
@@ -92,7 +93,7 @@ def _translate_for_re2(pattern: str | None, *, ignores_case: bool = False) -> _R
     odd = r"\n" if "$" in bare or "m" in letters else ""
     odd += _BEYOND_ASCII if escapes & set("dDwWsSbB") else _ODD_CASES if "i" in letters or "(?i:" in bare else ""
     outside, repeated = _split_groups(bare)
-    has_edges = bool(escapes & set("bBA"))
+    has_edges = bool(escapes & set("bBAZ"))
     inner = bare if "|" in outside else bare.removeprefix("^").removesuffix("$")
     looks_around = has_edges or bool(set(inner) & set("^$")) or bare.startswith(("^*", "^?", "^{"))
     may_idle = any(has_edges or _MAY_SKIP.search(group) for group in repeated)
@@ -132,11 +133,17 @@ def regex_match_kernel(*, ignores_case: bool) -> Callable[[Any, Any], PartialRes
     return kernel
 
 
-def match_with_re2(given: str, pattern: str, *, ignores_case: bool) -> bool | None:
-    """Match one whole string against a pattern with RE2. Return None if RE2's answer might differ from ours."""
-    found = regex_match_kernel(ignores_case=ignores_case)(
-        pa.array([given], pa.string()), pa.array([pattern], pa.string())
-    )
+def regex_search_kernel(texts: pa.Array, patterns: pa.Array) -> PartialResult | None:
+    """Test an array for a match anywhere in each string, or return None if RE2's result might differ from ours."""
+    pattern, given = _translate_for_re2(constant_value_of(patterns)), as_large_string(texts)
+    if pattern is None:
+        return None
+    return PartialResult(pc.match_substring_regex(given, pattern.source), pattern.unsafe_rows(given))
+
+
+def match_with_re2(kernel: Callable[[Any, Any], PartialResult | None], given: str, pattern: str) -> bool | None:
+    """Match one string against a pattern with a kernel. Return None if RE2's answer might differ from ours."""
+    found = kernel(pa.array([given], pa.string()), pa.array([pattern], pa.string()))
     return None if found is None or found.needs_fallback[0] else bool(found.values[0].as_py())
 
 

@@ -29,6 +29,7 @@ from cratepy.functions.scalar.operators import all_of, any_of
 from cratepy.functions.scalar.text.pattern_kernels import (
     match_with_re2,
     regex_match_kernel,
+    regex_search_kernel,
     regexp_count_kernel,
     regexp_replace_kernel,
 )
@@ -203,7 +204,7 @@ _NESTED_REPETITION: Final = re.compile(r"[*+}][^()]*\)[*+{]")
 def _matches(text: str, pattern: str) -> bool:
     """Return True if the regular expression matches the whole text. A dot also matches a newline."""
     if _NESTED_REPETITION.search(pattern):
-        found = match_with_re2(text, pattern, ignores_case=False)
+        found = match_with_re2(regex_match_kernel(ignores_case=False), text, pattern)
         if found is not None:
             return found
     return _full_match(pattern, "s", text)
@@ -212,10 +213,19 @@ def _matches(text: str, pattern: str) -> bool:
 def _matches_ignoring_case(text: str, pattern: str) -> bool:
     """Return True if the regular expression matches the whole text, ignoring case. A dot matches no newline."""
     if _NESTED_REPETITION.search(pattern):
-        found = match_with_re2(text, pattern, ignores_case=True)
+        found = match_with_re2(regex_match_kernel(ignores_case=True), text, pattern)
         if found is not None:
             return found
     return _full_match(pattern, "i", text)
+
+
+def _contains_match(text: str, pattern: str) -> bool:
+    """Return True if the regular expression matches anywhere in the text."""
+    if _NESTED_REPETITION.search(pattern):
+        found = match_with_re2(regex_search_kernel, text, pattern)
+        if found is not None:
+            return found
+    return bool(_find_matches(pattern, "", text, count=1))
 
 
 #: In a replacement string: an escaped character, a group reference by number or name, or an incomplete one of these.
@@ -446,6 +456,13 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("text,text -> boolean"),
         row=_matches_ignoring_case,
         arrow=lambda _arguments, _result: regex_match_kernel(ignores_case=True),
+    ),
+    Declaration(
+        name="_postgres_match",
+        is_costly=True,
+        signatures=signatures("text,text -> boolean"),
+        row=_contains_match,
+        arrow=lambda _arguments, _result: regex_search_kernel,
     ),
     *_quantified_declarations(),
     Declaration(

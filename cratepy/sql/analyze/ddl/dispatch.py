@@ -58,6 +58,7 @@ from cratepy.sql.analyze.ddl.user_types import add_label, create_type, drop_type
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
+from cratepy.sql.analyze.expression.stored_expressions import as_written, to_stored_query
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyzed_statements import AnalyzedStatement, wrap_plan
 from cratepy.sql.parse import statement_tree
@@ -199,7 +200,7 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
     view = ViewDefinition(
         name=name,
         oid=0,
-        sql=node.text,
+        sql=to_stored_query(context, node.text),
         owner=context.session.user,
         search_path=tuple(
             schema for schema in context.catalog.search_path if is_temporary(name.schema) or not is_temporary(schema)
@@ -207,7 +208,8 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
     )
     refuse_view_cycle(context, view, replaces=name)
     # Analyze the query only to validate it. The view stores its SQL text.
-    result = analyze_query(context, node.query, parent=None, with_names={})
+    with as_written(context, node.text):
+        result = analyze_query(context, node.query, parent=None, with_names={})
     names = [column.name for column in result.columns]
     for column in names:
         if names.count(column) > 1:

@@ -15,7 +15,7 @@ from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.storable import check_storable
-from cratepy.sql.analyze.expression.stored_expressions import table_scope, to_stored_sql
+from cratepy.sql.analyze.expression.stored_expressions import as_written, table_scope, to_stored_sql
 from cratepy.sql.parse import statement_tree
 from cratepy.types.data_types import TypeKind
 
@@ -39,7 +39,7 @@ def analyze_generated_columns(
             continue
         tree_node, text = written.generated
         a = ExpressionAnalyzer(context, scope, clause="a generated column")
-        with context.in_utc():
+        with context.in_utc(), as_written(context, text):
             expression = a.analyze(tree_node)
         for part in subexpressions(expression):
             if isinstance(part, Column) and names.get(part.id) in generated:
@@ -54,7 +54,7 @@ def analyze_generated_columns(
             check_storable(kind)
         else:
             cast_to(context, expression, kind)
-        sql = to_stored_sql(context, text)
+        sql = to_stored_sql(context, text, is_generated=True)
         columns[index] = msgspec.structs.replace(
             columns[index], type=kind, generated_sql=sql, generated_shown=format_syntax_node(tree_node)
         )

@@ -52,7 +52,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import check_partition_column
 from cratepy.sql.analyze.expression.storable import check_storable
-from cratepy.sql.analyze.expression.stored_expressions import table_scope, to_stored_sql
+from cratepy.sql.analyze.expression.stored_expressions import as_written, table_scope, to_stored_sql
 from cratepy.sql.analyze.query.queries import analyze_query, cast_columns
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.analyzed_statements import AnalyzedCreateTableAs, AnalyzedInsert, AnalyzedQuery
@@ -204,7 +204,8 @@ def analyze_check_constraints(
     scope, _ = table_scope(context, definition)
     for column, name, tree_node, text in written:
         a = ExpressionAnalyzer(context, scope, clause="CHECK")
-        expression = a.analyze(tree_node)
+        with as_written(context, text):
+            expression = a.analyze(tree_node)
         if expression.type != BOOLEAN:
             expression = cast_to(context, expression, BOOLEAN)
         for part in subexpressions(expression):

@@ -21,7 +21,7 @@ from cratepy.model.plan.plans import ConflictAction, InsertPlan
 from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.sequences import SequencesByColumn, extract_sequence_columns
-from cratepy.sql.analyze.dml.literal_columns import convert_literal_columns
+from cratepy.sql.analyze.dml.literal_columns import convert_literal_columns, needs_analysis, to_values_query
 from cratepy.sql.analyze.dml.targets import (
     analyze_assignment,
     cast_declared,
@@ -56,6 +56,8 @@ def analyze_insert(context: Context, node: statement_tree.InsertNode) -> Analyze
         row = (tree.DefaultKeyword(),) * len(given)
         node = msgspec.structs.replace(node, columns=given, query=tree.Query(tree.ValuesNode((row,))))
     targets = target_names(table, node.columns)
+    if node.rows is not None and needs_analysis(context, [_target_type(table, name) for name in targets], node.rows):
+        node = msgspec.structs.replace(node, rows=None, query=to_values_query(node.rows))
     node, numbered = extract_sequence_columns(context, table, targets, node)
     types = [_target_type(table, name) for name in targets]
     _check_key_given(table, (*targets, *numbered))

@@ -14,16 +14,68 @@ from cratepy.model.catalog.cut_keys import cut_key_warning, cuts_digits, has_fin
 from cratepy.model.catalog.guessed_types import declared_type, takes_raw_values
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.plan.expressions import Literal
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.session_zone import prepare_cast_operand, zone_of_cast
+from cratepy.sql.parse import tree
 from cratepy.sql.parse.statement_tree import LiteralRows
 from cratepy.types.casts import convert
-from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, NUMERIC, TEXT, DataType, TypeKind
+from cratepy.types.data_types import (
+    BIGINT,
+    BOOLEAN,
+    CHARACTER_KINDS,
+    DATETIME_KINDS,
+    DOUBLE,
+    INTEGER,
+    NUMERIC,
+    TEXT,
+    DataType,
+    TypeKind,
+)
 from cratepy.types.parsing import parse_iso_timestamp
 from cratepy.types.temporal import MICROS
 from cratepy.types.values import INTEGER_RANGES
 from cratepy.types.zoned_casts import convert_in_zone, holds_moments, resolve_local_times
 
 _LONG_MAX: Final = 2**63 - 1
+#: The length of ``yesterday``. An ordinary date is longer.
+_SPECIAL_TIME_CHARS_MAX: Final = 9
+
+
+def needs_analysis(context: Context, types: list[DataType], rows: LiteralRows) -> bool:
+    """Return True if the cast of a literal to its column's type is one that the analyzer adapts."""
+    for target, values, kinds in zip(types, rows.columns, rows.kinds, strict=False):
+        if "s" in kinds and target.kind in DATETIME_KINDS:
+            short = [value for value in values if type(value) is str and len(value) <= _SPECIAL_TIME_CHARS_MAX]
+            if any(prepare_cast_operand(context, one := Literal(text, TEXT), target) is not one for text in short):
+                return True
+        if context.is_postgres and kinds - {"s"}:
+            is_rounded = "n" in kinds and target.is_integer
+            if (
+                is_rounded
+                or (target.kind in CHARACTER_KINDS and kinds & {"b", "n"})
+                or (target == BOOLEAN and "i" in kinds)
+            ):
+                return True
+    return False
+
+
+def to_values_query(rows: LiteralRows) -> tree.Query:
+    """Return the syntax tree that the parser makes of the rows if it does not scan them."""
+
+    def to_node(value: object, kinds: frozenset[str]) -> tree.Node:
+        if value is None:
+            return tree.NullLiteral()
+        if isinstance(value, bool):
+            return tree.BooleanLiteral(value)
+        if isinstance(value, str) and "n" not in kinds:
+            return tree.StringLiteral(value)
+        number = tree.NumberLiteral(str(value).lstrip("+-"))
+        return tree.Unary("-", number) if str(value).startswith("-") else number
+
+    return tree.Query(
+        tree.ValuesNode(tuple(tuple(map(to_node, row, rows.kinds)) for row in zip(*rows.columns, strict=True)))
+    )
 
 
 def convert_literal_columns(
@@ -52,9 +104,9 @@ def convert_literal_columns(
         else:
             declared = without_keys(kind) if keeps_conflicts(table) else declared_type(column, kind)
             columns.append(_convert_column(values, kinds, declared))
-            if context.zone is not None and kind.kind == TypeKind.INTERVAL and kinds == {"s"}:
+            if kind.kind == TypeKind.INTERVAL and kinds == {"s"} and (zone := zone_of_cast(context, TEXT, kind)):
                 # In a time zone, hours are not carried into days.
-                columns[-1] = [convert_in_zone(value, TEXT, kind, context.zone) for value in values]
+                columns[-1] = [convert_in_zone(value, TEXT, kind, zone) for value in values]
     return tuple(columns)
 
 

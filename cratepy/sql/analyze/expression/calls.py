@@ -33,6 +33,7 @@ from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to, de
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, negate_if
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_call
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_pattern_arguments, numerics_to_doubles
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.statistics import STATISTICS_OF_PAIRS, expand_statistic
 from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_interval_fields
@@ -103,11 +104,14 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         return _analyze_ordered_set(a, name, node)
     if node.over is not None:
         window = _analyze_window(a, name, node, node.over)
-        return expand_statistic(window) if window.function in REGRESSIONS else window
+        if window.function in REGRESSIONS:
+            return expand_statistic(window)
+        return adapt_aggregate(a.context, node.name[-1], window) if a.context.is_postgres else window
     if registry.is_aggregate(name):
         aggregate = _analyze_aggregate(a, name, node)
-        is_expanded = aggregate.function in STATISTICS_OF_PAIRS and a.context.all_nodes_have(Capability.ANALYTICAL_SQL)
-        return expand_statistic(aggregate) if is_expanded else aggregate
+        if aggregate.function in STATISTICS_OF_PAIRS and a.context.all_nodes_have(Capability.ANALYTICAL_SQL):
+            return expand_statistic(aggregate)
+        return adapt_aggregate(a.context, node.name[-1], aggregate) if a.context.is_postgres else aggregate
     if node.filter is not None:
         raise UnsupportedFeature("Only aggregate functions allow a FILTER clause")
     if node.is_star:
@@ -331,9 +335,11 @@ def _resolve_window(
     """
     types = [argument.type for argument in arguments]
     try:
-        return resolve_overload(partial(registry.resolve_window, name), arguments)
+        chosen, arguments = resolve_overload(partial(registry.resolve_window, name), arguments)
     except FunctionUnknown as error:
         raise a.unknown_function(error, types, node) from None
+    doubles = numerics_to_doubles(a.context, arguments, chosen.argument_types) if a.context.is_postgres else None
+    return _resolve_window(a, name, doubles, node) if doubles else (chosen, arguments)
 
 
 def _check_window_key(expression: Expression, written: tree.Node, clause: str) -> None:
@@ -402,11 +408,17 @@ def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode, *, is
 # --- set-returning functions -----------------------------------------------------------------------------------------
 
 
+def analyze_table_arguments(a: ExpressionAnalyzer, name: str, node: tree.Function) -> list[Expression]:
+    """Analyze the arguments of a table function, and adapt them to the session's time zone and compatibility."""
+    arguments = adapt_table_call(a.context, name, [a.analyze(argument) for argument in node.arguments])
+    return adapt_pattern_arguments(a.context, name, arguments) if a.context.is_postgres else arguments
+
+
 def _analyze_set_returning(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
     """Analyze a set-returning function in the select list, and return the ProjectSet column that holds its result."""
     if "set" not in a.allows:
         raise SQLParseError(f"Table functions are not allowed in {a.clause}")
-    arguments = adapt_table_call(a.context, name, [a.analyze(argument) for argument in node.arguments])
+    arguments = analyze_table_arguments(a, name, node)
     types = [argument.type for argument in arguments]
     try:
         chosen = registry.resolve(name, types)

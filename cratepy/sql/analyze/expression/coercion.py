@@ -15,7 +15,12 @@ from cratepy.errors import ConversionError, CrateError, SQLParseError, Unsupport
 from cratepy.functions import registry
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.expression.session_zone import build_cast, prefer_moments
+from cratepy.sql.analyze.expression.session_zone import (
+    adjust_common_type,
+    build_cast,
+    prepare_cast_operand,
+    zone_of_cast,
+)
 from cratepy.sql.analyze.expression.timestamp_precision import keep_micros, resolve_precision
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tree import TypeName
@@ -81,7 +86,7 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
     if known.is_timestamp:
         return resolve_precision(context, known, arguments)
     if not arguments:
-        return known
+        return DOUBLE if written.name == "float" and context.is_postgres else known
     if known.kind in _WITH_LENGTH:
         return _with_length(known, arguments)
     if known.kind == TypeKind.NUMERIC:
@@ -267,9 +272,13 @@ def _cast_literal(context: Context, literal: Literal, target: DataType) -> Expre
         raise _conversion_error(literal, target)
     if target.kind == literal.type.kind == TypeKind.BIT and target.length not in (None, len(literal.value)):
         raise SQLParseError(f"bit string length {len(literal.value)} does not match type {target.name}")
-    exact = to_exact_numeric(literal) if literal.written is not None and target.kind == TypeKind.NUMERIC else literal
+    given = to_exact_numeric(literal) if literal.written is not None and target.kind == TypeKind.NUMERIC else literal
+    exact = prepare_cast_operand(context, given, target)
+    if not isinstance(exact, Literal):
+        return build_cast(context, exact, target, is_implicit=True)
     try:
-        value = convert_in_zone(exact.value, exact.type, target, context.zone, is_implicit=True)
+        zone = zone_of_cast(context, exact.type, target)
+        value = convert_in_zone(exact.value, exact.type, target, zone, is_implicit=True)
     except UnsupportedFeature:
         raise
     except CrateError as error:
@@ -342,8 +351,8 @@ def find_common_type(types: Sequence[DataType]) -> DataType:
 
 
 def choose_common_type(context: Context, types: Sequence[DataType]) -> DataType:
-    """Return the type that :func:`find_common_type` finds, adjusted for the session's time zone."""
-    return prefer_moments(context, find_common_type(types), types)
+    """Return the type that :func:`find_common_type` finds, adjusted for the session."""
+    return adjust_common_type(context, find_common_type(types), types)
 
 
 def cast_to_common_type(
@@ -408,7 +417,7 @@ def coerce_for_comparison(context: Context, left: Expression, right: Expression)
         return cast_to(context, left, right.type), right
     if {left.type, right.type} == {TEXT, INTERVAL} and any(_is_untyped_string(e, INTERVAL) for e in (left, right)):
         return cast_to(context, left, INTERVAL), cast_to(context, right, INTERVAL)
-    target = prefer_moments(context, merge_types(left.type, right.type), (left.type, right.type))
+    target = adjust_common_type(context, merge_types(left.type, right.type), (left.type, right.type))
     if ANY_JSON not in (left.type, right.type) and not (
         registry.can_cast(left.type, target, explicit=False) and registry.can_cast(right.type, target, explicit=False)
     ):

@@ -59,11 +59,11 @@ from cratepy.sql.analyze.expression.literals import (
     analyze_number,
     analyze_parameter,
     analyze_string,
-    number_literal,
     reject_default,
     reject_star,
 )
 from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.expression.postgres_calls import build_postgres_call, numerics_to_doubles
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.subscripts import (
     analyze_field_access,
@@ -92,7 +92,7 @@ from cratepy.types.data_types import (
 )
 
 #: Functions that treat the padding spaces of a ``character(n)`` as part of the string.
-_KEEPS_PADDING: Final = frozenset({"op_like", "op_ilike", "op_~", "op_~*", "octet_length"})
+_KEEPS_PADDING: Final = frozenset({"op_like", "op_ilike", "op_~", "op_~*", "_postgres_match", "octet_length"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +169,8 @@ class ExpressionAnalyzer:
 
     def call(self, name: str, arguments: list[Expression], node: Node) -> Expression:
         """Return the call of a scalar function or operator. ``node`` is its syntax, for error messages."""
-        return build_time_call(self.context, partial(self._bind, node), name, arguments)
+        build = build_postgres_call if self.context.is_postgres else build_time_call
+        return build(self.context, partial(self._bind, node), name, arguments)
 
     def _bind(self, node: Node, name: str, arguments: list[Expression]) -> Call:
         """Resolve the overload of a scalar function, and return a call with the arguments cast to its signature."""
@@ -186,8 +187,12 @@ class ExpressionAnalyzer:
                 chosen = registry.resolve(name, loose)
             except FunctionUnknown:
                 raise self.unknown_function(error, types, node) from None
-        if self.context.zone is not None and (moments := as_moments(self.context, arguments, chosen.argument_types)):
+        if self.context.has_local_times and (moments := as_moments(self.context, arguments, chosen.argument_types)):
             return self._bind(node, name, moments)
+        if self.context.is_postgres and (
+            doubles := numerics_to_doubles(self.context, arguments, chosen.argument_types)
+        ):
+            return self._bind(node, name, doubles)
         if chosen.function in _KEEPS_PADDING:
             arguments = [
                 Call("_with_blanks", (e,), TEXT) if e.type.kind == TypeKind.CHARACTER else e for e in arguments
@@ -243,9 +248,7 @@ def _analyze_unary(a: ExpressionAnalyzer, node: tree.Unary) -> Expression:
     if node.operator == "not":
         return Call("op_not", (a.cast_to_boolean(a.analyze(node.operand), node),), BOOLEAN)
     if isinstance(node.operand, tree.NumberLiteral):
-        literal = number_literal(node.operand.text)
-        value = f"-{literal.value}" if isinstance(literal.value, str) else -literal.value
-        return Literal(value, literal.type, literal.written and f"-{literal.written}")
+        return analyze_number(a, node.operand, is_negative=True)
     operand = a.analyze(node.operand)
     if isinstance(operand, Literal) and operand.type == TEXT:
         raise UnsupportedFeature(

@@ -1,7 +1,7 @@
 """Analyzes literals, parameters and column names, which are the expressions without operands.
 
 A number is an integer if it fits, otherwise a bigint, otherwise a numeric. With a decimal point or an exponent it is a
-double precision.
+double precision, or a numeric for PostgreSQL.
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ from cratepy.model.plan.expressions import (
     Literal,
 )
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.analyze.expression.postgres_casts import decimal_literal
+from cratepy.sql.analyze.expression.session_zone import zone_of_cast
 from cratepy.sql.parse import tree
 from cratepy.types import intervals
 from cratepy.types.data_types import (
@@ -82,8 +84,15 @@ def _is_exact(text: str, value: float) -> bool:
     return len(text) <= _DOUBLE_DIGITS or decimal.Decimal(text) == decimal.Decimal(repr(value))
 
 
-def analyze_number(_a: ExpressionAnalyzer, node: tree.NumberLiteral) -> Expression:
-    return number_literal(node.text)
+def analyze_number(a: ExpressionAnalyzer, node: tree.NumberLiteral, *, is_negative: bool = False) -> Expression:
+    """Return the literal for a number, or for its negation."""
+    if a.context.is_postgres and not node.text.isdigit():
+        return decimal_literal("-" * is_negative + node.text)
+    literal = number_literal(node.text)
+    if not is_negative:
+        return literal
+    value = f"-{literal.value}" if isinstance(literal.value, str) else -literal.value
+    return Literal(value, literal.type, literal.written and f"-{literal.written}")
 
 
 def analyze_string(_a: ExpressionAnalyzer, node: tree.StringLiteral) -> Expression:
@@ -106,7 +115,7 @@ def analyze_interval(a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expre
         raise SQLParseError("Startfield must be less significant than Endfield")
     if node.unit is not None and node.end is None and text.strip().lstrip("+-").replace(".", "", 1).isdigit():
         text = f"{text.strip()} {node.unit}"
-    value = _parse_interval(text, a.context.zone)
+    value = _parse_interval(text, zone_of_cast(a.context, TEXT, INTERVAL))
     last = node.end or node.unit
     if last is not None and last in _INTERVAL_FIELD_ORDER:
         value = _truncate_interval(value, last)

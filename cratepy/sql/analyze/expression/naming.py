@@ -8,15 +8,23 @@ those of CrateDB's ``ExpressionFormatter``, as observed in its results.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import assert_never
+from typing import Final, assert_never
 
 from cratepy.model.catalog.names import quote_identifier
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
-from cratepy.types.data_types import TypeKind
+from cratepy.types.data_types import DOUBLE, TypeKind
 from cratepy.types.float_format import float_text
+from cratepy.types.pg_names import short_type_name
 from cratepy.types.registry import TYPE_NAMES
+
+_POSTGRES_NAMES: Final[dict[type, str]] = {
+    tree.ArrayNode: "array",
+    tree.ArraySubquery: "array",
+    tree.ExistsNode: "exists",
+    tree.RowNode: "row",
+}
 
 
 def output_name(node: Node) -> str:
@@ -38,6 +46,47 @@ def output_name(node: Node) -> str:
             return "op_is"
         case _:
             return format_syntax_node(node)
+
+
+def item_name(node: Node, *, is_postgres: bool) -> str:
+    """Return the name of an item of a select list that has no alias, by PostgreSQL's rules or else by CrateDB's."""
+    return (_postgres_name(node) or _postgres_fallback_name(node)) if is_postgres else output_name(node)
+
+
+def _postgres_name(node: Node) -> str | None:
+    """Return the name that PostgreSQL takes from a column or a function, which also passes through casts and CASE."""
+    match node:
+        case tree.Name():
+            return node.parts[-1]
+        case tree.Function():
+            return node.label or node.name[-1]
+        case tree.CastNode():
+            return _postgres_name(node.operand)
+        case tree.CaseNode():
+            return node.default and _postgres_name(node.default)
+        case tree.Subscript(index=tree.StringLiteral()) | tree.MatchNode():
+            return output_name(node)
+        case tree.Subscript() | tree.Slice():
+            return _postgres_name(node.base)
+        case tree.FieldOf():
+            return node.field
+        case tree.ScalarSubquery(query=tree.Query(body=tree.Select(items=(item,)))):
+            return item.alias or item_name(item.expression, is_postgres=True)
+    return _POSTGRES_NAMES.get(type(node))
+
+
+def _postgres_fallback_name(node: Node) -> str:
+    """Return PostgreSQL's name for an expression in which :func:`_postgres_name` finds none."""
+    if isinstance(node, tree.CastNode):
+        known = DOUBLE if node.type.name == "float" else TYPE_NAMES.get(node.type.name)
+        return node.type.name if known is None or "char" in node.type.name else short_type_name(known)
+    return (
+        "case"
+        if isinstance(node, tree.CaseNode)
+        else "interval"
+        if isinstance(node, tree.IntervalLiteral)
+        else "?column?"
+    )
 
 
 #: A function that qualifies a column name with its relation. Passing one selects the style of error messages, in which

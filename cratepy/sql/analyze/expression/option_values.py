@@ -15,7 +15,8 @@ from cratepy.sql.parse import tree
 def evaluate_constant(context: Context, node: tree.Node) -> Any:
     """Evaluate a literal or constant expression to a Python value. Raise SQLParseError if it is not constant."""
     a = ExpressionAnalyzer(context, Scope(), clause="a setting")
-    expression = a.analyze(node)
+    with context.with_compatibility(is_postgres=False):  # The readers of options expect floats, and no numerics.
+        expression = a.analyze(node)
     if isinstance(expression, Parameter):
         raise SQLParseError("Parameters are not supported in settings")
     if not isinstance(expression, Literal):

@@ -1,12 +1,13 @@
 """Builds the casts and chooses the common types that depend on the session's time zone.
 
 The zone becomes a constant argument in the plan, so nothing below the analyzer reads the session. A session in UTC gets
-the same plans as if there were no time zones.
+the same plans as if there were no time zones. Casts and common types also depend on the session's compatibility.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -14,9 +15,26 @@ from cratepy.functions.scalar.time.zones import CAST_IN_ZONE
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
-from cratepy.types.data_types import TEXT, DataType, TypeKind, array_of, innermost
-from cratepy.types.time_zones import unambiguous_name
+from cratepy.sql.analyze.expression.postgres_casts import adapt_cast_operand
+from cratepy.types.data_types import (
+    CHARACTER_KINDS,
+    DATE,
+    DATETIME_KINDS,
+    DOUBLE,
+    FLOAT_KINDS,
+    INTEGER,
+    TEXT,
+    TIMESTAMPTZ,
+    DataType,
+    TypeKind,
+    array_of,
+    innermost,
+)
+from cratepy.types.time_zones import UTC, TimeZone, unambiguous_name
 from cratepy.types.zoned_casts import depends_on_zone
+
+#: The strings that stand for a time relative to the statement's start, each with its days after today or None for now.
+RELATIVE_TIMES: Final = {"now": None, "today": 0, "tomorrow": 1, "yesterday": -1}
 
 
 def zone_argument(context: Context, *, is_folded: bool = False) -> Literal:
@@ -35,23 +53,58 @@ def build_cast(
     context: Context, operand: Expression, target: DataType, *, is_implicit: bool = False, is_try: bool = False
 ) -> Expression:
     """Return a cast of the operand, which is evaluated in the session's time zone if that matters."""
-    if context.zone is None or not depends_on_zone(operand.type, target):
+    operand = prepare_cast_operand(context, operand, target)
+    if zone_of_cast(context, operand.type, target) is None:
         return Cast(operand, target, is_try=is_try, is_implicit=is_implicit)
     mode = "try" if is_try else "implicit" if is_implicit else "explicit"
     zone = zone_argument(context, is_folded=isinstance(operand, Literal))
     return Call(CAST_IN_ZONE, (operand, zone, Literal(mode, TEXT)), target)
 
 
-def prefer_moments(context: Context, common: DataType, types: Iterable[DataType]) -> DataType:
-    """Return the common type of some types, with a time zone if it is a timestamp and one of them has a zone.
+def prepare_cast_operand(context: Context, operand: Expression, target: DataType) -> Expression:
+    """Return the expression that is cast in place of the operand, which in most cases is the operand itself."""
+    is_string = isinstance(operand, Literal) and operand.type == TEXT and operand.value is not None
+    word = (
+        operand.value.strip().lower()
+        if isinstance(operand, Literal) and is_string and target.kind in DATETIME_KINDS
+        else ""
+    )
+    if word not in RELATIVE_TIMES:
+        return adapt_cast_operand(context, operand, target) if context.is_postgres else operand
+    now, days = Call("now", (), TIMESTAMPTZ), RELATIVE_TIMES[word]
+    return now if days is None else Call("op_+", (build_cast(context, now, DATE), Literal(days, INTEGER)), DATE)
 
-    In UTC the two are the same, and CrateDB prefers the type without a zone. Elsewhere that would confuse the two
-    occurrences of an hour.
+
+def zone_of_cast(context: Context, source: DataType, target: DataType) -> TimeZone | None:
+    """Return the time zone in which a cast has to be evaluated, or None if the ordinary cast is right.
+
+    Unlike CrateDB, PostgreSQL prints the offset of a timestamp and keeps the hours of an interval also in UTC.
     """
-    if context.zone is None or innermost(common).kind != TypeKind.TIMESTAMP:
+    if context.zone is None:
+        is_printed = source.kind == TypeKind.TIMESTAMPTZ and target.kind in CHARACTER_KINDS
+        if not context.is_postgres or not (is_printed or innermost(target).kind == TypeKind.INTERVAL):
+            return None
+    return (context.zone or UTC) if depends_on_zone(source, target) else None
+
+
+def adjust_common_type(context: Context, common: DataType, types: Collection[DataType]) -> DataType:
+    """Return the common type of some types for the session, given the one that CrateDB chooses.
+
+    A timestamp gets a time zone if one of the types has one. In UTC the two are the same, but elsewhere the type
+    without a zone would confuse the two occurrences of an hour. PostgreSQL also prefers a double to a numeric.
+    """
+    kind = innermost(common).kind
+    if kind == TypeKind.NUMERIC and context.is_postgres and any(innermost(one).kind in FLOAT_KINDS for one in types):
+        return with_element(common, DOUBLE)
+    if kind != TypeKind.TIMESTAMP or not context.has_local_times:
         return common
     has_zone = any(innermost(one).kind == TypeKind.TIMESTAMPTZ for one in types)
     return with_timestamp_kind(common, TypeKind.TIMESTAMPTZ) if has_zone else common
+
+
+def with_element(data_type: DataType, element: DataType) -> DataType:
+    """Return the type with its innermost element type replaced. For a scalar type, return ``element``."""
+    return element if data_type.element is None else array_of(with_element(data_type.element, element))
 
 
 def with_timestamp_kind(data_type: DataType, kind: TypeKind) -> DataType:

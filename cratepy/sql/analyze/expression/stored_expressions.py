@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import re
+from contextlib import AbstractContextManager
 from typing import Any, Final
 
 import msgspec
@@ -18,10 +19,19 @@ from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, SubcolumnDefault, TableDefinition
 from cratepy.model.catalog.sql_text import strip_line_comments
+from cratepy.model.catalog.stored_compatibility import (
+    is_neutral,
+    is_postgres_sql,
+    mark_expression,
+    mark_query,
+    unmark_expression,
+    unmark_query,
+)
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster import partitions
 from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item, PartitionColumn
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
@@ -40,13 +50,13 @@ _SELECT: Final = "SELECT "
 _IDENTIFIER: Final = re.compile(r'[^\W\d][\w@$]*|"(?:[^"]|"")*"')
 
 
-def to_stored_sql(context: Context, text: str) -> str:
+def to_stored_sql(context: Context, text: str, *, is_generated: bool = False) -> str:
     """Return the expression's text as it is stored: with column names quoted, and without line comments.
 
     User-defined functions and types are qualified with their schemas. Parentheses around the whole text are removed
-    unless it has a string literal.
+    unless it has a string literal. A comment marks a text that needs PostgreSQL's meaning.
     """
-    text = strip_line_comments(text)
+    is_postgres, text = is_postgres_sql(text, default=context.is_postgres), strip_line_comments(unmark_expression(text))
     pieces: list[str] = []
     copied_to = 0
     for position in sorted(
@@ -60,7 +70,24 @@ def to_stored_sql(context: Context, text: str) -> str:
         pieces.append(word if word[0] == '"' else f'"{word.lower()}"')
         copied_to = found.end()
     pieces.append(text[copied_to:])
-    return qualify_user_objects(context.catalog, _without_outer_parentheses("".join(pieces)))
+    sql = qualify_user_objects(context.catalog, _without_outer_parentheses("".join(pieces)))
+    if not is_postgres or (is_neutral(sql) and not is_generated):
+        return sql
+    context.require(Capability.POSTGRES_COMPATIBILITY, "An expression of a table with PostgreSQL's meaning")
+    return mark_expression(sql, is_postgres=True)
+
+
+def to_stored_query(context: Context, text: str) -> str:
+    """Return the text of a view's query as it is stored: with a comment if it has PostgreSQL's meaning."""
+    if not is_postgres_sql(text, default=context.is_postgres):
+        return unmark_query(text)
+    context.require(Capability.POSTGRES_COMPATIBILITY, "A view with PostgreSQL's meaning")
+    return mark_query(unmark_query(text), is_postgres=True)
+
+
+def as_written(context: Context, text: str) -> AbstractContextManager[None]:
+    """Return a context manager in which a new expression or query has the meaning with which it will be stored."""
+    return context.with_compatibility(is_postgres=is_postgres_sql(text, default=context.is_postgres))
 
 
 def qualify_user_objects(catalog: CatalogView, text: str) -> str:
@@ -154,14 +181,14 @@ def _parse_expression(text: str) -> tree.Node:
 
 
 def _analyze_stored(a: ExpressionAnalyzer, text: str, target: DataType) -> Expression:
-    """Analyze a stored expression in UTC, and cast it to a type.
+    """Analyze a stored expression in UTC and with its own compatibility, and cast it to a type.
 
     A user of the table needs no privilege on the functions and types in it.
     """
     catalog = a.context.catalog
     catalog.is_in_stored_expression = True
     try:
-        with a.context.in_utc():
+        with a.context.in_utc(), a.context.with_compatibility(is_postgres=is_postgres_sql(text)):
             return cast_to(a.context, a.analyze(_parse_expression(text)), target)
     finally:
         catalog.is_in_stored_expression = False

@@ -45,6 +45,8 @@ from cratepy.types.temporal import MICROS
 from cratepy.types.time_zones import find_zone_or_abbreviation, offset_text
 
 _INTERVAL_FIELDS: Final = ("years", "months", "weeks", "days", "hours", "mins", "secs")
+#: The versions of the operators on two intervals that do not carry hours into days.
+_INTERVAL_SUMS: Final = {"op_+": "_interval_plus", "op_-": "_interval_minus"}
 
 #: Chooses the overload of a function for these arguments, and returns the call.
 Bind = Callable[[str, list[Expression]], Call]
@@ -56,7 +58,12 @@ def build_time_call(context: Context, bind: Bind, name: str, arguments: list[Exp
     """Return the call of any scalar function, adapted if it is about time."""
     adapt = _ADAPTERS.get(name.removeprefix("pg_catalog."))
     found = (adapt and adapt(context, bind, name.removeprefix("pg_catalog."), arguments)) or bind(name, arguments)
-    return _apply_zone(context, found) if context.zone is not None and isinstance(found, Call) else found
+    if not isinstance(found, Call) or not context.has_local_times:
+        return found
+    if found.function in _INTERVAL_SUMS and all(argument.type == INTERVAL for argument in found.arguments):
+        context.require(Capability.ADDED_FUNCTIONS, "A sum of intervals that keeps their hours")
+        return replace(found, function=_INTERVAL_SUMS[found.function])
+    return found if context.zone is None else _apply_zone(context, found)
 
 
 def as_moments(context: Context, arguments: list[Expression], wanted: Sequence[DataType]) -> list[Expression] | None:
@@ -82,7 +89,7 @@ def adapt_table_call(context: Context, name: str, arguments: list[Expression]) -
         return widen_for_intervals(context, arguments)
     start, stop, step, *zone = arguments
     kinds = {start.type.kind, stop.type.kind}
-    if _is_interval_string(step) or not kinds.isdisjoint(DATETIME_KINDS):
+    if is_interval_string(step) or not kinds.isdisjoint(DATETIME_KINDS):
         step = _as_interval(context, step)
     is_local = TypeKind.TIMESTAMP in kinds and TypeKind.TIMESTAMPTZ not in kinds
     if context.zone is not None and step.type == INTERVAL and not is_local and not zone:
@@ -118,7 +125,7 @@ def _as_interval(context: Context, argument: Expression) -> Expression:
     return cast_to(context, argument, INTERVAL) if is_string else argument
 
 
-def _is_interval_string(argument: Expression) -> bool:
+def is_interval_string(argument: Expression) -> bool:
     """Return True for a string constant that is an interval, and neither a number of milliseconds nor a timestamp."""
     text = _string_of(argument)
     return try_convert(text, TEXT, INTERVAL) is not None and try_convert(text, TEXT, TIMESTAMPTZ) is None
@@ -157,7 +164,7 @@ def _adapt_sum(context: Context, bind: Bind, name: str, arguments: list[Expressi
         return bind(name, [cast_to(context, argument, TIMESTAMP) for argument in arguments])
     if TypeKind.TEXT not in kinds or kinds.isdisjoint({*DATETIME_KINDS, TypeKind.INTERVAL}):
         return None
-    return bind(name, [_as_interval(context, one) if _is_interval_string(one) else one for one in arguments])
+    return bind(name, [_as_interval(context, one) if is_interval_string(one) else one for one in arguments])
 
 
 def _adapt_product(context: Context, bind: Bind, name: str, arguments: list[Expression]) -> Expression | None:
@@ -166,19 +173,19 @@ def _adapt_product(context: Context, bind: Bind, name: str, arguments: list[Expr
     is_untyped = number.type.kind == TypeKind.UNDEFINED
     if interval.type != INTERVAL or not (number.type.is_numeric or number.type == TEXT or is_untyped):
         return None
-    if name == "op_*" and context.zone is None:
+    if name == "op_*" and not context.has_local_times:
         if number.type == INTEGER or _keeps_old_form(context, may_be_right=number.type.is_integer or is_untyped):
             return None
     context.require(Capability.ADDED_FUNCTIONS, "This multiplication or division of an interval")
     scaled = bind("_interval_times" if name == "op_*" else "_interval_divided", [interval, number])
-    return Call("_carry_hours", (scaled,), INTERVAL) if context.zone is None else scaled
+    return scaled if context.has_local_times else Call("_carry_hours", (scaled,), INTERVAL)
 
 
 def _adapt_date_trunc(context: Context, bind: Bind, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``date_trunc``, whose zone comes second in CrateDB and last in PostgreSQL.
 
     As in CrateDB the result has a time zone, which in UTC does not change its meaning. It has none, as in PostgreSQL,
-    if the argument is a local time: in a session with a zone, or from AT TIME ZONE.
+    if the argument is a local time: in a session that has local times, or from AT TIME ZONE.
     """
     if len(arguments) == 3 and _has_zone_last(*arguments[1:]):
         context.require(Capability.ADDED_FUNCTIONS, "date_trunc with the time zone last")
@@ -187,7 +194,11 @@ def _adapt_date_trunc(context: Context, bind: Bind, name: str, arguments: list[E
         return None
     *others, time = arguments
     call = bind(name, [*others, cast_to(context, time, TIMESTAMPTZ) if time.type == TEXT else time])
-    if len(arguments) == 2 and time.type.kind == TypeKind.TIMESTAMP and (context.zone or _is_from_zone(time)):
+    if (
+        len(arguments) == 2
+        and time.type.kind == TypeKind.TIMESTAMP
+        and (context.has_local_times or _is_from_zone(time))
+    ):
         return Cast(call, with_timestamp_kind(call.type, TypeKind.TIMESTAMP), is_implicit=True)
     return call
 
@@ -301,9 +312,6 @@ def _apply_zone(context: Context, call: Call) -> Expression:
         case "array_to_string", (array, *others) if array.type.element and array.type.element.is_timestamp:
             return replace(call, arguments=(build_cast(context, array, array_of(TEXT)), *others))
         case "op_+" | "op_-" as sign, (left, right) if INTERVAL in (left.type, right.type):
-            if left.type == right.type:
-                context.require(Capability.ADDED_FUNCTIONS, "A session time zone other than UTC")
-                return replace(call, function="_interval_plus" if sign == "op_+" else "_interval_minus")
             time, interval = (right, left) if left.type == INTERVAL else (left, right)
             if has_moment and not (isinstance(interval, Literal) and (interval.value or [0, 0])[:2] == [0, 0]):
                 return in_zone("date_add" if sign == "op_+" else "date_subtract", time, interval)

@@ -18,7 +18,9 @@ from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expres
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
-from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ, DataType, TypeKind, array_of, innermost, with_micros
+from cratepy.sql.analyze.expression.postgres_casts import as_written_double
+from cratepy.sql.analyze.expression.session_zone import with_element
+from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ, DataType, TypeKind, innermost, with_micros
 from cratepy.types.temporal import FLOAT_SECONDS_MAX, TICKS_PER_DAY
 
 _FLOATS: Final = (TypeKind.REAL, TypeKind.DOUBLE)
@@ -52,6 +54,7 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
     """
     if not _is_time(other):
         return number
+    number = as_written_double(number)
     element = innermost(number.type)
     instant = with_micros(TIMESTAMPTZ) if other.has_micros else TIMESTAMPTZ
     if element.is_integer:
@@ -62,12 +65,12 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
     elif not _is_constant_seconds(number):
         if isinstance(number, Literal) and number.type.element is None and not other.has_micros:
             return number
-        floats = cast_to(context, number, _with_element(number.type, DOUBLE))
-        number = Call("_time_of_float", (floats,), _with_element(number.type, instant))
+        floats = cast_to(context, number, with_element(number.type, DOUBLE))
+        number = Call("_time_of_float", (floats,), with_element(number.type, instant))
     try:
         # A date is compared with the instant, which a cast to date would move to midnight.
         target = replace(other, precision=instant.precision) if other.is_timestamp else instant
-        cast = cast_to(context, number, _with_element(number.type, target))
+        cast = cast_to(context, number, with_element(number.type, target))
         if (
             other.kind == TypeKind.DATE
             and isinstance(cast, Literal)
@@ -110,8 +113,3 @@ def _is_computed_from_time(context: Context, number: Expression) -> bool:
                 if _is_time(part.arguments[0].type):
                     return True
     return False
-
-
-def _with_element(data_type: DataType, element: DataType) -> DataType:
-    """Return the type with its innermost element type replaced. For a scalar type, return ``element``."""
-    return element if data_type.element is None else array_of(_with_element(data_type.element, element))

@@ -33,11 +33,13 @@ from cratepy.types.temporal import MICROS, MILLIS
 def resolve_precision(context: Context, plain: DataType, arguments: tuple[int, ...]) -> DataType:
     """Return the timestamp type with the written precision, or with the session's default if none is written.
 
-    As in PostgreSQL, more than six digits count as six. Views and the expressions of tables ignore the session.
+    As in PostgreSQL, more than six digits count as six. In a view or an expression of a table, the default is that of
+    its own compatibility.
     """
     if not arguments:
-        is_default = context.session.settings.get(TIMESTAMP_PRECISION) == "6" and not _is_stored(context)
-        return with_micros(plain) if is_default else plain
+        has_own_default = _is_stored(context) or context.is_postgres != context.session.is_postgres
+        digits = None if has_own_default else context.session.settings.get(TIMESTAMP_PRECISION)
+        return with_micros(plain) if digits == "6" or (digits is None and context.is_postgres) else plain
     return replace(plain, precision=min(arguments[0], MICROS.digits)) if arguments[0] > MILLIS.digits else plain
 
 

@@ -20,6 +20,7 @@ from cratepy.functions import registry
 from cratepy.model.catalog.catalog_objects import ForeignTable
 from cratepy.model.catalog.names import BLOB_SCHEMA, SUPERUSER, quoted_name
 from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.external import ForeignQuery
@@ -46,11 +47,11 @@ from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import VIEW_DEPTH_MAX, Context
 from cratepy.sql.analyze.expression import stored_expressions
+from cratepy.sql.analyze.expression.calls import analyze_table_arguments
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, compare
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
-from cratepy.sql.analyze.expression.time_calls import adapt_table_call
 from cratepy.sql.analyze.query.asof_joins import build_asof_join
 from cratepy.sql.analyze.query.file_functions import FILE_FUNCTIONS, file_scan, split_hidden_columns
 from cratepy.sql.analyze.query.lateral import analyze_lateral_function, column_names
@@ -249,14 +250,17 @@ def _expand_view(
     if view.owner != SUPERUSER and view.owner not in outside.state.roles:
         raise RoleUnknown(f"The owner '{view.owner}' of view '{view.name}' does not exist any more")
     # The relations inside a view are read with the privileges of its owner.
-    context.catalog = CatalogView(outside.state, view.search_path or outside.search_path, view.owner)
+    is_postgres = is_postgres_sql(view.sql)
+    search_path = view.search_path or outside.search_path
+    context.catalog = CatalogView(outside.state, search_path, view.owner, has_postgres_types=is_postgres)
     context.catalog.sees_blob_content = view.name.schema == BLOB_SCHEMA
     context.catalog.suggests_names = outside.suggests_names and (
         outside.access.is_superuser or outside.access.user == view.owner
     )
     context.open_views.append(view.name)
     try:
-        result = analyze_query(context, parsed.tree, parent=None, with_names={})
+        with context.with_compatibility(is_postgres=is_postgres):
+            result = analyze_query(context, parsed.tree, parent=None, with_names={})
     finally:
         context.catalog = outside
         context.open_views.pop()
@@ -364,7 +368,7 @@ def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: 
         return _scalar_table(context, table, a)
     name = ".".join(call.name)
     context.require_function(name)
-    arguments = adapt_table_call(context, name, [a.analyze(argument) for argument in call.arguments])
+    arguments = analyze_table_arguments(a, name, call)
     if a.applies:
         raise UnsupportedFeature("Subqueries are not supported in the arguments of a table function")
     types = [argument.type for argument in arguments]

@@ -118,7 +118,8 @@ def _analyze_values(
         apply_offsets.append(len(a.applies))
     types = [choose_common_type(context, [row[index].type for row in rows]) for index in range(width)]
     cast = tuple(tuple(cast_to(context, value, kind) for value, kind in zip(row, types, strict=True)) for row in rows)
-    columns = tuple(OutputColumn(context.next_id(), f"col{index + 1}", kind) for index, kind in enumerate(types))
+    prefix = "column" if context.is_postgres else "col"
+    columns = tuple(OutputColumn(context.next_id(), f"{prefix}{index + 1}", kind) for index, kind in enumerate(types))
     if not a.applies:
         return QueryRelation(Values(rows=cast, columns=columns), columns)
     # With subqueries, each row becomes a projection over an empty row.

@@ -48,7 +48,7 @@ from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, default_to_any_json
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply
-from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.expression.naming import format_syntax_node, item_name, output_name
 from cratepy.sql.analyze.expression.time_comparisons import note_milliseconds
 from cratepy.sql.analyze.query.from_clause import FromClause, analyze_from, with_applies
 from cratepy.sql.analyze.query.gap_filling import GapFiller, find_gap_filler
@@ -167,7 +167,11 @@ def _analyze_select_list(clauses: Clauses, select: tree.Select, windows: dict[st
                 clauses.outputs.append(Output(name, column, None))
             continue
         expression = default_to_any_json(a.analyze(item.expression))
-        name = item.alias if item.alias is not None else output_name(item.expression)
+        name = (
+            item.alias
+            if item.alias is not None
+            else item_name(item.expression, is_postgres=clauses.context.is_postgres)
+        )
         clauses.outputs.append(Output(name, expression, item.expression, item.alias))
     _collect(clauses, a)
 
@@ -258,7 +262,7 @@ def _analyze_having(clauses: Clauses, select: tree.Select, windows: dict[str, tr
     )
     clauses.having = a.analyze_condition(select.having)
     _collect(clauses, a)
-    clauses.is_grouped = clauses.is_grouped or a.has_aggregate
+    clauses.is_grouped = clauses.is_grouped or a.has_aggregate or clauses.context.is_postgres
     if not clauses.is_grouped:
         raise SQLParseError("HAVING clause can only be used in GROUP BY or global aggregate queries")
 

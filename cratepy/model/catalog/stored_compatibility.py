@@ -1,0 +1,78 @@
+"""Records in stored SQL whether it has CrateDB's or PostgreSQL's meaning (decision 0057).
+
+A comment after the first token names the compatibility. It travels with the text through snapshots, subscriptions and
+SHOW CREATE TABLE, and PostgreSQL ignores it::
+
+    SELECT /* compatibility=postgres */ name FROM users WHERE name ~ 'son'
+    (/* compatibility=postgres */ "name" ~ 'son')
+
+Stored SQL without the comment has CrateDB's meaning. A session is shown the comment only if its own compatibility would
+read the text differently.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_FIRST_TOKEN: Final = re.compile(r"(?:\(\s*+)++|\w++|")
+_MARKED: Final = re.compile(rf"({_FIRST_TOKEN.pattern}) ?/\* compatibility=(cratedb|postgres) \*/ ?")
+#: Matches what means the same to both: names, integers, strings without digits, and comparisons.
+_NEUTRAL: Final = re.compile(
+    r"""(?>"[^"]*+"|'[^'\d]*+'(?:::text|::character varying)?|nextval\('[^']*+'(?:::regclass)?\)|[\s\d(),<>=!]"""
+    r"|\b(?:and|or|not|is|null|in|between|like|true|false|now|current_timestamp|current_date|length)\b)*",
+    re.IGNORECASE,
+)
+
+
+def is_postgres_sql(sql: str, *, default: bool = False) -> bool:
+    """Return True if the SQL is marked as having PostgreSQL's meaning, and ``default`` if it is not marked."""
+    found = _MARKED.match(sql)
+    return default if found is None else found[2] == "postgres"
+
+
+def is_neutral(sql: str) -> bool:
+    """Return True if a default or a check, with its column names quoted, surely means the same to both."""
+    return _NEUTRAL.fullmatch(sql) is not None
+
+
+def _comment(*, is_postgres: bool) -> str:
+    return f"/* compatibility={'postgres' if is_postgres else 'cratedb'} */"
+
+
+def mark_expression(sql: str, *, is_postgres: bool) -> str:
+    """Return an expression in parentheses that also hold the comment, so that parsers keep it in their text."""
+    return f"({_comment(is_postgres=is_postgres)} {sql})"
+
+
+def mark_query(sql: str, *, is_postgres: bool) -> str:
+    """Return a query with the comment after its first token."""
+    first = _FIRST_TOKEN.match(sql)
+    assert first is not None
+    return f"{first[0]} {_comment(is_postgres=is_postgres)} {sql[first.end() :].lstrip(' ')}"
+
+
+def unmark_query(sql: str) -> str:
+    """Return a query without the comment."""
+    found = _MARKED.match(sql)
+    return sql if found is None else f"{found[1]} {sql[found.end() :]}"
+
+
+def unmark_expression(sql: str) -> str:
+    """Return an expression without the comment. Its parentheses remain."""
+    found = _MARKED.match(sql)
+    return sql if found is None else found[1] + " " * found[1].isalnum() + sql[found.end() :]
+
+
+def show_expression(sql: str, *, is_postgres: bool) -> str:
+    """Return a stored expression as a session with this compatibility would have to write it."""
+    if is_postgres_sql(sql):
+        return unmark_expression(sql)[1:-1] if is_postgres else sql
+    return mark_expression(sql, is_postgres=False) if is_postgres and not is_neutral(sql) else sql
+
+
+def show_query(sql: str, *, is_postgres: bool) -> str:
+    """Return a stored query as a session with this compatibility would have to write it."""
+    if not is_postgres:
+        return sql
+    return unmark_query(sql) if is_postgres_sql(sql) else mark_query(sql, is_postgres=False)

@@ -1,0 +1,294 @@
+"""Gives calls PostgreSQL's meaning, for SQL that is analyzed with ``compatibility = postgres``.
+
+A call that CrateDB defines differently is replaced by calls of other functions, so the plan does not depend on the
+setting. docs/compatibility.md lists the differences.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from cratepy.functions import registry
+from cratepy.model.plan.expressions import Aggregate, Branch, Call, Case, Cast, Expression, Literal, Parameter, Window
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.postgres_casts import require_postgres_functions
+from cratepy.sql.analyze.expression.session_zone import with_element, with_timestamp_kind
+from cratepy.sql.analyze.expression.time_calls import Bind, build_time_call, is_interval_string
+from cratepy.types.data_types import (
+    BIGINT,
+    BOOLEAN,
+    DATE,
+    DATETIME_KINDS,
+    DOUBLE,
+    FLOAT_KINDS,
+    INTEGER,
+    NUMERIC,
+    NUMERIC_KINDS,
+    REAL,
+    TEXT,
+    TIME,
+    DataType,
+    TypeKind,
+    innermost,
+)
+from cratepy.types.numeric_bounds import bounded_argument
+from cratepy.types.pg_names import format_type
+from cratepy.types.registry import postgres_type_oid
+from cratepy.types.temporal import MICROS, TICKS_PER_DAY
+
+_Call = TypeVar("_Call", Aggregate, Window)
+#: The position of the flags among the arguments of each function whose second argument is a regular expression.
+_FLAGS_AT: Final = {"regexp_replace": 3, "regexp_count": 3, "regexp_instr": 5, "regexp_matches": 2}
+#: The flags that become a part of the translated pattern.
+_PATTERN_FLAGS: Final = "cimnpqstwx"
+#: The functions that PostgreSQL has only for doubles.
+_OF_DOUBLES: Final = ("sin", "cos", "tan", "cot", "asin", "acos", "atan", "atan2", "degrees", "radians")
+
+
+class _Calls:
+    """Builds calls and casts that have CrateDB's meaning, from which those with PostgreSQL's are composed."""
+
+    def __init__(self, context: Context, bind: Bind) -> None:
+        self.context = context
+        self._bind = bind
+
+    def call(self, name: str, *arguments: Expression) -> Expression:
+        if name.startswith("_postgres_"):
+            require_postgres_functions(self.context)
+        return build_time_call(self.context, self._bind, name, list(arguments))
+
+    def cast(self, expression: Expression, target: DataType) -> Expression:
+        return cast_to(self.context, expression, target)
+
+
+#: Builds a call with PostgreSQL's meaning, or returns None if that is the same as CrateDB's for these arguments.
+_Adapter = Callable[[_Calls, str, list[Expression]], Expression | None]
+
+
+def build_postgres_call(context: Context, bind: Bind, name: str, arguments: list[Expression]) -> Expression:
+    """Return the call of a scalar function or an operator, with PostgreSQL's meaning."""
+    calls, plain = _Calls(context, bind), name.removeprefix("pg_catalog.")
+    adapt = _adapt_extract if plain.startswith("extract_") else _ADAPTERS.get(plain)
+    return (adapt and adapt(calls, plain, arguments)) or calls.call(name, *arguments)
+
+
+def numerics_to_doubles(
+    context: Context, arguments: list[Expression], wanted: Sequence[DataType]
+) -> list[Expression] | None:
+    """Return the arguments with their numerics cast to doubles, if the overload that has the ``wanted`` types is wrong.
+
+    It is wrong if it takes a float as a numeric next to another one, because PostgreSQL computes with floats then, or
+    if it takes a numeric as a narrower number than a double. Return None if the arguments can stay as they are.
+    """
+    casts = [(innermost(one.type).kind, innermost(kind).kind) for one, kind in zip(arguments, wanted, strict=True)]
+    taken_as = {target for source, target in casts if source == TypeKind.NUMERIC}
+    is_mixed = taken_as and any(source in FLOAT_KINDS and target == TypeKind.NUMERIC for source, target in casts)
+    if not is_mixed and taken_as.isdisjoint(NUMERIC_KINDS - {TypeKind.NUMERIC, TypeKind.DOUBLE}):
+        return None
+    return [
+        cast_to(context, one, with_element(one.type, DOUBLE)) if source == TypeKind.NUMERIC else one
+        for one, (source, _) in zip(arguments, casts, strict=True)
+    ]
+
+
+# --- aggregates ------------------------------------------------------------------------------------------------------
+
+
+def adapt_aggregate(context: Context, name: str, call: _Call) -> Expression:
+    """Return the value that an aggregate has in PostgreSQL. ``name`` is its name as written."""
+    argument = call.arguments[0].type if call.arguments else None
+    match call.function:
+        case "variance" if name == "variance":
+            return replace(call, function="var_samp")
+        case "sum" if argument == BIGINT:
+            return _sum_exactly(context, call)
+        case "avg" if argument is not None and (argument.is_integer or argument.kind == TypeKind.NUMERIC):
+            require_postgres_functions(context)
+            count = Cast(replace(call, function="count", type=BIGINT), bounded_argument(NUMERIC, BIGINT))
+            return Call("_postgres_divide", (_sum_exactly(context, call), count), NUMERIC)
+        case "array_agg":
+            rows = replace(call, function="count", arguments=(), type=BIGINT)
+            if isinstance(rows, Aggregate):
+                rows = replace(rows, is_distinct=False, order_by=())
+            has_rows = Call("op_>", (rows, Literal(0, BIGINT)), BOOLEAN)
+            return Case((Branch(has_rows, call),), Literal(None, call.type), call.type)
+    return call
+
+
+def _sum_exactly(context: Context, call: _Call) -> Expression:
+    """Return the sum of the integers or numerics that an aggregate reads, as a numeric."""
+    (value,) = call.arguments
+    if value.type == BIGINT:
+        value = cast_to(context, value, bounded_argument(NUMERIC, BIGINT))
+    kind = registry.resolve_aggregate("sum", [value.type]).result_type
+    total = replace(call, function="sum", arguments=(value,), type=kind)
+    if isinstance(total, Aggregate):
+        total = replace(total, order_by=())
+    return cast_to(context, total, bounded_argument(NUMERIC, kind))
+
+
+# --- numbers ---------------------------------------------------------------------------------------------------------
+
+
+def _adapt_rounding(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``floor``, ``ceil``, ``round`` and ``trunc``, whose result is a double unless the argument is a numeric."""
+    if len(arguments) != 1 or arguments[0].type.kind == TypeKind.NUMERIC:
+        return None
+    value = calls.cast(arguments[0], DOUBLE)
+    return value if arguments[0].type.is_integer else calls.call(f"_postgres_{name.removesuffix('ing')}", value)
+
+
+def _adapt_arithmetic(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``+``, ``-``, ``*`` and ``/``."""
+    left, right = arguments
+    if name == "op_-" and DATE in (left.type, right.type) and all(map(_may_be_date, arguments)):
+        ticks = calls.call(name, *(Cast(calls.cast(one, DATE), BIGINT) for one in arguments))
+        return Cast(calls.call("op_/", ticks, Literal(TICKS_PER_DAY, BIGINT)), INTEGER)
+    if (left.type == REAL) != (right.type == REAL) and left.type.is_numeric and right.type.is_numeric:
+        left, right = calls.cast(left, DOUBLE), calls.cast(right, DOUBLE)
+    found = calls.call(name, left, right)
+    if name != "op_/" or not isinstance(found, Call) or not found.type.is_numeric or found.type.is_integer:
+        return found
+    divisor = found.arguments[1]
+    if found.type.kind in FLOAT_KINDS and isinstance(divisor, Literal) and divisor.value != 0:
+        return found
+    return calls.cast(calls.call("_postgres_divide", *found.arguments), found.type)
+
+
+def _may_be_date(operand: Expression) -> bool:
+    """Return True for a date, and for a string constant that is not an interval."""
+    is_string = isinstance(operand, Literal) and operand.type == TEXT
+    return operand.type == DATE or (is_string and not is_interval_string(operand))
+
+
+def _adapt_log(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``log(base, value)``."""
+    if len(arguments) != 2:
+        return None
+    base, value = arguments
+    if not all(one.type.is_integer or one.type.kind == TypeKind.NUMERIC for one in arguments):
+        return calls.call(name, value, base)
+    # The quotient of these exact logarithms is a whole number where it should be. It is rounded like a short one.
+    exact = calls.call("op_/", *(calls.call("ln", calls.cast(one, NUMERIC)) for one in (value, base)))
+    return calls.call("round", exact, Literal(16, INTEGER))
+
+
+def _adapt_to_doubles(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    return calls.call(name, *(calls.cast(one, DOUBLE) if one.type.is_numeric else one for one in arguments))
+
+
+# --- strings ---------------------------------------------------------------------------------------------------------
+
+
+def _adapt_match(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``~`` and ``~*``, which look for the pattern anywhere in the string."""
+    text, pattern = arguments
+    flags = Literal("i" if name == "op_~*" else "", TEXT)
+    return calls.call("_postgres_match", text, calls.call("_postgres_pattern", pattern, flags))
+
+
+def adapt_pattern_arguments(context: Context, name: str, arguments: list[Expression]) -> list[Expression]:
+    """Translate the pattern, replacement and flags of a ``regexp_`` function. Other calls keep their arguments."""
+    flags_at = _FLAGS_AT.get(name.removeprefix("pg_catalog."))
+    if flags_at is None or len(arguments) < 2:
+        return arguments
+    require_postgres_functions(context)
+    adapted = list(arguments)
+
+    def apply(function: str, *given: Expression) -> Expression:
+        return Call(function, tuple(cast_to(context, one, TEXT) for one in given), TEXT)
+
+    flags = arguments[flags_at : flags_at + 1]
+    adapted[1] = apply("_postgres_pattern", arguments[1], *flags)
+    if flags:
+        adapted[flags_at] = apply("translate", *flags, Literal(_PATTERN_FLAGS, TEXT), Literal("", TEXT))
+    if name.endswith("replace") and len(arguments) > 2:
+        adapted[2] = apply("_postgres_replacement", arguments[2])
+    return adapted
+
+
+def _adapt_regexp(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    return calls.call(name, *adapt_pattern_arguments(calls.context, name, arguments))
+
+
+def _adapt_substring(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``substring`` with a pattern, and with a length and a start that may lie before the first character."""
+    found = calls.call(name, *arguments)
+    match found:
+        case Call("substring", (text, pattern)) if pattern.type.kind == TypeKind.TEXT:
+            return calls.call(name, text, calls.call("_postgres_pattern", pattern))
+        case Call("substring", (_, start, _)) if not (isinstance(start, Literal) and (start.value or 0) >= 1):
+            return calls.call("_postgres_substring", *found.arguments)
+    return found
+
+
+def _adapt_concat(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``concat`` and ``concat_ws``, which write a boolean as a client receives it and not as a cast does."""
+    return calls.call(name, *(Cast(one, TEXT) if one.type == BOOLEAN else one for one in arguments))
+
+
+def _adapt_typeof(_calls: _Calls, _name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``pg_typeof`` for the arrays and strings that PostgreSQL names differently."""
+    kind = arguments[0].type if len(arguments) == 1 and not isinstance(arguments[0], Parameter) else None
+    if kind is None or innermost(kind).named is not None or kind.kind not in (TypeKind.ARRAY, TypeKind.TEXT):
+        return None
+    return Literal(format_type(postgres_type_oid(kind), None), TEXT)
+
+
+# --- dates and times -------------------------------------------------------------------------------------------------
+
+
+def _adapt_extract(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``extract`` and ``date_part``. Every field is a double, so that a division keeps its fraction."""
+    match name.removeprefix("extract_"), arguments:
+        case "dow", _:
+            field = calls.call("op_%", calls.call(name, *arguments), Literal(7, INTEGER))
+        case "century", _:
+            field = calls.call("_postgres_century", calls.call("extract_year", *arguments))
+        case "second", [time] if time.type == TIME:
+            micros = calls.call("op_*", calls.call("extract_epoch", time), Literal(float(MICROS.per_second), DOUBLE))
+            within = calls.call("op_%", calls.cast(micros, BIGINT), Literal(MICROS.per_minute, BIGINT))
+            field = calls.call("op_/", calls.cast(within, DOUBLE), Literal(float(MICROS.per_second), DOUBLE))
+        case "second", _:
+            micros = calls.cast(calls.call("extract_microsecond", *arguments), DOUBLE)
+            field = calls.call("op_/", micros, Literal(float(MICROS.per_second), DOUBLE))
+        case _:
+            field = calls.call(name, *arguments)
+    return calls.cast(field, DOUBLE)
+
+
+def _adapt_age(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    if len(arguments) not in (1, 2):
+        return None
+    times = arguments if len(arguments) == 2 else [calls.call("current_date"), *arguments]
+    local = (
+        calls.cast(one, with_timestamp_kind(one.type, TypeKind.TIMESTAMP)) if one.type.kind in DATETIME_KINDS else one
+        for one in times
+    )
+    return calls.call(f"_postgres_{name}", *local)
+
+
+def _adapt_timezone(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt AT TIME ZONE, in which a string's positive offset is west of Greenwich."""
+    if len(arguments) != 2 or arguments[0].type.kind not in (TypeKind.TEXT, TypeKind.UNDEFINED):
+        return None
+    return calls.call(name, calls.call("_postgres_zone", arguments[0]), arguments[1])
+
+
+_ADAPTERS: Final[dict[str, _Adapter]] = {
+    **dict.fromkeys(("floor", "ceil", "ceiling", "round", "trunc"), _adapt_rounding),
+    **dict.fromkeys(("op_+", "op_-", "op_*", "op_/"), _adapt_arithmetic),
+    **dict.fromkeys(_OF_DOUBLES, _adapt_to_doubles),
+    **dict.fromkeys(("op_~", "op_~*"), _adapt_match),
+    **dict.fromkeys(_FLAGS_AT, _adapt_regexp),
+    **dict.fromkeys(("substr", "substring"), _adapt_substring),
+    **dict.fromkeys(("concat", "concat_ws"), _adapt_concat),
+    "age": _adapt_age,
+    "log": _adapt_log,
+    "pg_typeof": _adapt_typeof,
+    "timezone": _adapt_timezone,
+}

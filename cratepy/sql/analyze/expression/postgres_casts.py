@@ -1,0 +1,93 @@
+"""Gives literals and casts PostgreSQL's meaning, for SQL that is analyzed with ``compatibility = postgres``.
+
+A cast stays an ordinary one. Its operand is replaced by a value for which that cast gives PostgreSQL's result.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
+from cratepy.model.plan.walk import has_columns
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.analyze.context import Context
+from cratepy.types.casts import convert
+from cratepy.types.data_types import (
+    BOOLEAN,
+    CHARACTER_KINDS,
+    DATETIME_KINDS,
+    DOUBLE,
+    FLOAT_KINDS,
+    NUMERIC,
+    TEXT,
+    DataType,
+    TypeKind,
+    numeric_of,
+)
+
+#: A date without separators, which CrateDB reads as milliseconds since 1970.
+COMPACT_DATE: Final = re.compile(r"^([0-9]{4})([0-9]{2})([0-9]{2})$")
+_WITH_OWN_TEXT: Final = frozenset({TypeKind.BOOLEAN, TypeKind.INTERVAL, *FLOAT_KINDS})
+
+
+def decimal_literal(written: str) -> Literal:
+    """Return the numeric for a number with a decimal point or an exponent."""
+    text = convert(written, TEXT, NUMERIC)
+    return Literal(text, numeric_of(text), written)
+
+
+def as_written_double(expression: Expression) -> Expression:
+    """Turn a result of :func:`decimal_literal` into a double, for the features that only CrateDB has.
+
+    Return any other expression unchanged.
+    """
+    is_decimal = isinstance(expression, Literal) and expression.written and expression.type.kind == TypeKind.NUMERIC
+    return Literal(float(expression.value), DOUBLE) if isinstance(expression, Literal) and is_decimal else expression
+
+
+def require_postgres_functions(context: Context) -> None:
+    """Raise UnsupportedFeature if a node of the cluster lacks the functions that have PostgreSQL's meaning."""
+    context.require(Capability.POSTGRES_COMPATIBILITY, "PostgreSQL's meaning of this expression")
+
+
+def adapt_cast_operand(context: Context, operand: Expression, target: DataType) -> Expression:
+    """Return the operand with which a cast to ``target`` gives PostgreSQL's result."""
+    source = operand.type
+    if target.is_integer and source.kind in FLOAT_KINDS:
+        return _apply(context, "_postgres_round", (operand if source == DOUBLE else Cast(operand, DOUBLE),), DOUBLE)
+    if target.is_integer and source.kind == TypeKind.NUMERIC:
+        return _apply(context, "round", (operand,), NUMERIC) if _may_have_fraction(source) else operand
+    if target == BOOLEAN and source.is_integer:
+        return _apply(context, "op_<>", (operand, Literal(0, source)), BOOLEAN)
+    if target.kind in CHARACTER_KINDS and source.kind in _WITH_OWN_TEXT:
+        return _apply(context, "_postgres_text", (operand,), TEXT)
+    if target.kind in DATETIME_KINDS:
+        return _separate_date(operand) if source == TEXT else as_written_double(operand)
+    return operand
+
+
+def _may_have_fraction(numeric: DataType) -> bool:
+    if numeric.precision is not None:
+        return bool(numeric.scale)
+    return numeric.bounds is None or numeric.bounds[1] > 0
+
+
+def _apply(context: Context, function: str, arguments: tuple[Expression, ...], result: DataType) -> Expression:
+    """Return a call of the function, or its value if the first argument is a literal."""
+    call = Call(function, arguments, result)
+    if isinstance(arguments[0], Literal):
+        return context.fold([call])[0]
+    if function.startswith("_postgres_"):
+        require_postgres_functions(context)
+    return call
+
+
+def _separate_date(text: Expression) -> Expression:
+    """Insert hyphens into a string such as ``20240107``."""
+    if isinstance(text, Literal):
+        found = COMPACT_DATE.match(text.value or "")
+        return text if found is None else Literal("-".join(found.groups()), TEXT)
+    if not has_columns(text):
+        return text
+    return Call("regexp_replace", (text, Literal(COMPACT_DATE.pattern, TEXT), Literal("$1-$2-$3", TEXT)), TEXT)

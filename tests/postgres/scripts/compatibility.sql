@@ -1,0 +1,91 @@
+-- cratepy runs this script with compatibility = postgres.
+CREATE TABLE m (id INT PRIMARY KEY, n INT, b BIGINT, f FLOAT, r REAL, d NUMERIC(8, 2), s TEXT, ok BOOLEAN, at TIMESTAMP, z TIMESTAMPTZ, day DATE, pause INTERVAL)
+INSERT INTO m VALUES (1, 2.5, 9223372036854775807, 0.1234567891, 0.5, 2.5, 'foobar', true, '2024-01-07 01:02:03.123789', '2024-01-07 13:00Z', '20240107', '36 hours'), (2, -2.5, 9223372036854775807, 2.5, 1.5, -0.25, 'a b', false, '2023-01-15', '2024-06-01 00:00:00.5Z', '2024-01-01', '1 day')
+--> INSERT 0 2
+INSERT INTO m (id, n, f, s) SELECT 3, 3.5::float, -2.5, 1 = 1
+--> INSERT 0 1
+SELECT id, n, f, s, at, day FROM m ORDER BY id
+--> [(1, 3, 0.1234567891, 'foobar', datetime.datetime(2024, 1, 7, 1, 2, 3, 123789), datetime.date(2024, 1, 7)), (2, -3, 2.5, 'a b', datetime.datetime(2023, 1, 15, 0, 0), datetime.date(2024, 1, 1)), (3, 4, -2.5, 'true', None, None)]
+-- Numbers
+SELECT 0.1 + 0.2, 0.1 + 0.2 = 0.3, 1 / 3.0, 100000 / 0.7, 1e3, -0.0, 0.1234567891::float, 1e-7 / 3
+--> [(Decimal('0.3'), True, Decimal('0.33333333333333333333'), Decimal('142857.142857142857'), Decimal('1000'), Decimal('0'), 0.1234567891, Decimal('0.000000033333333333333333'))]
+SELECT 2.7::int, (-2.5)::int, 2.5::float::int, 3.5::real::bigint, round(-2.5), round(2.5::float), floor(5.5) / 2, floor(5) / 2
+--> [(3, -3, 2, 4, Decimal('-3'), 2.0, Decimal('2.5'), 2.5)]
+SELECT f::int, d::int, round(f), floor(f), ceil(f), trunc(f), round(d), n::boolean FROM m ORDER BY id
+--> [(0, 3, 0.0, 0.0, 1.0, 0.0, Decimal('3'), True), (2, 0, 2.0, 2.0, 3.0, 2.0, Decimal('0'), True), (-2, None, -2.0, -3.0, -2.0, -2.0, None, True)]
+SELECT f * 0.5, f + d, r + 1, r / r, d / 3, n * 1.5, coalesce(f, 0.5), CASE WHEN ok THEN d ELSE f END, sin(0.0) FROM m ORDER BY id
+--> [(0.06172839455, 2.6234567891, 1.5, 1.0, Decimal('0.83333333333333333333'), Decimal('4.5'), 0.1234567891, 2.5, 0.0), (1.25, 2.25, 2.5, 1.0, Decimal('-0.08333333333333333333'), Decimal('-4.5'), 2.5, 2.5, 0.0), (-1.25, None, None, None, None, Decimal('6'), -2.5, -2.5, 0.0)]
+SELECT id, lag(f, 1, 0.5) OVER (ORDER BY id), f = ANY (ARRAY[2.5, 1.5]), f IN (2.5, 1), f > (SELECT min(d) FROM m) FROM m ORDER BY id
+--> [(1, 0.5, False, False, True), (2, 0.1234567891, True, True, True), (3, 2.5, False, False, False)]
+SELECT f FROM m UNION SELECT 2.5 ORDER BY 1
+--> [(-2.5,), (0.1234567891,), (2.5,)]
+SELECT 'NaN'::float * 0.5, floor('Infinity'::float), 'NaN'::float / 0, NULL::float / 0
+--> [(nan, inf, nan, None)]
+SELECT f / (n - n) FROM m
+--> ERROR
+SELECT 1.0 / 0
+--> ERROR
+SELECT log(2, 8), log(10, 1000), log(100)
+--> [(Decimal('3'), Decimal('3'), 2.0)]
+SELECT sum(b), sum(b) / 4, avg(b), avg(n), avg(d), round(avg(id) FILTER (WHERE id > 1)), avg(DISTINCT b), variance(f::int)::float, var_pop(id)::numeric(4, 3) FROM m
+--> [(Decimal('18446744073709551614'), Decimal('4611686018427387904'), Decimal('9223372036854775807'), Decimal('1.3333333333333333'), Decimal('1.125'), Decimal('3'), Decimal('9223372036854775807'), 4.0, Decimal('0.667'))]
+SELECT id, avg(n) OVER w, sum(b) OVER w, array_agg(id) FILTER (WHERE id > 1) OVER w FROM m WINDOW w AS (ORDER BY id) ORDER BY id
+--> [(1, Decimal('3'), Decimal('9223372036854775807'), None), (2, Decimal('0'), Decimal('18446744073709551614'), [2]), (3, Decimal('1.3333333333333333'), Decimal('18446744073709551614'), [2, 3])]
+SELECT array_agg(id), sum(b), avg(n) FROM m WHERE id > 3
+--> [(None, None, None)]
+SELECT 1 FROM m HAVING true
+--> [(1,)]
+SELECT 1e7::float, 1e15::float, 1e-5::float, 0.0001::float, 1::float, -0.0::float, 1e6::real, 0.1::real -- as sent
+--> ['10000000', '1e+15', '1e-05', '0.0001', '1', '-0', '1e+06', '0.1']
+SELECT 1e7::float::text, 1e15::float::text, f::text, (f * 4)::text, r::text || ok, concat(ok, f), 'x' || n::float FROM m ORDER BY id
+--> [('10000000', '1e+15', '0.1234567891', '0.4938271564', '0.5true', 't0.1234567891', 'x3'), ('10000000', '1e+15', '2.5', '10', '1.5false', 'f2.5', 'x-3'), ('10000000', '1e+15', '-2.5', '-10', None, '-2.5', 'x4')]
+-- Strings
+SELECT s ~ 'oba', s ~* 'OBA', s !~ '^a', s ~ '\ybar', s ~ '\mb\M', s ~ s, s ~ '[[:space:]$]', s ~ '(?i)FOO' FROM m ORDER BY id
+--> [(True, True, True, False, False, True, False, True), (False, False, False, False, True, True, True, False), (False, False, True, False, False, True, False, False)]
+SELECT E'a\n' ~ 'a$', E'a\nb' ~ 'a.b', E'a\nb' ~* 'A.B', E'a\nb' ~ '(?n)a$', 'aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa' ~ '(a*)*b', NULL ~ 'a'
+--> [(False, True, True, True, False, None)]
+SELECT regexp_replace(s, '(o)(b)', '[\2\11]'), regexp_replace(s, '\b', '-', 'g'), regexp_replace(s, '[AO]', '$\&\\', 'gi'), regexp_count(s, '\y') FROM m ORDER BY id
+--> [('fo[bo1]ar', 'foobar', 'f$o\\$o\\b$a\\r', 2), ('a b', 'a b', '$a\\ b', 4), ('true', 'true', 'true', 2)]
+SELECT regexp_matches(E'a\nb', '^(.)$', 'gn'), substring('foobar' FROM '\yf(o+)')
+--> [(['a'], 'oo'), (['b'], 'oo')]
+SELECT * FROM regexp_matches('a b', '\y\w', 'g')
+--> [(['a'],), (['b'],)]
+SELECT substr('hello', 0, 3), substr('hello', -5, 3), substring('hello' FROM -1), substr(s, n, 4), true::text FROM m ORDER BY id
+--> [('he', '', 'hello', 'obar', 'true'), ('he', '', 'hello', '', 'true'), ('he', '', 'hello', 'e', 'true')]
+SELECT substr(s, 0, -1) FROM m
+--> ERROR
+-- Dates and times
+SELECT extract(dow FROM day)::int, date_part('dow', at), date_part('second', at), date_part('century', day), extract(year FROM day) / 1000 > 2 FROM m ORDER BY id
+--> [(0, 0.0, 3.123789, 21.0, True), (1, 0.0, 0.0, 21.0, True), (None, None, None, None, None)]
+SELECT date_part('century', date '2000-12-31'), date_part('second', time '01:02:03.25'), date_part('second', interval '61.5 seconds'), date_part('day', pause) FROM m ORDER BY id
+--> [(20.0, 3.25, 1.5, 0.0), (20.0, 3.25, 1.5, 1.0), (20.0, 3.25, 1.5, None)]
+SELECT day - date '2023-12-25', day - '2024-01-02', day - 1, '20240107'::date, to_char(at, 'YYYYMMDD')::date FROM m ORDER BY id
+--> [(13, 5, datetime.date(2024, 1, 6), datetime.date(2024, 1, 7), datetime.date(2024, 1, 7)), (7, -1, datetime.date(2023, 12, 31), datetime.date(2024, 1, 7), datetime.date(2023, 1, 15)), (None, None, None, datetime.date(2024, 1, 7), None)]
+SELECT age(timestamp '2024-03-01', timestamp '2023-01-15'), age(timestamp '2023-01-31 12:00', timestamp '2024-03-01'), pause, pause + pause, pause * 2, interval '1.5 seconds', interval '0' FROM m WHERE id = 1 -- as sent
+--> ['1 year 1 mon 17 days', '-1 years -1 mons -12:00:00', '36:00:00', '72:00:00', '72:00:00', '00:00:01.5', '00:00:00']
+SELECT z, z::timestamptz(3), at, z AT TIME ZONE '+02:00', z AT TIME ZONE 'UTC-3', z AT TIME ZONE INTERVAL '+02:00', date_trunc('day', at), coalesce(at, z) FROM m WHERE id = 2 -- as sent
+--> ['2024-06-01 00:00:00.5+00', '2024-06-01 00:00:00.5+00', '2023-01-15 00:00:00', '2024-05-31 22:00:00.5', '2024-06-01 03:00:00.5', '2024-06-01 02:00:00.5', '2023-01-15 00:00:00', '2023-01-15 00:00:00+00']
+SELECT z::text, at::text, pause::text, '36 hours'::interval::text FROM m ORDER BY id
+--> [('2024-01-07 13:00:00+00', '2024-01-07 01:02:03.123789', '36:00:00', '36:00:00'), ('2024-06-01 00:00:00.5+00', '2023-01-15 00:00:00', '1 day', '36:00:00'), (None, None, None, '36:00:00')]
+SELECT 'today'::date = current_date, 'tomorrow'::date - 'yesterday'::date, ' NOW '::timestamptz = now(), timestamp 'today' = current_date, count(*) FROM m WHERE at < 'yesterday'
+--> [(True, 2, True, True, 2)]
+INSERT INTO m (id, day) VALUES (4, 'tomorrow'), (5, '2024-01-01')
+--> INSERT 0 2
+SELECT id FROM m WHERE day > current_date
+--> [(4,)]
+-- Names and types of columns
+SELECT 1, 'a'::text, n::bigint, s, s::varchar(3), 1::float, 1.5, CASE WHEN ok THEN 1 END, CASE WHEN ok THEN 1 ELSE n END, ARRAY[s], (ARRAY[s])[1], EXISTS (SELECT 1), (SELECT max(n) FROM m), s || s, day - day FROM m -- as described
+--> [('?column?', 23), ('text', 25), ('n', 20), ('s', 25), ('s', 1043), ('float8', 701), ('?column?', 1700), ('case', 23), ('n', 23), ('array', 1009), ('array', 25), ('exists', 16), ('max', 23), ('?column?', 25), ('?column?', 23)]
+SELECT * FROM (SELECT 1, 2, n::text FROM m WHERE id = 1) q, (VALUES (1)) v WHERE column1 = 1 AND n = '3'
+--> [(1, 2, '3', 1)]
+SELECT pg_typeof(ARRAY[1])::text, pg_typeof(s)::text, pg_typeof(1.5)::text, pg_typeof(f)::text FROM m WHERE id = 1
+--> [('integer[]', 'text', 'numeric', 'double precision')]
+-- Stored SQL
+CREATE TABLE k (id INT PRIMARY KEY, s TEXT CHECK (s ~ 'b'), n INT DEFAULT 2.5, f FLOAT, whole INT GENERATED ALWAYS AS (f) STORED)
+INSERT INTO k (id, s, f) VALUES (1, 'abc', 1.5)
+--> INSERT 0 1
+INSERT INTO k (id, s) VALUES (2, 'xyz')
+--> ERROR
+CREATE VIEW v AS SELECT id, s ~ 'c' AS found, n / 2.0 AS half, whole FROM k
+SELECT * FROM v
+--> [(1, True, Decimal('1.5'), 2)]
