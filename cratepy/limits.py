@@ -1122,3 +1122,18 @@ SHELL_HISTORY_MAX: Final = 1_000
 #: The delay after which the command line shows the progress of a long operation, and how often it updates it.
 PROGRESS_AFTER_S: Final = 2.0
 PROGRESS_INTERVAL_S: Final = 0.5
+
+# --- the Python interface --------------------------------------------------------------------------------------------
+#: The nodes that ``cratepy.start`` runs on one machine.
+LIBRARY_NODES_MAX: Final = 32
+#: The time for a node to start, to answer one question about that, and to stop. A busy machine takes seconds for each.
+LIBRARY_START_S: Final = 120.0
+LIBRARY_PROBE_S: Final = 10.0
+LIBRARY_STOP_S: Final = 10.0
+#: The Arrow data in one request of an insert, unless one row is larger.
+LIBRARY_INSERT_BYTES: Final = 16 * MIB
+#: The part of a reply that becomes the message of an error, if the reply is not JSON.
+LIBRARY_ERROR_BYTES_MAX: Final = 2 * KIB
+#: The rows of a result that a notebook or a prompt shows, and the characters of each value.
+LIBRARY_SHOWN_ROWS: Final = 20
+LIBRARY_SHOWN_CHARS: Final = 100

@@ -1,4 +1,4 @@
-"""Starts node processes on free loopback ports, waits until they respond, and stops them by their pids."""
+"""Extends the launcher of ``cratepy.start`` for the tests, the demo and the benchmarks: SQL, crashes and forking."""
 
 from __future__ import annotations
 
@@ -6,39 +6,26 @@ import contextlib
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
 import threading
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import TracebackType
-from typing import Any, ClassVar, Final, Self
+from typing import IO, Any, ClassVar, Final
 
 import psutil
 
-from harness.fork_server import ForkedProcess, ForkServers
+from cratepy import limits
+from cratepy.library import launcher
+from cratepy.library.launcher import free_ports as free_ports
+from cratepy.library.launcher import polls as polls
+from cratepy.library.launcher import tail as tail
+from harness.fork_server import ForkServers
 
-#: The time allowed for a cluster's nodes to start. A busy machine takes seconds for each.
-START_TIMEOUT_S: Final = 120.0
-STOP_TIMEOUT_S: Final = 10.0
-
-
-def free_ports(count: int) -> list[int]:
-    """Return unused ports that the kernel will not hand to another process for about a minute.
-
-    Each is left in TIME_WAIT by a closed connection. A server that sets SO_REUSEADDR can still bind it.
-    """
-    ports = []
-    for _ in range(count):
-        with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()):
-            listener.accept()[0].close()
-            ports.append(listener.getsockname()[1])
-    return ports
+START_TIMEOUT_S: Final = limits.LIBRARY_START_S
 
 
 def checked_out(commit: str, directory: Path) -> tuple[str, ...]:
@@ -60,52 +47,25 @@ class SqlError(Exception):
 
 
 @dataclass
-class Node:
-    """One ``cratepy start``: a server process, or a supervisor with several."""
+class Node(launcher.Node):
+    """A node that can also be forked, run under another command, queried and killed."""
 
     #: The tests set this to start nodes faster. The demo and the benchmarks start them as users do.
     fork_servers: ClassVar[ForkServers | None] = None
 
-    name: str
-    data: Path
-    http_port: int
-    psql_port: int
-    transport_port: int
-    settings: tuple[str, ...]
-    process: subprocess.Popen[bytes] | ForkedProcess | None = None
-    host: str = "127.0.0.1"
     #: A command prefix that runs the node somewhere else, such as ``ip netns exec …``.
     prefix: tuple[str, ...] = ()
-    processes: int = 1
 
-    @property
-    def log(self) -> Path:
-        return self.data.parent / f"{self.name}.log"
+    def spawn(self, arguments: Sequence[str], log: IO[bytes]) -> launcher.Process:
+        # A supervisor forks, so it needs a fresh interpreter without threads.
+        is_plain = not (self.prefix or self.processes > 1 or (self.data / "processes").exists())
+        if self.fork_servers is not None and is_plain and self.fork_servers.can_start(self.settings):
+            return self.fork_servers.start(arguments, log)
+        return super().spawn(arguments, log)
 
-    @property
-    def url(self) -> str:
-        return f"http://{self.host}:{self.http_port}"
-
-    @property
-    def dsn(self) -> str:
-        return f"postgresql://crate@{self.host}:{self.psql_port}/doc"
-
-    def start(self) -> None:
-        """Start the process without waiting for it to be ready."""
-        self.data.mkdir(parents=True, exist_ok=True)
-        arguments = ["start", "--data", str(self.data)]
-        if self.processes > 1:
-            arguments += ["--processes", str(self.processes)]
-        for setting in self.settings:
-            arguments += ["-C", setting]
-        with self.log.open("ab") as log:
-            # A supervisor forks, so it needs a fresh interpreter without threads.
-            is_plain = not (self.prefix or self.processes > 1 or (self.data / "processes").exists())
-            if self.fork_servers is not None and is_plain and self.fork_servers.can_start(self.settings):
-                self.process = self.fork_servers.start(arguments, log)
-            else:
-                command = [*self.prefix, sys.executable, "-m", "cratepy", *arguments]
-                self.process = subprocess.Popen(command, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+    def build_interpreter_command(self) -> list[str]:
+        """Return a command that prefers the source in its working directory, which a prefix can choose."""
+        return [*self.prefix, sys.executable]
 
     def sql(
         self,
@@ -153,100 +113,19 @@ class Node:
         for process in processes:
             with contextlib.suppress(psutil.NoSuchProcess):
                 process.kill()
-        self._signal(signal.SIGKILL)
+        self.stop(signal.SIGKILL)
         wait_until_ended(processes)
-
-    def stop(self) -> int | None:
-        """Stop the node with SIGTERM, or SIGKILL if that takes too long. Return its exit status."""
-        return self._signal(signal.SIGTERM)
-
-    def _signal(self, number: int) -> int | None:
-        process = self.process
-        if process is None:
-            return None
-        self.process = None
-        if process.poll() is None:
-            process.send_signal(number)
-        try:
-            return process.wait(STOP_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            return process.wait()
 
 
 @dataclass
-class Cluster:
-    """A cluster of node processes. As a context manager, it starts them and always stops them."""
+class Cluster(launcher.Cluster):
+    """A cluster of such nodes."""
 
-    directory: Path
-    size: int = 3
-    settings: tuple[str, ...] = ()
+    node_class = Node
+
     nodes: list[Node] = field(default_factory=list)
-    #: The number of processes of each node.
-    processes: int = 1
-
-    def __post_init__(self) -> None:
-        ports = free_ports(3 * self.size)
-        transports = ports[2 * self.size :]
-        for index in range(self.size):
-            name = f"node-{index + 1}"
-            own = (
-                f"cluster.name=demo-{transports[0]}",
-                f"node.name={name}",
-                f"http.port={ports[index]}",
-                f"psql.port={ports[self.size + index]}",
-                f"transport.port={transports[index]}",
-                "discovery.seed_hosts=" + ",".join(f"127.0.0.1:{port}" for port in transports),
-                "cluster.initial_master_nodes=" + ",".join(f"node-{number + 1}" for number in range(self.size)),
-            )
-            self.nodes.append(
-                Node(
-                    name=name,
-                    data=self.directory / name,
-                    http_port=ports[index],
-                    psql_port=ports[self.size + index],
-                    transport_port=transports[index],
-                    settings=own + self.settings,
-                    processes=self.processes,
-                )
-            )
-
-    def __enter__(self) -> Self:
-        try:
-            for node in self.nodes:
-                node.start()
-            self.wait_ready()
-        except BaseException:
-            self.stop()
-            raise
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.stop()
-
-    def wait_ready(self, nodes: Sequence[Node] | None = None) -> None:
-        """Wait until the given nodes (by default all running ones) answer queries and know each other."""
-        running = [node for node in (nodes or self.nodes) if node.process is not None]
-        expected = sum(node.processes for node in self.nodes if node.process is not None)
-        for node in running:
-            for _ in polls(START_TIMEOUT_S):
-                # Check every node, because the others would wait forever for one that has exited.
-                for one in self.nodes:
-                    if one.process is not None and one.process.poll() is not None:
-                        raise RuntimeError(f"{one.name} ended with {one.process.returncode}:\n{tail(one.log)}")
-                if node.is_ready() and node.sql("SELECT count(*) FROM sys.nodes")["rows"][0][0] == expected:
-                    break
-            else:
-                raise RuntimeError(f"{node.name} is not ready after {START_TIMEOUT_S:.0f} s:\n{tail(node.log)}")
-
-    def stop(self) -> None:
-        for node in self.nodes:
-            if node.process is not None and node.process.poll() is None:
-                node.process.send_signal(signal.SIGTERM)
-        for node in self.nodes:
-            node.stop()
+    #: Forked nodes stay in the process group of the test run, where a guardian could not reach them.
+    is_guarded: bool = field(default_factory=lambda: Node.fork_servers is None)
 
     def master(self) -> Node:
         """Return the current master."""
@@ -256,22 +135,6 @@ class Cluster:
                 if rows:
                     return next(found for found in self.nodes if found.name == rows[0][0])
         raise RuntimeError("no master")
-
-
-def polls(timeout_s: float, *, interval_s: float = 0.02) -> Iterator[None]:
-    """Yield at intervals until the timeout has passed. Use it as the loop when waiting for another process."""
-    deadline = time.monotonic() + timeout_s
-    while time.monotonic() < deadline:
-        yield
-        time.sleep(interval_s)
-
-
-def tail(path: Path, lines: int = 30) -> str:
-    """Return the last lines of a log, for error messages."""
-    try:
-        return "\n".join(path.read_text(errors="replace").splitlines()[-lines:])
-    except OSError as error:
-        return str(error)
 
 
 def wait_until_ended(processes: Sequence[psutil.Process]) -> None:

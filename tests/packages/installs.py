@@ -1,5 +1,7 @@
 """Tests the manual's installation commands against the committed source."""
 
+import re
+import shutil
 import subprocess
 import sys
 import venv
@@ -8,9 +10,11 @@ from pathlib import Path
 import pytest
 
 from harness.processes import Cluster
+from tests.processes.examples import find_examples
 from tests.processes.web import request
 
 ROOT = Path(__file__).parents[2]
+FRAMES = re.findall(r"^(?:pandas|polars)==.*", (ROOT / "tests/clients/requirements.txt").read_text(), re.MULTILINE)
 
 
 @pytest.fixture(scope="module")
@@ -42,4 +46,19 @@ def test_an_installed_node_serves_everything(programs, source, tmp_path, monkeyp
         assert b"5000050000" in subprocess.check_output(
             [programs / "cratepy", "shell", "--url", node.url, "-c", script]
         )
+        if source == "wheel":
+            check_python_interface(programs, node)
     assert b"memory.limit" in subprocess.check_output([programs / "cratepy", "config"])
+
+
+def check_python_interface(programs, node):
+    """Run the examples of the manual and ``data_frames.py`` in the working directory, outside the checkout."""
+    subprocess.check_call([programs / "pip", "install", "pytest", *FRAMES])
+    *scripts, test = find_examples((ROOT / "docs/python.md").read_text())
+    for script in scripts:
+        code = script.code.replace("http://127.0.0.1:4200", node.url)
+        assert subprocess.check_output([programs / "python", "-c", code], text=True) == script.output
+    Path("test_manual.py").write_text(test.code)
+    shutil.copy(Path(__file__).with_name("data_frames.py"), "test_data_frames.py")
+    subprocess.check_call([programs / "pytest", "-W", "error", "test_manual.py", "test_data_frames.py"])
+    assert list(programs.parent.glob("lib/*/site-packages/cratepy/py.typed"))

@@ -86,7 +86,8 @@ def run_program(example: Example, node: Node, directory: Path, environment: Mapp
     """Run a shell or Python example with the node's ports in place of the default ones, and return what it prints."""
     code = example.code.replace("127.0.0.1:4200", f"{node.host}:{node.http_port}")
     code = code.replace("127.0.0.1:5432", f"{node.host}:{node.psql_port}")
-    assert code != example.code, f"An example has to name the node as 127.0.0.1:4200 or 127.0.0.1:5432:\n{code}"
+    has_node = code != example.code or "cratepy.start(" in code
+    assert has_node, f"An example has to name the node as 127.0.0.1:4200 or 127.0.0.1:5432:\n{code}"
     done = subprocess.run(
         [*_INTERPRETERS[example.language], code],
         cwd=directory,

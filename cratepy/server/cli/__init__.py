@@ -27,6 +27,7 @@ from cratepy import CRATEDB_VERSION, __version__, limits, machine
 from cratepy.clock import SystemClock
 from cratepy.config import NodeConfig, load_config
 from cratepy.errors import CrateError
+from cratepy.server.cli.unused_imports import hide_pandas
 from cratepy.server.monitoring.logs import configure_logging, escape_unprintable
 from cratepy.server.node_names import random_node_name
 from cratepy.server.processes import layout
@@ -209,6 +210,7 @@ def _run_node(config: NodeConfig, name: str, log_level: int, assignment: Assignm
         os.environ.setdefault(
             "MIMALLOC_PURGE_DELAY", "0"
         )  # Read by Arrow's and the engine's allocators when they are loaded.
+    hide_pandas()
     gc.disable()  # imports create no garbage, and collecting takes a tenth of their time
     from cratepy.model.cluster.machines import format_process_name
     from cratepy.server.node import run_node  # imported late, so that an invalid option is rejected quickly

@@ -1,0 +1,163 @@
+"""Provides ``cratepy.start``, ``cratepy.connect`` and the object that they return. ``docs/python.md`` is the manual."""
+
+from __future__ import annotations
+
+import atexit
+import functools
+import json
+import os
+import ssl
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final, Literal, Self
+from urllib.parse import quote, urlencode
+
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.library.connection import ARROW, JSON, Connection, Reply
+from cratepy.library.directories import prepare_cluster
+from cratepy.library.exceptions import Error, StartFailed
+from cratepy.library.frames import encode_streams
+from cratepy.library.launcher import Cluster
+from cratepy.library.parameters import encode_statement
+from cratepy.library.results import Result, decode_reply
+
+#: The beginnings of the names of settings that would move a node away from where :func:`start` expects it.
+_RESERVED_SETTINGS: Final = (
+    *("path.data", "node.name", "network.", "discovery.", "cluster.initial_master_nodes"),
+    *("http.port", "psql.port", "psql.enabled", "transport.port", "transport.tcp.port", "ssl.http.enabled"),
+)
+
+
+def start(
+    path: str | os.PathLike[str] | None = None, *, nodes: int | None = None, settings: Mapping[str, Any] | None = None
+) -> Database:
+    """Start a cluster on free loopback ports, and return it once it answers queries. Raises StartFailed.
+
+    The data stays in ``path``, which can be opened again. Without a path it is removed when the cluster is closed.
+    ``nodes`` is by default the number that the path has, or one. ``settings`` are node settings by name.
+    """
+    if nodes is not None and (not isinstance(nodes, int) or not 1 <= nodes <= limits.LIBRARY_NODES_MAX):
+        raise ValueError(f"nodes has to be a number from 1 to {limits.LIBRARY_NODES_MAX}, not {nodes!r}")
+    given = tuple(_format_setting(name, value) for name, value in (settings or {}).items())
+    try:
+        cluster = prepare_cluster(None if path is None else Path(path).expanduser().absolute(), nodes, given)
+        cluster.start(level="primaries")
+    except OSError as error:
+        raise StartFailed(f"The cluster cannot be started: {error}") from error
+    return Database(Connection(cluster.nodes[0].url), cluster=cluster)
+
+
+def connect(
+    url: str = "http://127.0.0.1:4200",
+    *,
+    user: str | None = None,
+    password: str | None = None,
+    schema: str | None = None,
+    timeout: float | None = None,
+    ssl_context: ssl.SSLContext | None = None,
+    refresh: bool = True,
+) -> Database:
+    """Connect to the HTTP port of a running node. Raises ConnectionFailed, or SqlError if the login is refused.
+
+    ``schema`` is for unqualified names. ``timeout`` is the longest wait for the node, in seconds. With ``refresh``, a
+    query first refreshes its tables, so that it sees every acknowledged write.
+    """
+    connection = Connection(
+        url, user=user, password=password, schema=schema, timeout_s=timeout, ssl_context=ssl_context
+    )
+    try:
+        connection.send("/")
+    except Error:
+        connection.close()
+        raise
+    return Database(connection, is_refreshing=refresh)
+
+
+class Database:
+    """A session on a cluster. Get one from :func:`start` or :func:`connect`, and close it or use it in ``with``.
+
+    Several threads can use it, and their statements run one after the other.
+    """
+
+    def __init__(self, connection: Connection, *, cluster: Cluster | None = None, is_refreshing: bool = True) -> None:
+        self._connection, self._cluster, self._is_refreshing = connection, cluster, is_refreshing
+        self._is_closed = False
+        self._owner_id = os.getpid()
+        if cluster is not None:
+            atexit.register(self.close)  # This also keeps the nodes running for a caller that keeps only the dsn.
+
+    @property
+    def url(self) -> str:
+        """The address of the node for HTTP clients and browsers."""
+        return self._connection.url
+
+    @functools.cached_property
+    def dsn(self) -> str:
+        """The address of the node for PostgreSQL clients, without a password."""
+        if self._cluster is not None:
+            return self._cluster.nodes[0].dsn
+        name = json.loads(self._send("/").body)["name"]
+        found = self.sql("SELECT current_user, port['psql'] FROM sys.nodes WHERE name = ?", [name]).rows()
+        if not found or not found[0][1]:
+            raise Error(f"sys.nodes has no PostgreSQL port for the node {name}")
+        user, schema = (quote(one, safe="") for one in (found[0][0], self._connection.schema or "doc"))
+        return f"postgresql://{user}@{self._connection.host}:{found[0][1]}/{schema}"
+
+    def sql(self, statement: str, parameters: Sequence[Any] = ()) -> Result:
+        """Run one statement, with a value for each ``?`` or ``$n`` in it. Raises SqlError or ConnectionFailed."""
+        body, headers = encode_statement(statement, parameters), {"Content-Type": JSON, "Accept": ARROW}
+        return decode_reply(self._send("/_sql?refresh" if self._is_refreshing else "/_sql", body, headers))
+
+    def insert(self, table: str, data: object, *, on_conflict: Literal["skip", "merge"] | None = None) -> Result:
+        """Insert rows into a table, which is created if it does not exist. Columns are matched by name.
+
+        ``data`` is a data frame of pandas or Polars, anything that exports an Arrow stream, a dict of columns or a list
+        of dicts. A row whose primary key exists is an error, unless ``on_conflict`` skips it or merges it into that
+        row. Raises SqlError or ConnectionFailed, and some rows may have been written then.
+        """
+        options = {"refresh": str(self._is_refreshing).lower()} | ({"on_conflict": on_conflict} if on_conflict else {})
+        path = f"/_upload/{quote(table, safe='')}?{urlencode(options)}"
+        rowcount, warnings = 0, dict[str, None]()
+        for body in encode_streams(data):
+            try:
+                part = decode_reply(self._send(path, body, {"Content-Type": ARROW}))
+            except Error as error:
+                if rowcount:
+                    error.add_note(f"Earlier requests of this insert have written {rowcount:,} rows.")
+                raise
+            rowcount += part.rowcount
+            warnings |= dict.fromkeys(part.warnings)
+        return Result(pa.table({}), rowcount, list(warnings))
+
+    def close(self) -> None:
+        """End the session, and stop the cluster if :func:`start` has started it in this process."""
+        self._is_closed = True
+        self._connection.close()
+        if self._cluster is not None and self._owner_id == os.getpid():
+            self._cluster.close()
+            atexit.unregister(self.close)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return f"<cratepy.Database {self.url}{', closed' * self._is_closed}>"
+
+    def _send(self, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None) -> Reply:
+        if self._is_closed:
+            raise Error("The database is closed")
+        return self._connection.send(path, body, headers)
+
+
+def _format_setting(name: str, value: Any) -> str:
+    """Format a node setting for the command line. Raises ValueError for one that :func:`start` sets itself."""
+    if name.startswith(_RESERVED_SETTINGS):
+        raise ValueError(f"start() chooses the setting {name}. To set it, run `cratepy start` and use connect()")
+    if isinstance(value, list | tuple):
+        value = ",".join(map(str, value))
+    return f"{name}={str(value).lower() if isinstance(value, bool) else value}"

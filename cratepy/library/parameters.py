@@ -1,0 +1,56 @@
+"""Encodes a statement and its Python arguments as the JSON body of ``/_sql``."""
+
+from __future__ import annotations
+
+import datetime
+import ipaddress
+import math
+import uuid
+from collections.abc import Mapping, Sequence
+from decimal import Decimal
+from typing import Any
+
+import orjson
+
+
+def encode_statement(statement: str, parameters: Sequence[Any]) -> bytes:
+    """Return the request body. Raises TypeError for a value that has no counterpart in SQL."""
+    if isinstance(parameters, str | bytes | Mapping):
+        raise TypeError("The parameters have to be a list or a tuple, with one value for each ? or $n")
+    return orjson.dumps({"stmt": statement, "args": list(map(_convert_value, parameters))})
+
+
+def _convert_value(value: Any) -> Any:
+    """Convert a value to what orjson writes as the argument. Values that JSON lacks become strings that SQL casts."""
+    match value:
+        case None | bool() | str():
+            return value
+        case int():
+            return orjson.Fragment(b"%d" % value)
+        case float():
+            return float(value) if math.isfinite(value) else str(Decimal(value))
+        case Decimal():
+            return orjson.Fragment(format(value, "f")) if value.is_finite() else str(value)
+        case _ if type(value).__name__ in ("NAType", "NaTType"):  # These are the missing values of pandas.
+            return None
+        case datetime.date() | datetime.time():
+            return value.isoformat()
+        case datetime.timedelta():
+            sign, length = "-" * (value.days < 0), abs(value)
+            return f"{sign}{length.days} days {sign}{length.seconds}.{length.microseconds:06} seconds"
+        case bytes() | bytearray() | memoryview():
+            return "\\x" + value.hex()
+        case uuid.UUID() | ipaddress.IPv4Address() | ipaddress.IPv6Address():
+            return str(value)
+        case Mapping():
+            return {key: _convert_value(item) for key, item in value.items()}
+        case list() | tuple():
+            return list(map(_convert_value, value))
+        case _ if hasattr(value, "tolist"):
+            # NumPy turns times in nanoseconds into integers, which SQL would take for milliseconds.
+            unit = {"M": "datetime64[us]", "m": "timedelta64[us]"}.get(
+                getattr(getattr(value, "dtype", None), "kind", "")
+            )
+            return _convert_value((value.astype(unit) if unit else value).tolist())
+        case _:
+            raise TypeError(f"A value of type {type(value).__name__} cannot be a parameter")
