@@ -279,6 +279,11 @@ def is_anonymous(data_type: DataType) -> bool:
     return data_type.named is not None and data_type.named.oid == RECORD_OID
 
 
+def with_element(data_type: DataType, element: DataType) -> DataType:
+    """Return the type with its innermost element type replaced. For a scalar type, return ``element``."""
+    return element if data_type.element is None else array_of(with_element(data_type.element, element))
+
+
 def innermost(data_type: DataType) -> DataType:
     """Return the element type of an array of any depth, or the type itself if it is not an array."""
     while data_type.element is not None:

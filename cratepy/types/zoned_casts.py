@@ -29,8 +29,8 @@ from cratepy.types.data_types import (
     DataType,
     Field,
     TypeKind,
-    array_of,
     innermost,
+    with_element,
 )
 from cratepy.types.temporal import MICROS
 from cratepy.types.time_formatting import append_offsets, iso_timestamp_text
@@ -90,7 +90,7 @@ def convert_in_zone(
         convert(value, source, target)  # This reports an invalid string.
         return intervals.keep_hours(*intervals.unpack(parsing.parse_interval_fields(value)))
     if innermost(target).kind == TypeKind.INTERVAL:
-        strings = _with_leaf(target, TEXT)
+        strings = with_element(target, TEXT)
         return convert_in_zone(convert(value, source, strings), strings, target, zone)
     return convert(resolve_local_times(value, source, target, zone), source, target, is_implicit=is_implicit)
 
@@ -167,10 +167,7 @@ def _resolve_in_text(text: str, target: DataType, zone: TimeZone) -> str:
     if text.lstrip().startswith("["):
         parsed = msgspec.json.decode(text)
     else:
-        parsed = convert(text, TEXT, _with_leaf(target, OBJECT if innermost(target).kind == TypeKind.OBJECT else TEXT))
+        parsed = convert(
+            text, TEXT, with_element(target, OBJECT if innermost(target).kind == TypeKind.OBJECT else TEXT)
+        )
     return json_text(resolve_local_times(parsed, UNDEFINED, target, zone))
-
-
-def _with_leaf(data_type: DataType, leaf: DataType) -> DataType:
-    """Return an array type with another innermost type, or ``leaf`` itself for any other type."""
-    return leaf if data_type.element is None else array_of(_with_leaf(data_type.element, leaf))

@@ -6,7 +6,8 @@ from harness.processes import Cluster
 
 @pytest.fixture(scope="package")
 def cluster(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("postgres")) as running:
+    directory = tmp_path_factory.mktemp("postgres")
+    with Cluster(directory, settings=(f"path.repo={directory}",)) as running:
         yield running
 
 

@@ -1,5 +1,7 @@
 """Tests how a session gets its ``compatibility``, and what depends on it outside of a single statement."""
 
+import contextlib
+
 import psycopg
 import pytest
 
@@ -45,3 +47,100 @@ def test_an_unknown_compatibility_is_refused(connect, prefix):
 def test_the_time_zone_of_the_startup_packet_counts_for_postgres(connect, monkeypatch, options, zone):
     monkeypatch.setenv("PGTZ", "Asia/Tokyo")
     assert one(connect(options=options), "SHOW timezone") == zone
+
+
+@pytest.fixture
+def sessions(connect, request):
+    """Yield a session for each compatibility, by name, in a schema of their own."""
+    schema = f"compatibility_{abs(hash(request.node.name))}"
+    opened = {name: connect(options=f"-c compatibility={name} -c search_path={schema}") for name in MEANINGS}
+    opened["cratedb"].execute(f"CREATE SCHEMA {schema}")
+    yield opened
+    opened["cratedb"].execute(f"DROP SCHEMA {schema} CASCADE")
+
+
+#: What ``s ~ 'b'``, ``2.7::int`` and the digits of a timestamp's second give for each compatibility.
+MEANINGS = {"cratedb": (False, 2, 123000), "postgres": (True, 3, 123456)}
+EXPRESSIONS = "s ~ 'b' AS found, 2.7::int AS n, extract(microsecond FROM '2024-01-01 00:00:00.123456'::timestamp) AS t"
+TABLE = (
+    "CREATE TABLE t (s TEXT CHECK (s !~ 'x'), n INT DEFAULT 2.7, at TIMESTAMP,"
+    " found BOOLEAN GENERATED ALWAYS AS (s ~ 'b')) CLUSTERED INTO 1 SHARDS"
+)
+
+
+def assert_table_has_meaning(session, name):
+    written = "INSERT INTO t (s, at) VALUES ('abc', '2024-01-01 00:00:00.123456')"
+    assert session.execute(f"{written} RETURNING found, n, extract(microsecond FROM at)").fetchone() == MEANINGS[name]
+    with pytest.raises(psycopg.Error, match="CHECK") if name == "postgres" else contextlib.nullcontext():
+        session.execute("INSERT INTO t (s) VALUES ('axe')")
+
+
+@pytest.mark.parametrize("creator", MEANINGS)
+def test_a_table_keeps_its_meaning_for_every_session_and_through_show_create(sessions, creator):
+    sessions[creator].execute(TABLE)
+    for name, session in sessions.items():
+        assert_table_has_meaning(session, creator)
+        shown = one(session, "SHOW CREATE TABLE t")
+        assert ("/* compatibility=" in shown) == (name != creator)
+        session.execute("DROP TABLE t")
+        session.execute(shown)
+        assert_table_has_meaning(session, creator)
+
+
+@pytest.mark.parametrize("kind", ["VIEW", "MATERIALIZED VIEW"])
+@pytest.mark.parametrize("creator", MEANINGS)
+def test_a_view_keeps_its_meaning_for_every_session_and_through_its_definition(sessions, creator, kind):
+    sessions[creator].execute(f"CREATE {kind} v AS SELECT {EXPRESSIONS} FROM (VALUES ('abc')) q (s)")
+    for name, session in sessions.items():
+        shown = one(session, "SELECT pg_get_viewdef('v'::regclass)")
+        assert ("/* compatibility=" in shown) == (name != creator)
+        session.execute(f"DROP {kind} v")
+        session.execute(f"CREATE {kind} v AS {shown}")
+        for reader in sessions.values():
+            if kind != "VIEW":
+                reader.execute(f"REFRESH {kind} v")
+            assert reader.execute("SELECT * FROM v").fetchone() == MEANINGS[creator]
+            assert one(reader, "SELECT 'abc' ~ 'b' FROM v") == (reader is sessions["postgres"])
+
+
+def test_a_restored_table_keeps_its_meaning(sessions, cluster):
+    writer = sessions["cratedb"]
+    sessions["postgres"].execute(TABLE)
+    writer.execute(f"CREATE REPOSITORY meanings TYPE fs WITH (location = '{cluster.directory / 'meanings'}')")
+    writer.execute("CREATE SNAPSHOT meanings.one TABLE t WITH (wait_for_completion = true)")
+    writer.execute("DROP TABLE t")
+    writer.execute("RESTORE SNAPSHOT meanings.one ALL WITH (wait_for_completion = true)")
+    writer.execute("DROP REPOSITORY meanings")
+    assert_table_has_meaning(writer, "postgres")
+
+
+def test_cached_and_prepared_plans_follow_the_compatibility(connect):
+    session = connect()
+    session.execute("PREPARE rounded AS SELECT 2.7::int AS n")
+    for name in (*MEANINGS, *MEANINGS):
+        session.execute(f"SET compatibility = {name}")
+        assert (
+            one(session, "SELECT 2.7::int AS n", prepare=True) == one(session, "EXECUTE rounded") == MEANINGS[name][1]
+        )
+
+
+def test_a_plan_template_does_not_read_a_compact_date_as_milliseconds(sessions):
+    session = sessions["postgres"]
+    session.execute("CREATE TABLE t (at TIMESTAMP); INSERT INTO t VALUES ('2024-01-05')")
+    days = ("2024-01-01", "2024-01-02", "2024-01-03", "2024-01-04", "20240107", "now")
+    assert [one(session, f"SELECT count(*) FROM t WHERE at > '{day}'") for day in days] == [1, 1, 1, 1, 0, 0]
+
+
+def test_decimal_literals_still_work_where_only_cratedb_has_them(sessions):
+    session = sessions["postgres"]
+    session.execute(
+        "CREATE TABLE t (at TIMESTAMP, p GEO_POINT, v FLOAT_VECTOR(2), o OBJECT, s TEXT INDEX USING FULLTEXT)"
+        " WITH (column_policy = 'dynamic')"
+    )
+    session.execute("INSERT INTO t (at, p, v, o, s, added) VALUES (1.5, [9.5, 47.25], [0.5, 1.5], {a = 2.0}, 'x', 2.0)")
+    query = (
+        "SELECT at::text, distance(p, [9.5, 47.25]), o, {b = 1.5}, pg_typeof(o['a']), pg_typeof(added) FROM t"
+        " WHERE at < 1.6 AND knn_match(v, [0.5, 1.0], 1) AND MATCH (s 1.5, 'x') USING best_fields WITH (boost = 0.5)"
+    )
+    found = session.execute(query).fetchone()
+    assert found == ("1970-01-01 00:00:01.5", 0, {"a": 2.0}, {"b": 1.5}, "double precision", "double precision")

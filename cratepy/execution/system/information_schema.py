@@ -22,12 +22,14 @@ from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.names import BLOB_SCHEMA, CATALOG_NAME, DEFAULT_SCHEMA, RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.catalog.sequences import shown_default
-from cratepy.model.catalog.sql_text import show_view_query
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.partitions import partition_ident, typed_values
 from cratepy.model.cluster.state import ClusterState
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.model.settings.session_settings import CATALOG_TYPES, POSTGRES
+from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.pg_names import format_type, short_type_name
+from cratepy.types.registry import postgres_type_oid
 from cratepy.types.temporal import MILLIS
 
 #: The precision of numeric types in bits, as CrateDB reports it.
@@ -207,24 +209,24 @@ def visible_columns(definition: TableDefinition) -> tuple[tuple[str, DataType], 
 
 def _columns(view: SystemView) -> Iterator[Row]:
     """Yield the rows of ``information_schema.columns``, including sub-columns."""
-    for definition in user_tables(view.state):
+    for definition in map(view.show_table, user_tables(view.state)):
         by_name = {column.name: column for column in definition.columns}
         flat = flatten_columns(visible_columns(definition), wraps=False)
         places = {path: place for place, path in enumerate(definition.ordinals, start=1)}
         for natural, (printed, path, data_type) in enumerate(flat, start=1):
             column = by_name[path[0]] if len(path) == 1 else None
             ordinal = places.get(printed, natural)
-            yield _column_row(definition.name, printed, path, data_type, ordinal, column, definition)
+            yield _column_row(view, definition.name, printed, path, data_type, ordinal, column, definition)
     foreign = {
         one.name: tuple((c.name, c.type) for c in one.columns) for one in view.state.objects_of_kind(ForeignTable)
     }
     for name, columns in sorted({**view.describe_views(view.state), **foreign}.items()):
         for ordinal, (printed, path, data_type) in enumerate(flatten_columns(columns), start=1):
-            yield _column_row(name, printed, path, data_type, ordinal, None, None)
+            yield _column_row(view, name, printed, path, data_type, ordinal, None, None)
     required = required_system_columns()
     for name, system_columns in sorted(system_tables().items()):
         for ordinal, (printed, path, data_type) in enumerate(flatten_columns(system_columns), start=1):
-            row = _column_row(name, printed, path, data_type, ordinal, None, None)
+            row = _column_row(view, name, printed, path, data_type, ordinal, None, None)
             yield {**row, "is_nullable": "NO"} if printed in required[name] else row
 
 
@@ -235,7 +237,22 @@ def _sub_column_default(definition: TableDefinition | None, path: str) -> str | 
     return next((part.sql for part in definition.part_defaults if part.path == path), None)
 
 
+def _describe_type(view: SystemView, data_type: DataType) -> Row:
+    """Return the fields of ``information_schema.columns`` that name a type, in the way that the session asks for."""
+    name, named = type_name(data_type), innermost(data_type).named
+    general = name
+    if data_type.kind in (TypeKind.ENUM, TypeKind.COMPOSITE):
+        general = "USER-DEFINED"
+    elif view.is_postgres:
+        general = "ARRAY" if data_type.element else str(format_type(postgres_type_oid(data_type), None))
+    if view.context.settings.get(CATALOG_TYPES) != POSTGRES:
+        return {"data_type": general, "udt_schema": data_type.named and data_type.named.schema, "udt_name": name}
+    schema = "pg_catalog" if named is None else named.schema
+    return {"data_type": general, "udt_schema": schema, "udt_name": short_type_name(data_type)}
+
+
 def _column_row(
+    view: SystemView,
     table: RelationName,
     printed: str,
     path: tuple[str, ...],
@@ -260,7 +277,7 @@ def _column_row(
         "table_name": table.name,
         "column_name": printed,
         "ordinal_position": ordinal,
-        "data_type": "USER-DEFINED" if data_type.kind in (TypeKind.ENUM, TypeKind.COMPOSITE) else type_name(data_type),
+        **_describe_type(view, data_type),
         "is_nullable": "YES" if is_nullable else "NO",
         "is_generated": "ALWAYS" if is_generated else "NEVER",
         "generation_expression": column.generated_shown or column.generated_sql if column is not None else None,
@@ -275,8 +292,6 @@ def _column_row(
         "is_identity": identity is not None,
         "identity_generation": identity,
         "udt_catalog": CATALOG_NAME,
-        "udt_schema": data_type.named and data_type.named.schema,
-        "udt_name": type_name(data_type),
         "column_details": {
             "name": path[0],
             "oid": column.oid if column is not None else ordinal,
@@ -305,7 +320,7 @@ def _views(view: SystemView) -> Iterator[Row]:
             "table_catalog": CATALOG_NAME,
             "table_schema": found.name.schema,
             "table_name": found.name.name,
-            "view_definition": show_view_query(found.sql),
+            "view_definition": view.show_query(found.sql),
             "check_option": "NONE",
             "is_updatable": False,
             "owner": found.owner,

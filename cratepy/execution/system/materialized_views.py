@@ -8,7 +8,6 @@ from typing import Final
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.refresh_schedule import refresh_interval_ms
 from cratepy.model.catalog.roles import Access
-from cratepy.model.catalog.sql_text import show_view_query
 from cratepy.model.cluster.view_dependencies import list_materialized_views
 
 #: The error of a refresh can quote rows of the view's sources, so it is shown only to users who may cause it.
@@ -23,7 +22,7 @@ def _pg_matviews(system: SystemView) -> Iterator[Row]:
             "matviewowner": view.owner,
             "hasindexes": False,
             "ispopulated": view.is_populated,
-            "definition": show_view_query(view.sql),
+            "definition": system.show_query(view.sql),
         }
 
 

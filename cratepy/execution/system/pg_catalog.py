@@ -6,8 +6,8 @@ a provider exist and are empty.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from functools import cache
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cache, partial
 from typing import Any, Final
 
 from cratepy.execution.system.information_schema import schema_names, user_tables, visible_columns
@@ -30,14 +30,13 @@ from cratepy.model.catalog.oids import (
 )
 from cratepy.model.catalog.schema import TableDefinition, primary_key_name
 from cratepy.model.catalog.sequences import shown_default
-from cratepy.model.catalog.sql_text import show_view_query
 from cratepy.model.catalog.subcolumns import get_key_column, split_path
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.pg_names import type_modifier
 from cratepy.types.pg_types import procedure_oid
-from cratepy.types.registry import definition_of, type_oid
+from cratepy.types.registry import definition_of, postgres_type_oid, type_oid
 from cratepy.types.system_relations import PG_CATALOG_OIDS
 
 _IDENTITIES: Final = {"serial": "", "by default": "d", "always": "a"}
@@ -150,6 +149,7 @@ def _class_row(oid: int, name: RelationName, kind: str, columns: int, *, has_ind
 
 
 def _pg_attribute(view: SystemView) -> Iterator[Row]:
+    attribute_row = partial(_attribute_row, oid_of=postgres_type_oid if view.is_postgres else type_oid)
     required: dict[int, frozenset[str]] = {}
     defaulted: dict[int, frozenset[str]] = {}
     generated: dict[int, frozenset[str]] = {}
@@ -167,7 +167,7 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
         required[table_oid] = required_system_columns()[table]
     for oid, _, _, columns_of in _relations(view):
         for number, (name, data_type) in enumerate(columns_of, start=1):
-            yield _attribute_row(
+            yield attribute_row(
                 oid,
                 number,
                 name,
@@ -181,7 +181,7 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
         for number, name in enumerate(definition.primary_key, start=1):
             column = get_key_column(definition, name)
             index_oid = definition.oid + PRIMARY_KEY_INDEX_OFFSET
-            yield _attribute_row(
+            yield attribute_row(
                 index_oid, number, name, column.type, is_required=True, has_default=False, is_generated=False
             )
 
@@ -192,6 +192,7 @@ def _attribute_row(
     name: str,
     data_type: DataType,
     *,
+    oid_of: Callable[[DataType], int],
     is_required: bool,
     has_default: bool,
     is_generated: bool,
@@ -202,7 +203,7 @@ def _attribute_row(
     return {
         "attrelid": oid,
         "attname": name,
-        "atttypid": type_oid(data_type),
+        "atttypid": oid_of(data_type),
         "attstattarget": -1,
         "attlen": definition_of(data_type).postgres.length,
         "attnum": number,
@@ -226,7 +227,7 @@ def _attribute_row(
 
 
 def _pg_attrdef(view: SystemView) -> Iterator[Row]:
-    for definition in user_tables(view.state):
+    for definition in map(view.show_table, user_tables(view.state)):
         for number, column in enumerate(definition.columns, start=1):
             text = column.generated_sql or shown_default(definition, column)
             if text is not None:
@@ -299,7 +300,7 @@ def _pg_indexes(view: SystemView) -> Iterator[Row]:
 
 def _pg_constraint(view: SystemView) -> Iterator[Row]:
     """Yield a ``pg_constraint`` row for each primary key and check constraint of the user tables."""
-    for definition in user_tables(view.state):
+    for definition in map(view.show_table, user_tables(view.state)):
         if definition.primary_key:
             keys = _column_numbers(definition, definition.primary_key)
             yield _constraint_row(definition, primary_key_name(definition), "p", keys=keys)
@@ -363,7 +364,7 @@ def _pg_views(view: SystemView) -> Iterator[Row]:
             "schemaname": found.name.schema,
             "viewname": found.name.name,
             "viewowner": found.owner,
-            "definition": show_view_query(found.sql),
+            "definition": view.show_query(found.sql),
         }
 
 

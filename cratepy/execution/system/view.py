@@ -7,10 +7,14 @@ from dataclasses import field
 from typing import Any
 
 from cratepy.execution.local_view import LocalView
+from cratepy.functions.catalog.pg_functions import shows_postgres_sql
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.schema import ViewDefinition
+from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
+from cratepy.model.catalog.sql_text import show_view_query
+from cratepy.model.catalog.stored_compatibility import show_query, show_table
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
+from cratepy.model.settings.session_settings import COMPATIBILITY, POSTGRES
 from cratepy.records import dataclass
 from cratepy.types.data_types import DataType
 
@@ -41,6 +45,19 @@ class SystemView:
     @property
     def state(self) -> ClusterState:
         return self.local.state
+
+    @property
+    def is_postgres(self) -> bool:
+        """True if the session has PostgreSQL's compatibility, in which a string without a length is a ``text``."""
+        return self.context.settings.get(COMPATIBILITY) == POSTGRES
+
+    def show_table(self, table: TableDefinition) -> TableDefinition:
+        """Return a table with its SQL as the session would have to write it."""
+        return show_table(table, is_postgres=shows_postgres_sql(self.context))
+
+    def show_query(self, sql: str) -> str:
+        """Return the query of a view as the session would have to write it, without secrets."""
+        return show_view_query(show_query(sql, is_postgres=shows_postgres_sql(self.context)))
 
 
 Provider = Callable[[SystemView], Iterable[Row]]

@@ -11,6 +11,8 @@ from collections.abc import Callable
 from dataclasses import field
 from typing import Final
 
+from msgspec.structs import replace
+
 from cratepy.errors import ConversionError, NothingDrawn, RelationUnknown, SchemaUnknown
 from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.catalog_facts import CatalogFacts
@@ -29,11 +31,12 @@ from cratepy.model.catalog.schema import (
 )
 from cratepy.model.catalog.sequences import SequenceDefinition, own_sequences
 from cratepy.model.catalog.sql_text import show_view_query, strip_line_comments
+from cratepy.model.catalog.stored_compatibility import show_query, show_table
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.visibility import filter_visible
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.settings.session_settings import DUMP, DUMP_MODE
+from cratepy.model.settings.session_settings import COMPATIBILITY, DUMP, DUMP_MODE, POSTGRES
 from cratepy.records import dataclass
 from cratepy.types.data_types import TypeKind
 from cratepy.types.pg_names import format_type, type_oid_of_name
@@ -70,6 +73,8 @@ def index_definition(definition: TableDefinition) -> str:
 class _CatalogIndex:
     """Lookup tables for relations, indexes and constraints by oid and by name."""
 
+    #: True if the SQL in the definitions is written for a session with PostgreSQL's compatibility.
+    is_postgres: bool
     names: dict[int, RelationName] = field(default_factory=dict)
     oids: dict[RelationName, int] = field(default_factory=dict)
     tables: dict[int, TableDefinition] = field(default_factory=dict)
@@ -90,16 +95,26 @@ _INDEX_CACHE: Final[list[tuple[CatalogFacts, _CatalogIndex]]] = []
 _EMPTY_CATALOG: Final = CatalogFacts()
 
 
+def shows_postgres_sql(context: StatementContext) -> bool:
+    """Return True if the SQL that the statement reads from the catalogs is meant for PostgreSQL's compatibility.
+
+    A dump is always restored with that compatibility.
+    """
+    return context.settings.get(COMPATIBILITY) == POSTGRES or is_dumping(context)
+
+
 def _get_catalog_index(context: StatementContext) -> _CatalogIndex:
     """Return the lookup tables for the statement's catalog, building and caching them on first use."""
     facts = context.catalog if context.catalog is not None else _EMPTY_CATALOG
+    is_postgres = shows_postgres_sql(context)
     for known, index in _INDEX_CACHE:
-        if known is facts:
+        if known is facts and index.is_postgres == is_postgres:
             return index
-    index = _CatalogIndex()
+    index = _CatalogIndex(is_postgres)
     for name, oid in system_relation_oids().items():
         index.add(oid, name)
-    for table in facts.tables:
+    for stored in facts.tables:
+        table = show_table(stored, is_postgres=is_postgres)
         index.add(table.oid, table.name)
         index.tables[table.oid] = table
         if table.primary_key:
@@ -110,7 +125,7 @@ def _get_catalog_index(context: StatementContext) -> _CatalogIndex:
             index.constraints[constraint_oid(table.oid, check.name)] = check_definition(check)
     for view in facts.views:
         index.add(view.oid, view.name)
-        index.views[view.oid] = view
+        index.views[view.oid] = replace(view, sql=show_query(view.sql, is_postgres=is_postgres))
     for foreign in facts.objects:
         if isinstance(foreign, ForeignTable):
             index.add(foreign.oid, foreign.name)

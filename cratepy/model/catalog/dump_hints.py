@@ -63,7 +63,7 @@ def format_dumped_column(table: TableDefinition, column: ColumnDefinition) -> st
     if column.generated_sql is not None:
         clauses += f" GENERATED ALWAYS AS {strip_line_comments(column.generated_sql)}"
     if clauses or _is_own_type(column.type):
-        native = table_text.type_text(_spell_out(column.type), 1, column.name, *table_text.subcolumn_clauses(table))
+        native = table_text.type_text(spell_out_type(column.type), 1, column.name, *table_text.subcolumn_clauses(table))
         text += format_hint("column", (text if is_undetermined(column.type) else native) + clauses)
     if guessed := ((),) * column.is_guessed + column.guessed_keys:
         text += format_hint("guessed", msgspec.json.encode(guessed).decode())
@@ -72,7 +72,7 @@ def format_dumped_column(table: TableDefinition, column: ColumnDefinition) -> st
 
 def format_dumped_type(data_type: DataType) -> str:
     """Return our own name of a type, in a form that means the same in a session that restores a dump."""
-    return table_text.type_text(_spell_out(data_type), 1, "", {}, {})
+    return table_text.type_text(spell_out_type(data_type), 1, "", {}, {})
 
 
 def _format_table_hint(table: TableDefinition) -> str:
@@ -99,16 +99,16 @@ def _postgres_type(data_type: DataType) -> str:
         return format_identifier(data_type.named.schema, data_type.named.name)
     if data_type.kind in (TypeKind.TEXT, TypeKind.UNDEFINED) and data_type.length is None:
         return "text"
-    modifier = type_modifier(_spell_out(data_type))
+    modifier = type_modifier(spell_out_type(data_type))
     is_default = data_type.is_timestamp and modifier == MICROS.digits
     return _NEAREST_TYPES.get(data_type.kind) or str(format_type(type_oid(data_type), None if is_default else modifier))
 
 
-def _spell_out(data_type: DataType) -> DataType:
+def spell_out_type(data_type: DataType) -> DataType:
     """Return the type with the precision of each timestamp stated, and without keys that have no type yet."""
     if data_type.element is not None:
-        return array_of(_spell_out(data_type.element))
+        return array_of(spell_out_type(data_type.element))
     if data_type.is_timestamp:
         return replace(data_type, precision=data_type.precision or MILLIS.digits)
-    fields = (Field(one.name, _spell_out(one.type)) for one in data_type.fields if not is_undetermined(one.type))
+    fields = (Field(one.name, spell_out_type(one.type)) for one in data_type.fields if not is_undetermined(one.type))
     return replace(data_type, fields=tuple(fields))

@@ -15,6 +15,10 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from msgspec.structs import replace
+
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+
 _FIRST_TOKEN: Final = re.compile(r"(?:\(\s*+)++|\w++|")
 _MARKED: Final = re.compile(rf"({_FIRST_TOKEN.pattern}) ?/\* compatibility=(cratedb|postgres) \*/ ?")
 #: Matches what means the same to both: names, integers, strings without digits, and comparisons.
@@ -64,11 +68,36 @@ def unmark_expression(sql: str) -> str:
     return sql if found is None else found[1] + " " * found[1].isalnum() + sql[found.end() :]
 
 
-def show_expression(sql: str, *, is_postgres: bool) -> str:
-    """Return a stored expression as a session with this compatibility would have to write it."""
-    if is_postgres_sql(sql):
-        return unmark_expression(sql)[1:-1] if is_postgres else sql
-    return mark_expression(sql, is_postgres=False) if is_postgres and not is_neutral(sql) else sql
+def without_mark(sql: str) -> str:
+    """Return a stored expression without the comment and the parentheses that hold it."""
+    return unmark_expression(sql)[1:-1] if is_postgres_sql(sql) else sql
+
+
+def show_table(table: TableDefinition, *, is_postgres: bool) -> TableDefinition:
+    """Return a table with its SQL as a session with this compatibility would have to write it."""
+    if not is_postgres:
+        return table
+
+    def show(sql: str, *, may_be_neutral: bool = True) -> str:
+        is_same = is_postgres_sql(sql) or (may_be_neutral and is_neutral(sql))
+        return without_mark(sql) if is_same else mark_expression(sql, is_postgres=False)
+
+    def show_column(column: ColumnDefinition) -> ColumnDefinition:
+        default, generated = column.default_sql, column.generated_sql
+        return replace(
+            column,
+            default_sql=default and show(default),
+            generated_sql=generated and show(generated, may_be_neutral=False),
+        )
+
+    view = table.materialized
+    return replace(
+        table,
+        columns=tuple(map(show_column, table.columns)),
+        checks=tuple(replace(check, sql=show(check.sql)) for check in table.checks),
+        part_defaults=tuple(replace(part, sql=show(part.sql)) for part in table.part_defaults),
+        materialized=view and replace(view, query=(show_query(view.sql, is_postgres=True),)),
+    )
 
 
 def show_query(sql: str, *, is_postgres: bool) -> str:

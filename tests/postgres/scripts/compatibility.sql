@@ -89,3 +89,7 @@ INSERT INTO k (id, s) VALUES (2, 'xyz')
 CREATE VIEW v AS SELECT id, s ~ 'c' AS found, n / 2.0 AS half, whole FROM k
 SELECT * FROM v
 --> [(1, True, Decimal('1.5'), 2)]
+SELECT column_name::text, data_type::text, udt_schema::text, udt_name::text FROM information_schema.columns WHERE table_name = 'm' AND table_schema = 'scripted' ORDER BY ordinal_position
+--> [('id', 'integer', 'pg_catalog', 'int4'), ('n', 'integer', 'pg_catalog', 'int4'), ('b', 'bigint', 'pg_catalog', 'int8'), ('f', 'double precision', 'pg_catalog', 'float8'), ('r', 'real', 'pg_catalog', 'float4'), ('d', 'numeric', 'pg_catalog', 'numeric'), ('s', 'text', 'pg_catalog', 'text'), ('ok', 'boolean', 'pg_catalog', 'bool'), ('at', 'timestamp without time zone', 'pg_catalog', 'timestamp'), ('z', 'timestamp with time zone', 'pg_catalog', 'timestamptz'), ('day', 'date', 'pg_catalog', 'date'), ('pause', 'interval', 'pg_catalog', 'interval')]
+SELECT format_type(atttypid, NULL), column_default::text FROM pg_attribute, information_schema.columns WHERE attrelid = 'k'::regclass AND attname IN ('s', 'n') AND table_name = 'k' AND table_schema = 'scripted' AND column_name = attname::text ORDER BY attnum
+--> [('text', None), ('integer', '2.5')]

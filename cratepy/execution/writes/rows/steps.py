@@ -33,6 +33,7 @@ from cratepy.execution.writes.rows.row_expressions import evaluate, is_determini
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.scalar.json_documents import to_document
 from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.model.catalog.stored_compatibility import without_mark
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Column, Expression, Literal, SubqueryValue
 from cratepy.model.plan.plans import StatementContext
@@ -320,7 +321,7 @@ def run_checks(
     """
     if not checks or len(block.errors) == block.count:
         return
-    texts = {check.name: check.sql for check in block.layout.definition.checks}
+    texts = {check.name: without_mark(check.sql) for check in block.layout.definition.checks}
     required = block.layout.definition.required_parts
     for item, array in zip(
         checks, evaluate(engine, checks, block.columns, block.count, context, block.errors), strict=True

@@ -16,7 +16,7 @@ from cratepy.sql.analyze.ddl.sequences import nextval_sequence
 from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.storable import check_storable
-from cratepy.sql.analyze.expression.stored_expressions import to_stored_sql
+from cratepy.sql.analyze.expression.stored_expressions import as_written, to_stored_sql
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import NUMERIC, DataType, Field, TypeKind, innermost, object_of
@@ -72,7 +72,8 @@ def analyze_default_sql(context: Context, name: str, default: tuple[tree.Node, s
         return sequence.default_sql
     a = ExpressionAnalyzer(context, Scope(), clause="DEFAULT")
     try:
-        expression = a.analyze(node)
+        with as_written(context, text):
+            expression = a.analyze(node)
     except ColumnUnknown as error:
         column = error.message.removeprefix("Column ").removesuffix(" unknown")
         raise UnsupportedFeature(

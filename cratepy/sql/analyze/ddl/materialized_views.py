@@ -15,15 +15,17 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.materialized_views import MaterializedView, SourceReference, ViewSource
 from cratepy.model.catalog.names import SUPERUSER, SYSTEM_SCHEMAS, RelationName, check_relation_name
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.schema import SettingValue, TableDefinition
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import ChangeTable, CreateTable, DropMaterializedViews
 from cratepy.model.plan.plans import CommandPlan, CreateMaterializedViewPlan, NoOperationPlan, Plan, RefreshViewPlan
 from cratepy.model.settings.access_paths import CLOSED_PATHS
+from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, POSTGRES, POSTGRES_DEFAULTS
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.table_definitions import define_query_table
-from cratepy.sql.analyze.expression.stored_expressions import qualify_user_objects
+from cratepy.sql.analyze.expression.stored_expressions import qualify_user_objects, to_stored_query
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
@@ -46,7 +48,8 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
             return NoOperationPlan(notice=f'relation "{name.name}" already exists, skipping')
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
     # The text is parsed on its own, so that the positions of its names are relative to it.
-    text = qualify_user_objects(context, node.text)
+    text = qualify_user_objects(context.catalog, to_stored_query(context, node.text))
+    context.is_postgres = is_postgres_sql(text)
     (parsed,) = parse(text)
     assert isinstance(parsed.tree, tree.Query)
     result = analyze_query(context, parsed.tree, parent=None, with_names={})
@@ -64,13 +67,24 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
         output_names=output_names,
         owner=context.session.user,
         search_path=tuple(schema for schema in context.catalog.search_path if not is_temporary(schema)),
-        settings={k: v for k, v in context.session.settings.items() if not k.startswith(_TUNING_SETTINGS)},
+        settings=_settings_of_query(context),
     )
     names = (*node.columns, *output_names[len(node.columns) :])
     columns = tuple(replace(column, name=given) for column, given in zip(result.columns, names, strict=True))
     definition = replace(define_query_table(context, node.table, name, result.relation, columns), materialized=view)
     command = CreateTable(definition=definition, if_not_exists=node.table.if_not_exists)
     return CreateMaterializedViewPlan(command=command) if node.has_data else CommandPlan(command=command)
+
+
+def _settings_of_query(context: Context) -> dict[str, SettingValue]:
+    """Return the session settings that the meaning of the analyzed query depends on."""
+    settings = {
+        name: value for name, value in context.session.settings.items() if not name.startswith(_TUNING_SETTINGS)
+    }
+    if context.is_postgres == context.session.is_postgres:
+        return settings
+    own = {COMPATIBILITY: POSTGRES if context.is_postgres else CRATEDB}
+    return {name: value for name, value in settings.items() if name not in POSTGRES_DEFAULTS} | own
 
 
 def _collect_sources(context: Context) -> tuple[ViewSource, ...]:

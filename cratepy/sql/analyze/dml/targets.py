@@ -31,7 +31,7 @@ from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, to_exact_numeric
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node, item_name
-from cratepy.sql.analyze.expression.postgres_casts import as_written_double
+from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.expression.timestamp_precision import keep_micros
 from cratepy.sql.analyze.query.scope import Scope, TableSource
@@ -150,7 +150,7 @@ def keep_raw_value(context: Context, expression: Expression, guessed: DataType) 
         return cast_to(context, expression, guessed) if expression.type.kind == TypeKind.UNDEFINED else expression
     if isinstance(expression, Literal) and expression.written is not None and guessed.kind == TypeKind.NUMERIC:
         return to_exact_numeric(expression)
-    return _convert_undeclared_numerics(as_written_double(default_to_any_json(expression)), UNDEFINED)
+    return _convert_undeclared_numerics(decimals_as_doubles(context, default_to_any_json(expression)), UNDEFINED)
 
 
 def cast_declared(

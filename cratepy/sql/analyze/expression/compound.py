@@ -15,7 +15,7 @@ from cratepy.errors import FunctionUnknown, SQLParseError, StatementTooComplex
 from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InList, Literal
 from cratepy.sql.analyze.expression.coercion import cast_to, cast_to_common_type, default_to_any_json, find_common_type
-from cratepy.sql.analyze.expression.postgres_casts import as_written_double
+from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.storable import check_composite
 from cratepy.sql.analyze.expression.time_comparisons import align_list_with_time
@@ -175,7 +175,7 @@ def analyze_object(a: ExpressionAnalyzer, node: tree.ObjectNode) -> Expression:
     for name, written in node.entries:
         if name in entries:
             raise SQLParseError(f"Object literal cannot contain duplicate keys (`{name}`)")
-        entries[name] = as_written_double(default_to_any_json(a.analyze(written)))
+        entries[name] = decimals_as_doubles(a.context, default_to_any_json(a.analyze(written)))
     _check_key_count([value.type for value in entries.values() if not isinstance(value, Literal)])
     merged = object_of(tuple(Field(name, value.type) for name, value in entries.items()))
     if all(isinstance(value, Literal) for value in entries.values()):

@@ -16,7 +16,7 @@ from cratepy.model.plan.expressions import Aggregate, Branch, Call, Case, Cast, 
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.postgres_casts import require_postgres_functions
-from cratepy.sql.analyze.expression.session_zone import with_element, with_timestamp_kind
+from cratepy.sql.analyze.expression.session_zone import with_timestamp_kind
 from cratepy.sql.analyze.expression.time_calls import Bind, build_time_call, is_interval_string
 from cratepy.types.data_types import (
     BIGINT,
@@ -34,6 +34,7 @@ from cratepy.types.data_types import (
     DataType,
     TypeKind,
     innermost,
+    with_element,
 )
 from cratepy.types.numeric_bounds import bounded_argument
 from cratepy.types.pg_names import format_type

@@ -6,6 +6,7 @@ A cast stays an ordinary one. Its operand is replaced by a value for which that 
 from __future__ import annotations
 
 import re
+import sys
 from typing import Final
 
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
@@ -23,11 +24,14 @@ from cratepy.types.data_types import (
     TEXT,
     DataType,
     TypeKind,
+    innermost,
     numeric_of,
+    with_element,
 )
 
 #: A date without separators, which CrateDB reads as milliseconds since 1970.
 COMPACT_DATE: Final = re.compile(r"^([0-9]{4})([0-9]{2})([0-9]{2})$")
+_OF_FLOATS: Final = frozenset({TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR})
 _WITH_OWN_TEXT: Final = frozenset({TypeKind.BOOLEAN, TypeKind.INTERVAL, *FLOAT_KINDS})
 
 
@@ -37,13 +41,19 @@ def decimal_literal(written: str) -> Literal:
     return Literal(text, numeric_of(text), written)
 
 
-def as_written_double(expression: Expression) -> Expression:
-    """Turn a result of :func:`decimal_literal` into a double, for the features that only CrateDB has.
+def decimals_as_doubles(context: Context, expression: Expression) -> Expression:
+    """Turn a decimal literal, or an array of them, into doubles, for the features that only CrateDB has.
 
-    Return any other expression unchanged.
+    Return any other expression unchanged. That includes an integer which is too large for a bigint.
     """
-    is_decimal = isinstance(expression, Literal) and expression.written and expression.type.kind == TypeKind.NUMERIC
-    return Literal(float(expression.value), DOUBLE) if isinstance(expression, Literal) and is_decimal else expression
+    element = innermost(expression.type)
+    if not (context.is_postgres and isinstance(expression, Literal) and element.kind == TypeKind.NUMERIC):
+        return expression
+    is_large_integer = element.bounds is None or (element.bounds[0] > sys.float_info.dig and not element.bounds[1])
+    if expression.written is None and (is_large_integer or element.precision is not None):
+        return expression
+    doubles = with_element(expression.type, DOUBLE)
+    return Literal(convert(expression.value, expression.type, doubles), doubles)
 
 
 def require_postgres_functions(context: Context) -> None:
@@ -63,7 +73,10 @@ def adapt_cast_operand(context: Context, operand: Expression, target: DataType) 
     if target.kind in CHARACTER_KINDS and source.kind in _WITH_OWN_TEXT:
         return _apply(context, "_postgres_text", (operand,), TEXT)
     if target.kind in DATETIME_KINDS:
-        return _separate_date(operand) if source == TEXT else as_written_double(operand)
+        return _separate_date(operand) if source == TEXT else decimals_as_doubles(context, operand)
+    if innermost(target).kind in _OF_FLOATS and innermost(source).kind == TypeKind.NUMERIC:
+        doubles = with_element(source, DOUBLE)
+        return decimals_as_doubles(context, operand) if isinstance(operand, Literal) else Cast(operand, doubles)
     return operand
 
 

@@ -29,6 +29,7 @@ from cratepy.types.data_types import (
     TypeKind,
     array_of,
     innermost,
+    with_element,
 )
 from cratepy.types.time_zones import UTC, TimeZone, unambiguous_name
 from cratepy.types.zoned_casts import depends_on_zone
@@ -100,11 +101,6 @@ def adjust_common_type(context: Context, common: DataType, types: Collection[Dat
         return common
     has_zone = any(innermost(one).kind == TypeKind.TIMESTAMPTZ for one in types)
     return with_timestamp_kind(common, TypeKind.TIMESTAMPTZ) if has_zone else common
-
-
-def with_element(data_type: DataType, element: DataType) -> DataType:
-    """Return the type with its innermost element type replaced. For a scalar type, return ``element``."""
-    return element if data_type.element is None else array_of(with_element(data_type.element, element))
 
 
 def with_timestamp_kind(data_type: DataType, kind: TypeKind) -> DataType:

@@ -18,9 +18,8 @@ from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expres
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
-from cratepy.sql.analyze.expression.postgres_casts import as_written_double
-from cratepy.sql.analyze.expression.session_zone import with_element
-from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ, DataType, TypeKind, innermost, with_micros
+from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
+from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ, DataType, TypeKind, innermost, with_element, with_micros
 from cratepy.types.temporal import FLOAT_SECONDS_MAX, TICKS_PER_DAY
 
 _FLOATS: Final = (TypeKind.REAL, TypeKind.DOUBLE)
@@ -54,7 +53,7 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
     """
     if not _is_time(other):
         return number
-    number = as_written_double(number)
+    number = decimals_as_doubles(context, number)
     element = innermost(number.type)
     instant = with_micros(TIMESTAMPTZ) if other.has_micros else TIMESTAMPTZ
     if element.is_integer:

@@ -6,9 +6,13 @@ SHOW of a setting becomes a plan.
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from cratepy.errors import OperationOnInaccessibleRelation
+from cratepy.model.catalog.dump_hints import spell_out_type
 from cratepy.model.catalog.names import SYSTEM_SCHEMAS
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.stored_compatibility import show_table
 from cratepy.model.catalog.table_text import create_table_text
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import ShowPlan
@@ -109,5 +113,8 @@ def _show_create_table(context: Context, node: statement_tree.ShowStatement) -> 
             f'The relation "{found.name}" doesn\'t support or allow SHOW CREATE operations'
         )
     column = OutputColumn(context.next_id(), f"SHOW CREATE TABLE {found.name}", TEXT)
-    values = Values(rows=((Literal(create_table_text(found), TEXT),),), columns=(column,))
+    shown = show_table(found, is_postgres=context.is_postgres)
+    if context.is_postgres:  # A timestamp without a precision would get microseconds.
+        shown = replace(shown, columns=tuple(replace(one, type=spell_out_type(one.type)) for one in shown.columns))
+    values = Values(rows=((Literal(create_table_text(shown), TEXT),),), columns=(column,))
     return AnalyzedQuery(relation=values, columns=(column,))

@@ -10,6 +10,7 @@ from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ViewDefinition
 from cratepy.model.catalog.sql_text import show_view_query
+from cratepy.model.catalog.stored_compatibility import show_query
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Literal
 from cratepy.sql.analyze.catalog import CatalogView
@@ -35,7 +36,8 @@ def format_dumped_view(context: Context, oid: str) -> Literal:
     for table, name in sorted(_resolve_tables(view, catalog), key=lambda pair: -pair[0].start):
         if len(table.parts) == 1 and table.start >= 0:
             text = f"{text[: table.start]}{format_identifier(name.schema)}.{text[table.start :]}"
-    return Literal(f" {show_view_query(stored_expressions.qualify_user_objects(catalog, text))};", TEXT)
+    text = show_query(stored_expressions.qualify_user_objects(catalog, text), is_postgres=True)
+    return Literal(f" {show_view_query(text)};", TEXT)
 
 
 def _catalog_of(view: ViewDefinition, state: ClusterState) -> CatalogView:
