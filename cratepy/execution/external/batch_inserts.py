@@ -84,12 +84,12 @@ class BatchInserter:
         return BatchResult(outcome.written, outcome.errors, outcome.skipped, tuple(warnings.values()))
 
 
-def _infer_type(array: pa.Array) -> DataType:
+def infer_column_type(array: pa.Array) -> DataType:
     """Return the type of a new column for these values, or an undetermined type if they can only be NULL."""
     if _is_json(array.type):
         texts = (array.dictionary if pa.types.is_dictionary(array.type) else array).storage.cast(pa.large_string())
         return TEXT if pc.all(pc.starts_with(texts, "{")).as_py() is False else OBJECT
-    seen = ParquetValueStats(narrows_decimals=True)
+    seen = ParquetValueStats(has_bytes=True, narrows_decimals=True)
     seen.observe(array)
     return column_type(array.type, seen)
 
@@ -98,7 +98,7 @@ async def _add_columns(plan: InsertPlan, batch: pa.RecordBatch, cluster: Cluster
     """Add the columns that the table lacks. If another writer adds one first, its type stays."""
 
     def infer_types() -> dict[str, DataType]:
-        return {new.name: _infer_type(batch.column(new.name)) for new in plan.new_columns}
+        return {new.name: infer_column_type(batch.column(new.name)) for new in plan.new_columns}
 
     types = await trio.to_thread.run_sync(infer_types)
     definition = definition_of(cluster, plan.table_uuid, plan.table)

@@ -1,7 +1,7 @@
 """Serves ``POST /_upload/<table>`` with an Arrow IPC stream as the body.
 
-A table that is created gets no declared types. Its columns are added like any new column, so that later frames with
-wider values widen them or are refused, and are never rounded.
+The types of a table that is created count as guessed. A later stream with wider values therefore widens a column or is
+refused, and is never rounded.
 """
 
 from __future__ import annotations
@@ -10,10 +10,13 @@ import sys
 from functools import partial
 from typing import Final
 
+import msgspec
 import pyarrow as pa
 
 from cratepy.errors import BadRequest, CrateError
 from cratepy.functions.catalog.pg_functions import split_qualified_name
+from cratepy.model.catalog.dump_hints import format_dumped_type, format_hint
+from cratepy.model.catalog.guessed_types import types_by_keys
 from cratepy.model.catalog.names import quoted_name
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import Request
@@ -22,6 +25,7 @@ from cratepy.protocols.ingest.arrow_streams import find_nanoseconds, read_stream
 from cratepy.protocols.ingest.batches import OnDuplicate, TableBatch, TableTemplate
 from cratepy.server.ingest.endpoint import Call, Endpoint, Reply
 from cratepy.server.ingest.tables import find_table, session_catalog
+from cratepy.types.data_types import is_undetermined
 
 _PATH: Final = "/_upload/"
 _CONTENT_TYPE: Final = "application/vnd.apache.arrow.stream"
@@ -43,8 +47,7 @@ async def _insert(call: Call) -> Reply:
     policy = call.query.get("on_conflict", OnDuplicate.FAIL)
     if policy not in tuple(OnDuplicate):
         raise BadRequest(f"on_conflict has to be one of {', '.join(OnDuplicate)}")
-    rows, warnings = await call.decode(partial(_decode, bytes_max=call.body_bytes_max))
-    template = _make_template(rows.schema, call.query.get("time_column"))
+    rows, template, warnings = await call.decode(partial(_decode, call=call))
     batch = TableBatch(table=name, template=template, rows=rows, on_duplicate=OnDuplicate(policy))
     outcome = await call.write([batch])
     if has_query_flag(call.request.query, "refresh") and (table := find_table(session, name)) is not None:
@@ -57,19 +60,29 @@ async def _insert(call: Call) -> Reply:
     return Reply(200, body, _JSON)
 
 
-def _decode(body: bytes, *, bytes_max: int) -> tuple[pa.RecordBatch, list[str]]:
-    """Return the rows of a stream, and a warning for each column that has more digits than a timestamp can store."""
-    rows = read_stream(body, bytes_max=bytes_max)
-    return rows, [f'The nanoseconds of column "{name}" are cut off' for name in find_nanoseconds(rows)]
+def _decode(body: bytes, *, call: Call) -> tuple[pa.RecordBatch, TableTemplate, list[str]]:
+    """Return the rows of a stream, the template for their table, and warnings about digits that no column stores."""
+    rows = read_stream(body, bytes_max=call.body_bytes_max)
+    time_column = call.query.get("time_column")
+    if time_column is not None:
+        if time_column not in rows.schema.names or not pa.types.is_timestamp(rows.schema.field(time_column).type):
+            raise BadRequest("time_column has to name a timestamp column of the stream")
+    template = TableTemplate(columns=_define_columns(rows, time_column), time_column=time_column)
+    return rows, template, [f'The nanoseconds of column "{name}" are cut off' for name in find_nanoseconds(rows)]
 
 
-def _make_template(schema: pa.Schema, time_column: str | None) -> TableTemplate:
-    """Return the template for a stream, which is partitioned if the client names a time column."""
-    if time_column is None:
-        return TableTemplate(columns="")
-    if time_column not in schema.names or not pa.types.is_timestamp(schema.field(time_column).type):
-        raise BadRequest("time_column has to name a timestamp column of the stream")
-    return TableTemplate(columns=f"{quoted_name(time_column)} TIMESTAMPTZ(6)", time_column=time_column)
+def _define_columns(rows: pa.RecordBatch, time_column: str | None) -> str:
+    """Return the column definitions for the rows. A column that can only be NULL is left for a later stream to add."""
+    from cratepy.execution.external.batch_inserts import infer_column_type
+
+    definitions = []
+    for name, array in zip(rows.schema.names, rows.columns, strict=True):
+        if name == time_column:
+            definitions.append(f"{quoted_name(name)} TIMESTAMPTZ(6)")
+        elif not is_undetermined(kind := infer_column_type(array)):
+            paths = msgspec.json.encode([keys for keys, _ in types_by_keys(kind)]).decode()
+            definitions.append(f"{quoted_name(name)} {format_dumped_type(kind)}{format_hint('guessed', paths)}")
+    return ", ".join(definitions)
 
 
 def _describe_error(_request: Request, status: int, error: CrateError) -> Reply:

@@ -9,11 +9,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection
 
-from cratepy.errors import BadRequest, MissingPrivilege
+from cratepy.errors import BadRequest, ClusterBlock, MissingPrivilege, OperationOnInaccessibleRelation
 from cratepy.model.catalog.names import RelationName, check_relation_name, quoted_name
 from cratepy.model.catalog.retention import COLUMN, PERIOD
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.protocols.ingest.batches import PARTITION_COLUMN, TableTemplate
@@ -23,9 +24,19 @@ from cratepy.sql.analyze.catalog import CatalogView
 
 
 def find_table(session: Session, name: RelationName) -> TableDefinition | None:
-    """Return the table if it exists and the user can see it. Raises CrateError if the user cannot insert into it."""
+    """Return the table if it exists and the user can see it. Raises CrateError if the user cannot insert into it.
+
+    The error for a closed or blocked table, as on a full disk, is ClusterBlock, which makes the sender keep its data.
+    """
     catalog, parts = session_catalog(session), (name.schema, name.name)
-    return None if catalog.find(parts) is None else catalog.table(parts, "INSERT")
+    if catalog.find(parts) is None:
+        return None
+    if isinstance(found := catalog.relation(parts, permission="DML"), TableDefinition):
+        try:
+            check_blocks(found, "INSERT")
+        except OperationOnInaccessibleRelation as error:
+            raise ClusterBlock(error.message) from error
+    return catalog.table(parts, "INSERT")
 
 
 async def create_table(session: Session, name: RelationName, template: TableTemplate) -> TableDefinition:

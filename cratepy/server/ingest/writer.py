@@ -207,7 +207,7 @@ async def _insert(
     text = _insert_statement(table.name, rows.batch.schema.names, defaulted)
     if table.primary_key and on_duplicate is not OnDuplicate.FAIL:
         text += " ON CONFLICT DO NOTHING"
-    failed, skipped = await _execute(session, text, rows.batch, outcome)
+    failed, skipped = await _execute(session, table.name, text, rows.batch, outcome)
     for error, indexes in failed:
         _refuse(outcome, rows.positions[indexes], error)
     outcome.written += rows.batch.num_rows - len(skipped) - sum(len(indexes) for _, indexes in failed)
@@ -229,7 +229,7 @@ async def _merge(session: Session, name: RelationName, rows: _Rows, outcome: Out
         f"{_insert_statement(name, names, ())} ON CONFLICT ({', '.join(map(_quote_path, table.primary_key))})"
         f" DO UPDATE SET {', '.join(f'{column} = coalesce(excluded.{column}, {column})' for column in assigned)}"
     )
-    for error, indexes in (await _execute(session, text, batch, outcome))[0]:
+    for error, indexes in (await _execute(session, table.name, text, batch, outcome))[0]:
         positions = rows.positions[np.isin(groups, indexes)]
         outcome.written -= len(positions)
         _refuse(outcome, positions, error)
@@ -243,13 +243,12 @@ def _insert_statement(table: RelationName, names: Sequence[str], defaulted: Coll
 
 
 async def _execute(
-    session: Session, text: str, batch: pa.RecordBatch, outcome: Outcome
+    session: Session, name: RelationName, text: str, batch: pa.RecordBatch, outcome: Outcome
 ) -> tuple[list[tuple[CrateError, np.ndarray]], np.ndarray]:
     """Execute an INSERT for a batch. Return each error with the indexes of its rows, and the skipped rows' indexes."""
     try:
-        compiled = await session.compile(text)
-        context, timeout_s = session.make_context(compiled, ()), session.settings.statement_timeout_s
-        result = await session.services.execution.insert_batch(compiled, context, batch, timeout_s=timeout_s)
+        find_table(session, name)  # A block may have been set meanwhile, which the compiler would not call temporary.
+        result = await session.insert_batch(await session.compile(text), batch)
     except CrateError as error:
         return [(error, np.arange(batch.num_rows))], np.arange(0)
     outcome.warnings += [warning for warning in result.warnings if warning not in outcome.warnings]
@@ -292,12 +291,15 @@ def _combine_equal_keys(batch: pa.RecordBatch, fixed: Collection[str]) -> tuple[
     """
     keys = [array for name, array in zip(batch.schema.names, batch.columns, strict=True) if name in fixed]
     try:
-        codes = [array.dictionary_encode("encode").indices.fill_null(-1).to_numpy() for array in keys]
+        plain = (array.dictionary_decode() if pa.types.is_dictionary(array.type) else array for array in keys)
+        codes = [array.dictionary_encode("encode").indices.to_numpy() for array in plain]
     except pa.ArrowNotImplementedError:
         codes = []
     if not codes:
         return batch, np.arange(batch.num_rows)
-    groups = np.unique(np.stack(codes, axis=1), axis=0, return_inverse=True)[1].ravel()
+    # Different values may be cast to one key, so the combined rows keep the order of their first rows.
+    _, first_rows, groups = np.unique(np.stack(codes, axis=1), axis=0, return_index=True, return_inverse=True)
+    groups = np.argsort(np.argsort(first_rows))[groups.ravel()]
     columns = []
     for array in batch.columns:
         valid, last = np.flatnonzero(array.is_valid().to_numpy(zero_copy_only=False)), np.full(groups.max() + 1, -1)

@@ -16,6 +16,7 @@ from contextlib import AbstractContextManager
 from dataclasses import field
 from typing import Any, Final, Protocol, TypeVar
 
+import pyarrow as pa
 import trio
 from msgspec.structs import replace
 
@@ -35,7 +36,7 @@ from cratepy.errors import (
 )
 from cratepy.execution.local_view import JobProgress
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
-from cratepy.execution.results import BulkItem, Result
+from cratepy.execution.results import BatchResult, BulkItem, Result
 from cratepy.execution.sequences import Sequences
 from cratepy.functions.catalog.pg_functions import visible_catalog
 from cratepy.model.catalog.names import SUPERUSER
@@ -170,6 +171,11 @@ class Execution(Protocol):
         stops_at_error: bool = False,
     ) -> list[BulkItem]:
         """Execute a statement for each row of parameters, and return each row's count or error."""
+
+    async def insert_batch(
+        self, compiled: CompiledStatement, context: StatementContext, batch: pa.RecordBatch, *, timeout_s: float | None
+    ) -> BatchResult:
+        """Execute an INSERT for the rows of an Arrow batch, and return the rows that failed or were skipped."""
 
     async def describe_files(self, call: FileCall, context: StatementContext, *, timeout_s: float | None) -> FileTable:
         """Infer the columns of the files that a table function such as ``read_csv`` reads."""
@@ -596,6 +602,16 @@ class Session:
         finally:
             self.finish()
             self._record_write(compiled.plan)  # Even after an error, some of the rows may have been written.
+
+    async def insert_batch(self, compiled: CompiledStatement, batch: pa.RecordBatch) -> BatchResult:
+        """Run an INSERT whose targets are the columns of an Arrow batch, for the rows of that batch."""
+        self._check_writable(compiled)
+        context, timeout_s = self.make_context(compiled, ()), self.settings.statement_timeout_s
+        try:
+            return await self.services.execution.insert_batch(compiled, context, batch, timeout_s=timeout_s)
+        finally:
+            self.finish()
+            self._record_write(compiled.plan)
 
     def make_context(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> StatementContext:
         """Create the context of a new job for the statement, and make that job the target of cancel requests."""
