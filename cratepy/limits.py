@@ -547,6 +547,17 @@ INGEST_CACHED_SERIES_BYTES_MAX: Final = 512
 #: The rows and the messages of one Arrow stream.
 INGEST_STREAM_ROWS_MAX: Final = 10_000_000
 INGEST_STREAM_MESSAGES_MAX: Final = 10_000
+#: The samples, log records, spans or data points of one request. Each takes up to a kilobyte while it is decoded.
+INGEST_RECORDS_MAX: Final = 250_000
+#: Prometheus' remote read: the decompressed request, and its matchers, each of which may take a statement.
+REMOTE_READ_REQUEST_BYTES_MAX: Final = MIB
+REMOTE_READ_MATCHERS_MAX: Final = 256
+#: The distinct values of a label that are tested against a regular expression.
+REMOTE_READ_VALUES_MAX: Final = 200_000
+#: The response is one message, for which a sample takes about 100 bytes while it is built.
+REMOTE_READ_SAMPLES_MAX: Final = 5_000_000
+REMOTE_READ_SERIES_MAX: Final = 200_000
+REMOTE_READ_LABEL_BYTES_MAX: Final = 64 * MIB
 
 # --- storage ---------------------------------------------------------------------------------------------------------
 #: Bytes of rows not yet in a segment, over all shards of a node; writers wait above it.

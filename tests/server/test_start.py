@@ -15,6 +15,7 @@ HEAVY = {
     "cryptography": "cluster.secret",
     "datafusion": "queries that the engine runs",
     "dns": "discovery by SRV records",
+    "google.protobuf": "data from Prometheus and OpenTelemetry",
     "html.entities": "the analyzer that strips HTML",
     "http.client": "tokens",
     "pyarrow.compute": "tables",

@@ -44,7 +44,7 @@ from cratepy.server.http.readiness import LEVELS, unready_reason
 from cratepy.server.http.sql_reply import SqlReply, state_header
 from cratepy.server.http.uploads import UPLOAD_PATH, upload
 from cratepy.server.ingest import influx
-from cratepy.server.ingest.endpoint import Endpoint, IngestLoad, serve
+from cratepy.server.ingest.endpoint import Endpoint, IngestLoad, Reply, serve
 from cratepy.server.ingest.routes import find_endpoint
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
@@ -140,15 +140,22 @@ class HttpConnection:
         body, extra = refusal.text.encode(), "connection: close\r\n"
         self._client.write(replies.reply(refusal.status, body, content_type="text/plain", extra=extra, is_head=is_head))
 
-    def _refuse_login(self, error: Unauthorized, headers: Mapping[str, str], *, is_head: bool = False) -> None:
-        """Write a 401 response, and record the refused login if the request had credentials."""
+    def _refuse_login(
+        self, error: Unauthorized, headers: Mapping[str, str], *, is_head: bool = False, described: Reply | None = None
+    ) -> None:
+        """Write a 401 response, and record the refused login if the request had credentials.
+
+        ``described`` has the error in the format of an agent's protocol.
+        """
         if "authorization" in headers:  # a request without credentials is only a password prompt
             self._authenticator.refused_logins.add(self._client.peer_address, error.message)
         # With Basic, a browser would open its own dialog over the console's form.
         scheme = "Form" if headers.get("x-requested-with") == "cratepy-console" else "Basic"
         extra = f'www-authenticate: {scheme} realm="CrateDB Authenticator"\r\nconnection: close\r\n'
-        body = error.message.encode() + b"\n"
-        self._client.write(replies.reply(401, body, content_type=None, extra=extra, is_head=is_head))
+        reply = described or Reply(401, error.message.encode() + b"\n")
+        self._client.write(
+            replies.reply(401, reply.body, content_type=reply.content_type, extra=extra, is_head=is_head)
+        )
 
     async def _check_partial_request(self, parser: RequestParser) -> bool:
         """Return True if the rest of a partly received request should be read.
@@ -197,7 +204,8 @@ class HttpConnection:
             self._client.write(replies.reply(error.http_status, body, extra=extra, is_head=is_head))
             return request.is_kept_alive
         except Unauthorized as error:
-            self._refuse_login(error, request.headers, is_head=request.method == "HEAD")
+            described = None if endpoint is None else endpoint.describe_error(request, 401, error)
+            self._refuse_login(error, request.headers, is_head=request.method == "HEAD", described=described)
             return False
         if endpoint is not None:
             await self._handle_agent(endpoint, request, user, extra)

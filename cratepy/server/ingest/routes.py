@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from cratepy.protocols.http.requests import Request
-from cratepy.server.ingest import arrow, influx
+from cratepy.server.ingest import arrow, influx, otlp, prometheus
 from cratepy.server.ingest.endpoint import Endpoint
 
 ENDPOINTS: Final[Mapping[str, Endpoint]] = {
@@ -14,6 +14,11 @@ ENDPOINTS: Final[Mapping[str, Endpoint]] = {
     "/api/v2/write": influx.WRITE,
     "/api/v3/write_lp": influx.WRITE,
     "/query": influx.QUERY,
+    "/api/v1/write": prometheus.WRITE,
+    "/api/v1/read": prometheus.READ,
+    "/v1/logs": otlp.LOGS,
+    "/v1/traces": otlp.TRACES,
+    "/v1/metrics": otlp.METRICS,
 }
 
 

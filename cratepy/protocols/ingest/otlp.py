@@ -1,0 +1,325 @@
+"""Decodes OTLP's requests into rows: one for each log record, span or data point.
+
+The meaning of each field comes from the ``.proto`` files of opentelemetry-proto. Protobuf cannot tell an empty string
+or a zero from a field that was not set, so these become NULL wherever OTLP gives them that meaning. Times are cut from
+nanoseconds to microseconds.
+"""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
+from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+
+from cratepy.protocols.ingest.batches import Outcome, TableBatch, series_id, shorten
+from cratepy.protocols.ingest.fixed_tables import InvalidRecord, RecordCollector, Row, encode_json, name_enum
+from cratepy.protocols.ingest.otlp_messages import parse_request
+from cratepy.protocols.ingest.otlp_tables import LOGS, METRICS, SPANS
+from cratepy.types.canonical_strings import spell_non_finite
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_SPAN_KINDS: Final = ("unspecified", "internal", "server", "client", "producer", "consumer")
+_STATUSES: Final = ("unset", "ok", "error")
+_TEMPORALITIES: Final = ("unspecified", "delta", "cumulative")
+#: What identifies a series besides its resource, its scope and its attributes ("Metrics Data Model").
+_METRIC_IDENTITY: Final = ("metric", "kind", "unit", "temporality", "is_monotonic")
+
+
+def decode_export_request(
+    body: bytes, *, signal: str, is_json: bool, schema: str, now_us: int
+) -> tuple[list[TableBatch], Outcome]:
+    """Return the batch for the signal's table in the schema, and an outcome that counts the invalid records.
+
+    ``signal`` is "logs", "traces" or "metrics". A log record without any time gets ``now_us``. Raises CrateError if the
+    decompressed body is bad as a whole.
+    """
+    records = RecordCollector(schema)
+    if signal == "logs":
+        _add_logs(parse_request(ExportLogsServiceRequest, body, is_json=is_json), records, now_us)
+    elif signal == "traces":
+        _add_spans(parse_request(ExportTraceServiceRequest, body, is_json=is_json), records)
+    else:
+        _add_metrics(parse_request(ExportMetricsServiceRequest, body, is_json=is_json), records)
+    return records.build_batches(), records.outcome
+
+
+# --- what all signals share ------------------------------------------------------------------------------------------
+
+
+def _walk_scopes(resources: Any, scopes_field: str) -> Iterator[tuple[Any, Row, bytes]]:
+    """Yield the message of each scope with the columns for its origin, and with bytes that identify the origin."""
+    for group in resources:
+        attributes = _convert_attributes(group.resource.attributes)
+        service, text = attributes.get("service.name"), encode_json(attributes)
+        resource = {
+            "service": service if isinstance(service, str) else None,
+            "resource": text,
+            "resource_schema_url": group.schema_url or None,
+            "resource_dropped_attributes": group.resource.dropped_attributes_count or None,
+        }
+        resource_id = series_id(text)
+        for scoped in getattr(group, scopes_field):
+            scope = scoped.scope
+            keys = {
+                "name": scope.name or None,
+                "version": scope.version or None,
+                "schema_url": scoped.schema_url or None,
+            }
+            text = encode_json(_omit_nulls(keys | _convert_nested_attributes(scope)))
+            yield scoped, {**resource, "scope": text}, b"%d %d" % (resource_id, series_id(text))
+
+
+def _convert_attributes(pairs: Any) -> dict[str, Any]:
+    """Return attributes as a dict for JSON. If a key is repeated, which OTLP forbids, its last value counts."""
+    # A slice of a repeated field is a list, which is faster to iterate over.
+    return {pair.key: (value := pair.value).string_value or _convert_value(value) for pair in pairs[:]}
+
+
+def _convert_value(value: Any) -> Any:
+    """Return an AnyValue as a value for JSON, with bytes in Base64. The parser has limited its depth."""
+    match kind := value.WhichOneof("value"):
+        case "int_value" | "bool_value" | "string_value":
+            return getattr(value, kind)
+        case "double_value":
+            return spell_non_finite(value.double_value)
+        case "array_value":
+            return [_convert_value(element) for element in value.array_value.values]
+        case "kvlist_value":
+            return _convert_attributes(value.kvlist_value.values)
+        case "bytes_value":
+            return b64encode(value.bytes_value).decode()
+        case _:
+            return None
+
+
+def _convert_nested_attributes(message: Any) -> Row:
+    """Return the keys for the attributes of a scope, an event or a link."""
+    return {
+        "attributes": _convert_attributes(message.attributes) or None,
+        "dropped_attributes": message.dropped_attributes_count or None,
+    }
+
+
+def _encode_objects(messages: Any, convert: Callable[[Any], Row]) -> bytes | None:
+    """Return messages as the JSON text of an array of objects, or None if there are none."""
+    return encode_json([_omit_nulls(convert(message)) for message in messages]) if messages else None
+
+
+def _omit_nulls(keys: Row) -> Row:
+    return {key: value for key, value in keys.items() if value is not None}
+
+
+def _format_id(id: bytes) -> str | None:
+    """Return a trace id or span id in hexadecimal, or None if it is empty or all zeros."""
+    return id.hex() if any(id) else None
+
+
+def _convert_time(time_ns: int) -> int | None:
+    """Return a time in microseconds, or None if it is not set."""
+    return time_ns // 1000 if time_ns else None
+
+
+def _convert_nested_time(time_ns: int) -> datetime | None:
+    """Return a time for a key of an object, or None if it is not set."""
+    return _EPOCH + timedelta(microseconds=time_ns // 1000) if time_ns else None
+
+
+# --- logs ------------------------------------------------------------------------------------------------------------
+
+
+def _add_logs(request: Any, records: RecordCollector, now_us: int) -> None:
+    for scoped, origin, _ in _walk_scopes(request.resource_logs, "scope_logs"):
+        for record in scoped.log_records:
+            body = record.body.string_value or _convert_value(record.body)
+            is_json = body is not None and not isinstance(body, str)
+            observed_ns = record.observed_time_unix_nano
+            row = {
+                **origin,
+                "time": (record.time_unix_nano or observed_ns or now_us * 1000) // 1000,
+                "observed_time": _convert_time(observed_ns),
+                "severity_number": record.severity_number or None,
+                "severity_text": record.severity_text or None,
+                "body": encode_json(body) if is_json else body,
+                "is_body_json": is_json,
+                "event_name": record.event_name or None,
+                "attributes": encode_json(_convert_attributes(record.attributes)),
+                "dropped_attributes": record.dropped_attributes_count or None,
+                "trace_id": _format_id(record.trace_id),
+                "span_id": _format_id(record.span_id),
+                "flags": record.flags or None,
+            }
+            records.add(LOGS, row)
+
+
+# --- traces ----------------------------------------------------------------------------------------------------------
+
+
+def _add_spans(request: Any, records: RecordCollector) -> None:
+    for scoped, origin, _ in _walk_scopes(request.resource_spans, "scope_spans"):
+        for span in scoped.spans:
+            try:
+                records.add(SPANS, _convert_span(span, origin))
+            except InvalidRecord as error:
+                records.refuse(error)
+
+
+def _convert_span(span: Any, origin: Row) -> Row:
+    """Return the row of a span. Raises InvalidRecord if its ids or times are invalid."""
+    trace_id, span_id = _format_id(span.trace_id), _format_id(span.span_id)
+    start_ns, end_ns, status = span.start_time_unix_nano, span.end_time_unix_nano, span.status
+    if len(trace_id or "") != 32 or len(span_id or "") != 16:
+        raise InvalidRecord("A span needs a trace id of 16 bytes and a span id of 8 bytes, neither of them all zeros")
+    if not start_ns or max(start_ns, end_ns) >= 2**63:
+        raise InvalidRecord("A span needs a start time, and its times must lie before the year 2262")
+    return {
+        **origin,
+        "time": _convert_time(start_ns),
+        "end_time": _convert_time(end_ns),
+        "duration_ns": end_ns - start_ns if end_ns else None,
+        "trace_id": trace_id,
+        "span_id": span_id,
+        "parent_span_id": _format_id(span.parent_span_id),
+        "name": span.name,
+        "kind": name_enum(span.kind, _SPAN_KINDS),
+        "status": name_enum(status.code, _STATUSES),
+        "status_message": status.message or None,
+        "attributes": encode_json(_convert_attributes(span.attributes)),
+        "dropped_attributes": span.dropped_attributes_count or None,
+        "events": _encode_objects(span.events, _convert_event),
+        "dropped_events": span.dropped_events_count or None,
+        "links": _encode_objects(span.links, _convert_link),
+        "dropped_links": span.dropped_links_count or None,
+        "trace_state": span.trace_state or None,
+        "flags": span.flags or None,
+    }
+
+
+def _convert_event(event: Any) -> Row:
+    return {"time": _convert_nested_time(event.time_unix_nano), "name": event.name, **_convert_nested_attributes(event)}
+
+
+def _convert_link(link: Any) -> Row:
+    return {
+        "trace_id": _format_id(link.trace_id),
+        "span_id": _format_id(link.span_id),
+        "trace_state": link.trace_state or None,
+        "flags": link.flags or None,
+        **_convert_nested_attributes(link),
+    }
+
+
+# --- metrics ---------------------------------------------------------------------------------------------------------
+
+
+def _add_metrics(request: Any, records: RecordCollector) -> None:
+    for scoped, origin, origin_id in _walk_scopes(request.resource_metrics, "scope_metrics"):
+        for metric in scoped.metrics:
+            if kind := metric.WhichOneof("data"):
+                _add_points(metric, kind, origin, origin_id, records)
+            elif not records.outcome.warnings:
+                records.outcome.warnings.append(f"Metric {shorten(metric.name)!r} has no data of a known kind")
+
+
+def _add_points(metric: Any, kind: str, origin: Row, origin_id: bytes, records: RecordCollector) -> None:
+    """Add the data points of one metric."""
+    data, convert = getattr(metric, kind), _POINT_CONVERTERS[kind]
+    temporality = getattr(data, "aggregation_temporality", None)
+    shared = {
+        **origin,
+        "metric": metric.name,
+        "kind": kind,
+        "unit": metric.unit or None,
+        "description": metric.description or None,
+        "metadata": encode_json(_convert_attributes(metric.metadata)) if metric.metadata else None,
+        "temporality": None if temporality is None else name_enum(temporality, _TEMPORALITIES),
+        "is_monotonic": getattr(data, "is_monotonic", None),
+    }
+    metric_id = series_id(origin_id + encode_json([shared[name] for name in _METRIC_IDENTITY]))
+    for point in data.data_points:
+        if not shared["metric"] or not point.time_unix_nano:
+            records.refuse(InvalidRecord("A data point needs a time, and its metric needs a name"))
+            continue
+        attributes = encode_json(_convert_attributes(point.attributes))
+        row = {
+            **shared,
+            "time": _convert_time(point.time_unix_nano),
+            "start_time": _convert_time(point.start_time_unix_nano),
+            "attributes": attributes,
+            "series_id": series_id(b"%d %b" % (metric_id, attributes)),
+            "exemplars": _encode_objects(getattr(point, "exemplars", ()), _convert_exemplar),
+            "flags": point.flags or None,
+            **convert(point),
+        }
+        records.add(METRICS, row)
+
+
+def _convert_number(point: Any) -> Row:
+    """Return the value of a gauge, a sum or an exemplar. An integer is also kept exactly."""
+    match point.WhichOneof("value"):
+        case "as_double":
+            return {"value": point.as_double}
+        case "as_int":
+            return {"value": float(point.as_int), "int_value": point.as_int}
+        case _:
+            return {}
+
+
+def _convert_totals(point: Any) -> Row:
+    """Return the count of a histogram, and those of its sum, minimum and maximum that are set."""
+    return {"count": point.count} | {
+        name: getattr(point, name) for name in ("sum", "min", "max") if point.HasField(name)
+    }
+
+
+def _convert_histogram(point: Any) -> Row:
+    return {
+        **_convert_totals(point),
+        "bucket_bounds": point.explicit_bounds[:],
+        "bucket_counts": point.bucket_counts[:],
+    }
+
+
+def _convert_exponential_histogram(point: Any) -> Row:
+    return {
+        **_convert_totals(point),
+        "scale": point.scale,
+        "zero_threshold": point.zero_threshold,
+        "zero_count": point.zero_count,
+        "positive_offset": point.positive.offset,
+        "positive_counts": point.positive.bucket_counts[:],
+        "negative_offset": point.negative.offset,
+        "negative_counts": point.negative.bucket_counts[:],
+    }
+
+
+def _convert_summary(point: Any) -> Row:
+    return {
+        "count": point.count,
+        "sum": point.sum,
+        "quantiles": [pair.quantile for pair in point.quantile_values],
+        "quantile_values": [pair.value for pair in point.quantile_values],
+    }
+
+
+def _convert_exemplar(exemplar: Any) -> Row:
+    return {
+        "time": _convert_nested_time(exemplar.time_unix_nano),
+        "trace_id": _format_id(exemplar.trace_id),
+        "span_id": _format_id(exemplar.span_id),
+        "attributes": _convert_attributes(exemplar.filtered_attributes) or None,
+        **spell_non_finite(_convert_number(exemplar)),
+    }
+
+
+_POINT_CONVERTERS: Final[dict[str, Callable[[Any], Row]]] = {
+    "gauge": _convert_number,
+    "sum": _convert_number,
+    "histogram": _convert_histogram,
+    "exponential_histogram": _convert_exponential_histogram,
+    "summary": _convert_summary,
+}

@@ -1,0 +1,37 @@
+"""Encodes the two replies of OTLP over HTTP, in protobuf or in JSON.
+
+The replies have three fields in all, and are encoded here without the protobuf library. The event loop may have to
+refuse a request before any worker thread has imported that library.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+
+def encode_export_response(*, rejected_field: str, rejected: int, message: str, is_json: bool) -> bytes:
+    """Return the body for the status 200. It reports a partial success if there is a message.
+
+    ``rejected_field`` is the signal's name for the number of rejected records in JSON, such as "rejectedSpans".
+    """
+    if is_json:
+        partial = {rejected_field: str(rejected), "errorMessage": message}
+        return msgspec.json.encode({"partialSuccess": partial} if message else {})
+    if not message:
+        return b""
+    return _encode_bytes_field(1, b"\x08" + _encode_varint(rejected) + _encode_bytes_field(2, message.encode()))
+
+
+def encode_status(message: str, *, is_json: bool) -> bytes:
+    """Return the body for a status from 400 on, which is a ``google.rpc.Status``. OTLP does not use its code."""
+    text = message.encode(errors="replace")
+    return msgspec.json.encode({"message": text.decode()}) if is_json else _encode_bytes_field(2, text)
+
+
+def _encode_bytes_field(number: int, value: bytes) -> bytes:
+    return _encode_varint(number << 3 | 2) + _encode_varint(len(value)) + value
+
+
+def _encode_varint(number: int) -> bytes:
+    digits = [number >> shift & 0x7F for shift in range(0, number.bit_length() or 1, 7)]
+    return bytes([*(digit | 0x80 for digit in digits[:-1]), digits[-1]])

@@ -1,0 +1,97 @@
+"""Declares the messages of Prometheus' remote write 1.0 and remote read for the protobuf library, which codes them.
+
+The names and numbers are those of ``prompb/remote.proto`` and ``prompb/types.proto`` in Prometheus. Enums are declared
+as integers, and the members of a ``oneof`` as ordinary fields, which is the same on the wire.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Any, Final
+
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from google.protobuf.message import DecodeError
+
+from cratepy.errors import BadRequest
+
+#: The bits of the NaN that marks the end of a series. Prometheus writes any other NaN as 0x7FF8000000000001.
+STALE_BITS: Final = 0x7FF0000000000002
+NAME_LABEL: Final = "__name__"
+#: The range of times in milliseconds that is stored and searched: the years 1 to 9999.
+TIME_MS_MIN: Final = -62_135_596_800_000
+TIME_MS_MAX: Final = 253_402_300_799_999
+
+_STALE_BYTES: Final = STALE_BITS.to_bytes(8, "little")
+#: The fields of each message by number, as "type name". A star after the type marks a repeated field.
+_MESSAGES: Final = {
+    "Label": {1: "string name", 2: "string value"},
+    "Sample": {1: "double value", 2: "int64 timestamp"},
+    "Exemplar": {1: "Label* labels", 2: "double value", 3: "int64 timestamp"},
+    "BucketSpan": {1: "sint32 offset", 2: "uint32 length"},
+    "Histogram": {
+        1: "uint64 count_int",
+        2: "double count_float",
+        3: "double sum",
+        4: "sint32 schema",
+        5: "double zero_threshold",
+        6: "uint64 zero_count_int",
+        7: "double zero_count_float",
+        8: "BucketSpan* negative_spans",
+        9: "sint64* negative_deltas",
+        10: "double* negative_counts",
+        11: "BucketSpan* positive_spans",
+        12: "sint64* positive_deltas",
+        13: "double* positive_counts",
+        14: "int32 reset_hint",
+        15: "int64 timestamp",
+        16: "double* custom_values",
+    },
+    "TimeSeries": {1: "Label* labels", 2: "Sample* samples", 3: "Exemplar* exemplars", 4: "Histogram* histograms"},
+    "MetricMetadata": {1: "int32 type", 2: "string metric_family_name", 4: "string help", 5: "string unit"},
+    # Version 2.0 has its series in field 5, so that a receiver of 1.0 would see an empty request.
+    "WriteRequest": {1: "TimeSeries* timeseries", 3: "MetricMetadata* metadata", 5: "bytes* series_of_version_2"},
+    "LabelMatcher": {1: "int32 type", 2: "string name", 3: "string value"},
+    "Query": {1: "int64 start_timestamp_ms", 2: "int64 end_timestamp_ms", 3: "LabelMatcher* matchers"},
+    "ReadRequest": {1: "Query* queries", 2: "int32* accepted_response_types"},
+    "QueryResult": {1: "TimeSeries* timeseries"},
+    "ReadResponse": {1: "QueryResult* results"},
+}
+
+
+def _build_pool() -> Any:
+    """Return a descriptor pool that holds the messages."""
+    field = descriptor_pb2.FieldDescriptorProto
+    file = descriptor_pb2.FileDescriptorProto(name="prometheus.proto", syntax="proto3")
+    for message, fields in _MESSAGES.items():
+        declared = file.message_type.add(name=message)
+        for number, text in fields.items():
+            kind, name = text.replace("*", "").split()
+            declared.field.add(
+                name=name,
+                number=number,
+                label=field.LABEL_REPEATED if "*" in text else field.LABEL_OPTIONAL,
+                type=field.TYPE_MESSAGE if kind in _MESSAGES else f"TYPE_{kind.upper()}",
+                type_name=f".{kind}" if kind in _MESSAGES else None,
+            )
+    pool = descriptor_pool.DescriptorPool()
+    pool.Add(file)
+    return pool
+
+
+_POOL: Final = _build_pool()
+WriteRequest: Final = message_factory.GetMessageClass(_POOL.FindMessageTypeByName("WriteRequest"))
+ReadRequest: Final = message_factory.GetMessageClass(_POOL.FindMessageTypeByName("ReadRequest"))
+ReadResponse: Final = message_factory.GetMessageClass(_POOL.FindMessageTypeByName("ReadResponse"))
+
+
+def parse_message(message_class: Any, body: bytes) -> Any:
+    """Parse a decompressed body as a message of the class. Raises BadRequest."""
+    try:
+        return message_class.FromString(body)
+    except DecodeError:
+        raise BadRequest(f"The body is not a {message_class.__name__} with strings in UTF-8") from None
+
+
+def is_stale(value: float) -> bool:
+    """Return True if the value is Prometheus' staleness marker, and False for any other NaN or number."""
+    return value != value and struct.pack("<d", value) == _STALE_BYTES

@@ -1,0 +1,181 @@
+"""Decodes a request of Prometheus' remote read, evaluates its matchers, and encodes the response.
+
+A matcher sees a missing label as an empty string. Its regular expression has to match the whole value, and a dot also
+matches a line break, as in Prometheus 3. Arrow evaluates it with RE2, which has Go's syntax and takes linear time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from cratepy import limits
+from cratepy.errors import BadRequest
+from cratepy.protocols.ingest.batches import shorten
+from cratepy.protocols.ingest.prometheus_messages import (
+    NAME_LABEL,
+    STALE_BITS,
+    TIME_MS_MAX,
+    TIME_MS_MIN,
+    ReadRequest,
+    ReadResponse,
+    parse_message,
+)
+from cratepy.records import dataclass
+
+_EQUAL, _NOT_EQUAL, _MATCHES, _NOT_MATCHES = range(4)
+#: The response type that is one message with all samples. The only other type streams compressed chunks.
+_SAMPLES_RESPONSE: Final = 0
+
+_Labels = tuple[tuple[str, str], ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Matcher:
+    """A condition on one label."""
+
+    name: str
+    value: str
+    is_regex: bool
+    is_negated: bool
+    #: Whether a series without the label satisfies the condition.
+    accepts_missing: bool
+
+    def select_values(self, values: Iterable[str | None]) -> list[str]:
+        """Return the values of the label, other than None, that satisfy a matcher with a regular expression."""
+        texts = [value for value in values if value is not None]
+        matches = _match_whole(self.value, texts)
+        return [text for text, is_match in zip(texts, matches, strict=True) if is_match != self.is_negated]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Query:
+    """Asks for the series that satisfy all matchers, with their samples from the start up to and including the end."""
+
+    start_ms: int
+    end_ms: int
+    matchers: tuple[Matcher, ...]
+
+
+def decode_read_request(body: bytes) -> list[Query]:
+    """Return the queries of a decompressed request. Raises BadRequest."""
+    request = parse_message(ReadRequest, body)
+    if _SAMPLES_RESPONSE not in (request.accepted_response_types or [_SAMPLES_RESPONSE]):
+        raise BadRequest("The only supported response type is SAMPLES")
+    if sum(len(query.matchers) or 1 for query in request.queries) > limits.REMOTE_READ_MATCHERS_MAX:
+        raise BadRequest(f"A request may have {limits.REMOTE_READ_MATCHERS_MAX} matchers")
+    return [
+        Query(
+            start_ms=min(max(query.start_timestamp_ms, TIME_MS_MIN), TIME_MS_MAX + 1),
+            end_ms=min(max(query.end_timestamp_ms, TIME_MS_MIN - 1), TIME_MS_MAX),
+            matchers=tuple(map(_convert_matcher, query.matchers)),
+        )
+        for query in request.queries
+    ]
+
+
+def _convert_matcher(message: Any) -> Matcher:
+    """Check a matcher and return it. Raises BadRequest."""
+    if message.type not in (_EQUAL, _NOT_EQUAL, _MATCHES, _NOT_MATCHES):
+        raise BadRequest(f"The matcher for label {shorten(message.name)!r} has the unknown type {message.type}")
+    is_regex, is_negated = message.type in (_MATCHES, _NOT_MATCHES), message.type in (_NOT_EQUAL, _NOT_MATCHES)
+    matches_empty = _match_whole(message.value, [""])[0] if is_regex else not message.value
+    return Matcher(
+        name=message.name,
+        value=message.value,
+        is_regex=is_regex,
+        is_negated=is_negated,
+        accepts_missing=matches_empty != is_negated,
+    )
+
+
+def _match_whole(pattern: str, values: Sequence[str]) -> list[bool]:
+    """Return for each value whether the regular expression matches all of it. Raises BadRequest."""
+    try:
+        # A pattern such as "a)|(b" would become valid inside the group.
+        pc.match_substring_regex(pa.array([""]), pattern)
+        return pc.match_substring_regex(pa.array(values, pa.string()), f"^(?s:{pattern})$").to_pylist()
+    except pa.ArrowInvalid as error:
+        raise BadRequest(shorten(str(error))) from None
+
+
+class ResponseBuilder:
+    """Groups the rows that each query finds into series, within the limits for one request."""
+
+    def __init__(self) -> None:
+        self._response = ReadResponse()
+        self._sample_count = self._series_count = self._label_bytes = 0
+        #: The number of each series of the current query by its labels, and by the columns that it was read from.
+        self._numbers: dict[_Labels, int] = {}
+        self._numbers_by_columns: dict[tuple[str, str], int] = {}
+        #: The series numbers, times and bits of the values of each batch of the current query.
+        self._parts: list[np.ndarray] = []
+
+    def add_rows(self, batch: pa.RecordBatch) -> None:
+        """Add rows of the current query. Raises BadRequest if the response would be too large.
+
+        The columns are the metric, the labels as JSON, the time in milliseconds, the value, and whether the sample is a
+        staleness marker. Only the first two may be NULL.
+        """
+        self._sample_count += batch.num_rows
+        _check_limit(self._sample_count, limits.REMOTE_READ_SAMPLES_MAX, "samples")
+        metrics = batch.column(0).cast(pa.large_string()).fill_null("").dictionary_encode()
+        labels = batch.column(1).cast(pa.large_string()).fill_null("{}").dictionary_encode()
+        times, values, stale = (column.to_numpy(zero_copy_only=False) for column in batch.columns[2:])
+        metric_names, label_texts = metrics.dictionary.to_pylist(), labels.dictionary.to_pylist()
+        codes = metrics.indices.to_numpy().astype(np.int64) * len(label_texts) + labels.indices.to_numpy()
+        distinct, indices = np.unique(codes, return_inverse=True)
+        pairs = (divmod(code, len(label_texts)) for code in distinct.tolist())
+        numbers = np.array([self._number_series(metric_names[metric], label_texts[text]) for metric, text in pairs])
+        self._parts.append(np.stack([numbers[indices], times, np.where(stale, STALE_BITS, values.view(np.int64))]))
+
+    def finish_query(self) -> None:
+        """Add the result of the current query: its series sorted by their labels, each with its samples by time."""
+        result = self._response.results.add()
+        if self._parts:
+            rows = np.concatenate(self._parts, axis=1)
+            rows = rows[:, np.lexsort((rows[1], rows[0]))]
+            # A user's own table without a primary key may hold a sample twice.
+            numbers, times, bits = rows[:, np.diff(rows[:2], prepend=-1).any(axis=0)]
+            values, bounds = bits.view(np.float64), np.searchsorted(numbers, np.arange(len(self._numbers) + 1))
+            for labels, number in sorted(self._numbers.items()):
+                series, own = result.timeseries.add(), slice(bounds[number], bounds[number + 1])
+                for name, text in labels:
+                    series.labels.add(name=name, value=text)
+                add_sample = series.samples.add
+                for time_ms, value in zip(times[own].tolist(), values[own].tolist(), strict=True):
+                    add_sample(value=value, timestamp=time_ms)
+        self._numbers, self._numbers_by_columns, self._parts = {}, {}, []
+
+    def encode(self) -> bytes:
+        """Return the body of the response, compressed with Snappy."""
+        return pa.compress(self._response.SerializeToString(), codec="snappy", asbytes=True)
+
+    def _number_series(self, metric: str, text: str) -> int:
+        """Return the number of the series with this metric and these labels, which may be a new one."""
+        number = self._numbers_by_columns.get((metric, text))
+        if number is None:
+            self._series_count += 1
+            self._label_bytes += len(metric) + len(text)
+            _check_limit(self._series_count, limits.REMOTE_READ_SERIES_MAX, "series")
+            _check_limit(self._label_bytes, limits.REMOTE_READ_LABEL_BYTES_MAX, "bytes of labels")
+            found = {**msgspec.json.decode(text), NAME_LABEL: metric}
+            labels = sorted((name, _format_label(value)) for name, value in found.items() if value not in (None, ""))
+            number = self._numbers.setdefault(tuple(labels), len(self._numbers))
+            self._numbers_by_columns[metric, text] = number
+        return number
+
+
+def _format_label(value: Any) -> str:
+    """Return a label's value as text. It has another type only if a user has declared or written it so."""
+    return value if isinstance(value, str) else msgspec.json.encode(value).decode()
+
+
+def _check_limit(count: int, count_max: int, noun: str) -> None:
+    if count > count_max:
+        raise BadRequest(f"The response would have more than {count_max:,} {noun}. Ask for fewer series or less time.")

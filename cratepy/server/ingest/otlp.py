@@ -1,0 +1,62 @@
+"""Serves OTLP over HTTP: ``/v1/logs``, ``/v1/traces`` and ``/v1/metrics``.
+
+The statuses and bodies follow the "OTLP Specification", section "OTLP/HTTP Response". A request of which some records
+are refused gets the status 200 and reports a partial success, so that it is not sent again.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from cratepy.errors import CrateError
+from cratepy.protocols.http.requests import BodyRefused, Refusal, Request
+from cratepy.protocols.ingest.batches import Outcome, TableBatch
+from cratepy.protocols.ingest.otlp_replies import encode_export_response, encode_status
+from cratepy.server.ingest.endpoint import Call, Endpoint, Reply
+
+_DEFAULT_SCHEMA: Final = "otel"
+_PROTOBUF: Final = "application/x-protobuf"
+_JSON: Final = "application/json"
+
+
+async def _export(call: Call, *, signal: str, noun: str, rejected_field: str) -> Reply:
+    """Write the records of one request, and report those that were refused."""
+    media_type = _read_media_type(call.request)
+    if media_type not in (_PROTOBUF, _JSON):
+        raise BodyRefused(Refusal(415, f"Content-Type must be {_PROTOBUF} or {_JSON}"))
+    is_json, schema = media_type == _JSON, call.query.get("schema") or _DEFAULT_SCHEMA
+
+    def decode(body: bytes) -> tuple[list[TableBatch], Outcome]:
+        from cratepy.protocols.ingest.otlp import decode_export_request
+
+        return decode_export_request(body, signal=signal, is_json=is_json, schema=schema, now_us=call.arrival_us)
+
+    outcome = await call.write(*await call.decode(decode))
+    message = outcome.describe(noun) if outcome.refused else "; ".join(outcome.warnings)
+    body = encode_export_response(
+        rejected_field=rejected_field, rejected=outcome.refused, message=message, is_json=is_json
+    )
+    return Reply(200, body, media_type)
+
+
+def _describe_error(request: Request, status: int, error: CrateError) -> Reply:
+    """Return an error in the encoding of the request."""
+    is_json = _read_media_type(request) == _JSON
+    return Reply(status, encode_status(error.message, is_json=is_json), _JSON if is_json else _PROTOBUF)
+
+
+def _read_media_type(request: Request) -> str:
+    return request.headers.get("content-type", "").partition(";")[0].strip().lower()
+
+
+def _declare_endpoint(signal: str, noun: str, rejected_field: str) -> Endpoint:
+    return Endpoint(
+        handle=partial(_export, signal=signal, noun=noun, rejected_field=rejected_field),
+        describe_error=_describe_error,
+    )
+
+
+LOGS: Final = _declare_endpoint("logs", "log record", "rejectedLogRecords")
+TRACES: Final = _declare_endpoint("traces", "span", "rejectedSpans")
+METRICS: Final = _declare_endpoint("metrics", "data point", "rejectedDataPoints")
