@@ -58,6 +58,7 @@ from cratepy.execution.system.tables import SystemTables
 from cratepy.execution.writes.inserts import StaleInBulk
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.functions.evaluate import evaluate_expression
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.external import FileCall, FileTable
 from cratepy.model.plan.plans import (
@@ -74,6 +75,7 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
     direct_leaf,
 )
+from cratepy.model.plan.relations import RowCount
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.service import ShardServices
@@ -132,6 +134,7 @@ class ExecutionService:
         self._queries = QueryRunner(
             cluster=cluster, store=store, services=self._parts, runs=self._runs, key_reads=key_reads
         )
+        self.rollup_reads = self._queries.rollup_reads
         self._missing_nodes = MissingNodeTracker(clock)
         cluster.add_applier(self._missing_nodes.apply)
         self.load_history = LoadHistory(self._jobs.durations, clock)
@@ -434,6 +437,10 @@ class ExecutionService:
             raise
         job.has_read = True
         return result
+
+    async def count_rows(self, uuid: str, name: RelationName) -> int:
+        """Return the number of rows of a table or partition as of its last refresh. ``name`` is for errors."""
+        return await self._queries.count(RowCount(table_uuid=uuid, table=name, columns=()))
 
     async def wait_for_running_queries(self) -> None:
         """Wait until this node has finished its share of all running queries, including those of other

@@ -17,6 +17,7 @@ from cratepy.model.plan.walk import has_columns, subexpressions
 # These indexes of the declarations save a look-up for each node, which the compiler would notice.
 _VOLATILE: Final = frozenset(one.name for one in SCALARS if one.volatility is Volatility.VOLATILE)
 _VOLATILE_OR_WITH_EFFECT: Final = _VOLATILE | {one.name for one in SCALARS if one.has_side_effect}
+_IMMUTABLE: Final = frozenset(one.name for one in SCALARS if one.is_immutable) - _VOLATILE_OR_WITH_EFFECT
 _FOLDABLE: Final = frozenset(
     name for one in SCALARS if one.is_immutable and not one.is_costly for name in (one.name, *one.aliases)
 )
@@ -28,6 +29,14 @@ def is_volatile(expression: Expression, *, counts_user_functions: bool = True) -
     User-defined functions are not expected to be volatile, but nothing guarantees it, so they count by default.
     """
     return _calls_any(expression, _VOLATILE_OR_WITH_EFFECT, or_user_function=counts_user_functions)
+
+
+def is_immutable(expression: Expression) -> bool:
+    """Return True if the expression's value depends on nothing but its columns, in any statement."""
+    return not any(
+        node.function not in _IMMUTABLE if isinstance(node, Call) else isinstance(node, Parameter | SubqueryValue)
+        for node in subexpressions(expression)
+    )
 
 
 def is_constant(expression: Expression) -> bool:

@@ -3,13 +3,13 @@ makes old partitions read-only.
 
 If the partition values determine the time, a whole partition is dropped once its newest possible row is too old.
 Otherwise a DELETE is run, which appears in ``sys.jobs`` like any other. No state is kept between rounds, so a new
-master simply continues.
+master simply continues. Rollups keep the buckets of dropped partitions (:mod:`cratepy.server.views.downsampling`).
 """
 
 from __future__ import annotations
 
 import logging
-from typing import Final
+from contextlib import aclosing
 
 import msgspec
 import trio
@@ -22,24 +22,26 @@ from cratepy.functions.partition_pruning import partitions_before
 from cratepy.model.catalog.names import SUPERUSER, quoted_name
 from cratepy.model.catalog.retention import RetentionPolicy, retention_policy
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.commands import AlterTableSettings, DropPartitions
+from cratepy.model.cluster.commands import AlterTableSettings
 from cratepy.model.cluster.partitions import typed_values
 from cratepy.model.plan.plans import DeletePlan
 from cratepy.server.session.session import Session, SessionServices
+from cratepy.server.views.downsampling import WRITE_BLOCK, Downsampler
+from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
+from cratepy.server.views.refresh import ViewRefresher
 from cratepy.sql.compiler import compile_partition_columns
 
 logger = logging.getLogger(__name__)
-
-_WRITE_BLOCK: Final = "blocks.write"
 
 
 class RetentionSchedule:
     """The background task that enforces retention policies while this node is the master."""
 
-    def __init__(self, cluster: ClusterService, services: SessionServices) -> None:
+    def __init__(self, cluster: ClusterService, services: SessionServices, refresher: ViewRefresher) -> None:
         self._cluster = cluster
         self._services = services
         self._clock = services.clock
+        self._downsampler = Downsampler(services, refresher)
 
     async def run(self) -> None:
         """Apply the retention policy of every table once per ``cluster.retention.interval``, until cancelled.
@@ -70,7 +72,7 @@ class RetentionSchedule:
         try:
             if policy.period_ms is not None:
                 await self._remove_old_rows(entry.definition, policy, self._clock.wall_ms() - policy.period_ms)
-            if policy.read_only_after_ms is not None:
+            if policy.read_only_after_ms is not None and entry.definition.rollup is None:
                 await self._block_old_partitions(
                     entry.definition, policy, self._clock.wall_ms() - policy.read_only_after_ms
                 )
@@ -98,12 +100,12 @@ class RetentionSchedule:
         If the partitioning determines the time, only whole partitions are dropped, so old rows remain in a partition
         that may also hold newer ones.
         """
-        partitions = self._find_old_partitions(table, policy, bound_ms)
-        if partitions is None:
+        if table.rollup is not None:
+            await self._downsampler.drop_buckets(table, bound_ms)
+        elif (partitions := self._find_old_partitions(table, policy, bound_ms)) is None:
             await self._delete_rows(table, policy, bound_ms)
         elif partitions:
-            uuids = tuple(partition.uuid for partition in partitions)
-            await self._cluster.submit(DropPartitions(table_uuid=table.uuid, partitions=uuids))
+            await self._downsampler.drop_partitions(table, partitions)
             for partition in partitions:
                 logger.info(
                     "retention has dropped partition %s of %s", dict(typed_values(table, partition)), table.name
@@ -111,6 +113,12 @@ class RetentionSchedule:
 
     async def _delete_rows(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
         """Delete the rows whose retention column is before ``bound_ms``, in milliseconds since 1970."""
+        if table.materialized is not None:
+            async with aclosing(MaintenanceSession(self._services, table, table.uuid)) as view_session:
+                await view_session.run(
+                    f"DELETE FROM {MAINTAINED_SQL} WHERE {quoted_name(policy.column.name)} < {bound_ms}"
+                )
+            return
         schema, name, column = map(quoted_name, (table.name.schema, table.name.name, policy.column.name))
         session = Session(self._services, user=SUPERUSER, aborts_transactions=False, protocol="retention")
         try:
@@ -136,9 +144,9 @@ class RetentionSchedule:
                 policy.column.name,
             )
         for partition in partitions or ():
-            if _WRITE_BLOCK not in partition.settings:
+            if WRITE_BLOCK not in partition.settings:
                 await self._cluster.submit(
-                    AlterTableSettings(name=table.name, settings={_WRITE_BLOCK: True}, partition=partition.uuid)
+                    AlterTableSettings(name=table.name, settings={WRITE_BLOCK: True}, partition=partition.uuid)
                 )
                 logger.info("partition %s of %s is read-only now", dict(typed_values(table, partition)), table.name)
 

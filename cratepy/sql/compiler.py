@@ -11,6 +11,7 @@ statement cannot be compiled, the whole text fails before anything runs.
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 from collections.abc import Callable, Mapping, Sequence, Set
 
@@ -30,10 +31,12 @@ from cratepy.sql.analyze.analyzer import analyze
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.stored_expressions import partition_columns
+from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.analyzed_statements import AnalyzedDirect
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.planner import PlannerContext, plan_statement
+from cratepy.sql.plan.rollups.reading import RollupCatalog
 from cratepy.sql.plan.rules.constants import Fold
 from cratepy.sql.session_view import SessionView
 from cratepy.types import intervals
@@ -84,6 +87,15 @@ def compile_text(
     catalog.sees_blob_content = session.sees_blob_parts
     if (maintained := state.tables.get(session.maintained_uuid)) is not None:
         catalog.maintained = maintained.definition
+    if catalog.rollups:
+        rollups = RollupCatalog(
+            state=state,
+            access=catalog.access,
+            by_source=catalog.rollups,
+            describe=functools.partial(describe_rollup, state=state, fold=fold),
+            maintained_uuid=session.maintained_uuid,
+        )
+        planner_context = dataclasses.replace(planner_context, rollups=rollups)
     compiled: list[CompiledStatement] = []
     for parsed in parse(text, may_scan=is_open(AccessPath.LITERAL_ROWS, session.settings)):
         analysis = analyze(parsed, catalog, parameter_types=parameter_types, session=session, fold=fold, new_id=new_id)

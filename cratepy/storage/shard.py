@@ -490,6 +490,10 @@ class Shard:
         snapshot = self._core.change_tracker.find_snapshot(seq_no)
         return None if snapshot is None else self._fix_to(snapshot)
 
+    def is_same_copy(self, other: Shard | None) -> bool:
+        """Return True if the other object is this open copy, or one of its snapshots."""
+        return other is not None and other._core is self._core
+
     def _fix_to(self, snapshot: Snapshot) -> Shard:
         fixed = copy.copy(self)
         fixed._snapshot = snapshot

@@ -124,6 +124,17 @@ class TimeZone:
         index: int = self.setting_index(timestamp, unit)
         return self.settings[index]
 
+    def find_last_unaligned_change(self, step: int, unit: TimeUnit) -> int | None:
+        """Return a timestamp after which every offset and every change of the clocks is a multiple of ``step`` ticks.
+
+        Return None if there is none.
+        """
+        is_odd = self._offsets_s * unit.per_second % step != 0
+        changes_s = self._changes_s[is_odd[:-1] | (self._changes_s * unit.per_second % step != 0)]
+        last_s = int(changes_s[-1]) if len(changes_s) else -_CYCLE_S * 4
+        is_repeated = self._cycle_start_s is not None and last_s > self._cycle_start_s
+        return None if is_odd[-1] or is_repeated else last_s * unit.per_second
+
     def _look_up(self, table: np.ndarray, changes_s: np.ndarray, ticks: Any, unit: TimeUnit) -> Any:
         """Return the entries of ``table`` for the periods between ``changes_s`` that contain the timestamps."""
         changes: Any = changes_s.data

@@ -73,6 +73,7 @@ from cratepy.model.cluster.commands import (
     EndRefresh,
     EndRestore,
     EndSnapshot,
+    ExpireRows,
     GrantRoles,
     MoveCopies,
     PutObjects,
@@ -133,6 +134,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return materialized_views.drop_views(state, command)
         case BeginRefresh():
             return materialized_views.begin_refresh(state, command, avoided)
+        case ExpireRows():
+            return materialized_views.expire_rows(state, command)
         case EndRefresh():
             return materialized_views.end_refresh(state, command)
         case CreateSchema():

@@ -19,6 +19,7 @@ from cratepy.cluster.allocation import allocation
 from cratepy.cluster.metadata.table_commands import (
     check_primaries,
     check_shard_limit,
+    drop_partitions,
     drop_tables,
     list_partitions,
     with_definitions,
@@ -26,13 +27,22 @@ from cratepy.cluster.metadata.table_commands import (
 from cratepy.errors import DependentObjects, RelationUnknown, VersionConflict
 from cratepy.model.catalog.mirrors import FormerIdentity
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.commands import BeginRefresh, DropMaterializedViews, EndRefresh, RenameTable, SwapTables
+from cratepy.model.cluster.commands import (
+    BeginRefresh,
+    DropMaterializedViews,
+    EndRefresh,
+    ExpireRows,
+    RenameTable,
+    SwapTables,
+)
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import (
     find_dependent_views,
     find_materialized_view,
+    find_rollups_above,
     list_materialized_views,
     refuse_broken_views,
 )
@@ -55,7 +65,15 @@ def begin_refresh(state: ClusterState, command: BeginRefresh, avoided: Collectio
         check_shard_limit(state, 0 if staging.partitioned_by else staging.shards)
         (placed,) = allocation.allocate_new_tables(state, (staging,), avoided)
         state = replace(state, tables={**state.tables, staging.uuid: placed}, next_oid=state.next_oid + 1)
-    return with_definitions(state, (replace(table, materialized=replace(table.materialized, claim=command.claim)),))
+    view = replace(
+        table.materialized,
+        claim=command.claim,
+        rollup=table.rollup and table.rollup.start_generation(command.claim.started_ms),
+    )
+    if command.columns:
+        next_oid = max(column.oid for column in command.columns) + 1
+        table = replace(table, columns=command.columns, next_column_oid=next_oid, ordinals=())
+    return with_definitions(state, (replace(table, materialized=view),))
 
 
 def _get_view(state: ClusterState, oid: int) -> TableDefinition:
@@ -101,10 +119,30 @@ def end_refresh(state: ClusterState, command: EndRefresh) -> ClusterState:
         duration_ms=max(0, command.ended_ms - claim.started_ms) if command.is_populated else None,
         error="",
         failed_ms=None,
+        rollup=view.rollup and (command.progress or RollupProgress(started=view.rollup.started)),
     )
     table = replace(table, materialized=view)
     state = with_definitions(state, (table,))
     return _switch_to_staging(state, table, claim.staging_uuid) if claim.staging_uuid else state
+
+
+def expire_rows(state: ClusterState, command: ExpireRows) -> ClusterState:
+    """End the refreshes of the rollups above a relation and drop its expired partitions, in one step.
+
+    Raises VersionConflict if a refresh has lost its claim, or if the relation has other rollups by now.
+    """
+    definitions = (table.definition for table in state.tables.values() if table.definition.is_relation)
+    source = next((table for table in definitions if table.oid == command.source_oid), None)
+    ended = {end.view_oid for end in command.ends} - {command.source_oid}
+    if source is None or {view.oid for view in find_rollups_above(state, source.name)} != ended:
+        raise VersionConflict("The materialized views of the table were changed while its rows expired")
+    for end in command.ends:
+        state = end_refresh(state, end)
+    if command.drop is None:
+        return state
+    if not state.tables.keys() >= set(command.drop.partitions):
+        raise VersionConflict("A partition was dropped or resized while it expired")
+    return drop_partitions(state, command.drop)
 
 
 def _switch_to_staging(state: ClusterState, view: TableDefinition, staging_uuid: str) -> ClusterState:

@@ -76,6 +76,7 @@ from cratepy.model.cluster.commands import (
     EndRefresh,
     EndRestore,
     EndSnapshot,
+    ExpireRows,
     GrantRoles,
     MoveCopies,
     PutObjects,
@@ -315,6 +316,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | EndRestore()
             | BeginRefresh()
             | EndRefresh()
+            | ExpireRows()
             | BeginResize()
             | AdvanceResize()
             | ReportMirrors()

@@ -42,6 +42,8 @@ class RunPlan(msgspec.Struct, frozen=True, kw_only=True):
     has_key_summaries: bool = False
     #: True if all participating nodes answer ``job/collect``.
     has_small_queries: bool = False
+    #: See :attr:`QueryPlan.snapshots`.
+    snapshots: dict[str, int] = {}
 
 
 class StartRun(msgspec.Struct, frozen=True, kw_only=True):

@@ -32,6 +32,7 @@ from cratepy.execution.distributed.query_context import QueryContext, QueryRegis
 from cratepy.execution.distributed.query_stream import OnEnd, QueryStream
 from cratepy.execution.distributed.remote_execution import RemoteExecution
 from cratepy.execution.distributed.remote_nodes import RemoteNodes
+from cratepy.execution.distributed.rollup_reads import RollupReads
 from cratepy.execution.distributed.small_queries import SmallQueries, is_small_query
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.distributed.subqueries import evaluate_subqueries, materialize
@@ -83,12 +84,14 @@ class QueryRunner:
         self._remote_execution = RemoteExecution(cluster=cluster, copies=self._copies, services=services, runs=runs)
         self._small_queries = SmallQueries(cluster=cluster, copies=self._copies, services=services, runs=runs)
         self._sleeps = Sleeps()
+        self.rollup_reads = RollupReads(cluster=cluster, copies=self._copies, services=services)
 
     def start(self, nursery: trio.Nursery) -> None:
         """Register the handlers for other nodes' requests. Query tasks run in ``nursery``."""
         self._nursery = nursery
         self._key_reads.register()
         self._counts.register()
+        self.rollup_reads.register()
         self._remote_nodes.register()
         self._small_queries.register()
         self._services.profiles.register(self._cluster)
@@ -127,8 +130,10 @@ class QueryRunner:
                     await trio.sleep(sleep_s)
                 result = OperatorResult(rows=await self._read_directly(plan, context))
                 if result.rows is None:
-                    run = self._new_run(job, plan, context, materialized)
                     try:
+                        if plan.rollups:
+                            plan = await self.rollup_reads.bind(plan, context, state_version)
+                        run = self._new_run(job, plan, context, materialized)
                         await self._copies.wait_until_replicated(run.shards.values())
                         if is_small_query(run.plan):
                             attempt = replace(run, id=job.next_run_id(), scope=trio.CancelScope())
@@ -136,7 +141,7 @@ class QueryRunner:
                         else:
                             result = await self._try_run_local_query(run)
                     except (ShardFailed, ShardUnavailable) as failure:
-                        raise shard_failure_error(failure, run.plan.phases, self._cluster.state) from failure
+                        raise shard_failure_error(failure, plan.phases, self._cluster.state) from failure
         except Exception as raised:
             error = self._to_client_error(raised, job)
             on_end(error, 0)
@@ -227,8 +232,8 @@ class QueryRunner:
         """Create the state for one execution: prune shards, look up the local ones, and adapt the plan to the oldest
         node.
         """
-        phases = prune_phases(plan.phases, self._cluster.state, context)
-        shards, missing = resolve_shards(self._copies, phases, self._services.node_id)
+        phases = plan.phases if plan.snapshots else prune_phases(plan.phases, self._cluster.state, context)
+        shards, missing = resolve_shards(self._copies, phases, self._services.node_id, plan.snapshots)
         if missing:
             raise missing_shards_error(self._services.name_of(self._services.node_id), missing, self._cluster.state)
         oldest = min(self._transport.message_version(node_id) for phase in phases for node_id in phase.nodes)
@@ -243,6 +248,7 @@ class QueryRunner:
                 engine_hash_and_top_k=oldest >= Capability.ENGINE_HASH_AND_TOP_K,
                 has_key_summaries=oldest >= Capability.KEY_SUMMARIES,
                 has_small_queries=oldest >= Capability.SMALL_QUERIES,
+                snapshots=plan.snapshots,
             ),
             shards=shards,
             materialized=materialized,

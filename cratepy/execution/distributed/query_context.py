@@ -159,7 +159,8 @@ class QueryRegistry:
 
     async def wait_released(self, copy: Shard) -> None:
         """Wait until no query reads this shard copy."""
-        while any(run.shards.get((copy.table_uuid, copy.shard)) is copy for run in self._runs.values()):
+        key = copy.table_uuid, copy.shard
+        while any(copy.is_same_copy(run.shards.get(key)) for run in self._runs.values()):
             await self._one_ended.wait()
 
     def __len__(self) -> int:

@@ -68,7 +68,7 @@ class RemoteExecution:
                 "statement"
             )
         plan = messages.decode_plan(request.plan)
-        shards, missing = resolve_shards(self._copies, plan.phases, self._services.node_id)
+        shards, missing = resolve_shards(self._copies, plan.phases, self._services.node_id, plan.snapshots)
         if not missing:
             try:
                 await self._copies.wait_until_replicated(shards.values())

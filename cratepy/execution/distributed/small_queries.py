@@ -106,7 +106,7 @@ class SmallQueries:
         if self._cluster.state.version < request.state_version or self._runs.has_ended(request.run_id):
             return Collected(None)
         plan = messages.decode_plan(request.plan)
-        shards, missing = resolve_shards(self._copies, plan.phases, self._services.node_id)
+        shards, missing = resolve_shards(self._copies, plan.phases, self._services.node_id, plan.snapshots)
         if missing:
             return Collected(None)
         await self._copies.wait_until_replicated(shards.values())

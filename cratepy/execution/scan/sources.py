@@ -38,6 +38,7 @@ from cratepy.execution.scan.nearest import build_knn_reader
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.scan.row_selection import ALL_ROWS, plan_row_selection
 from cratepy.functions.evaluate import limit_end
+from cratepy.model.catalog.rollups import shard_key
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.plan.relations import (
@@ -95,11 +96,12 @@ def leaves(relation: Relation) -> list[Leaf]:
 
 
 def resolve_shards(
-    copies: SearchableCopies, phases: Sequence[Phase], node_id: str
+    copies: SearchableCopies, phases: Sequence[Phase], node_id: str, snapshots: Mapping[str, int]
 ) -> tuple[dict[tuple[str, int], Shard], list[str]]:
     """Return the open shards that the phases read on this node, and those that are missing here.
 
-    The open shards are keyed by (table uuid, shard number), and the missing ones are named ``uuid/number``.
+    The open shards are keyed by (table uuid, shard number), and the missing ones are named ``uuid/number``. A shard
+    that is in ``snapshots`` is read as it was at that sequence number.
     """
     found: dict[tuple[str, int], Shard] = {}
     missing: list[str] = []
@@ -109,8 +111,11 @@ def resolve_shards(
                 continue
             for number in source.shards:
                 shard = copies.get(source.table_uuid, number)
+                if snapshots and shard is not None:
+                    seq_no = snapshots.get(shard_key(source.table_uuid, number))
+                    shard = shard if seq_no is None else shard.as_of(seq_no)
                 if shard is None:
-                    missing.append(f"{source.table_uuid}/{number}")
+                    missing.append(shard_key(source.table_uuid, number))
                 else:
                     found[source.table_uuid, number] = shard
     return found, missing

@@ -36,6 +36,8 @@ def _materialized_views(system: SystemView) -> Iterator[Row]:
             "table_name": table.name.name,
             "owner": view.owner,
             "is_populated": view.is_populated,
+            "is_incremental": view.rollup is not None,
+            "not_incremental_reason": view.not_incremental_reason or None,
             "refresh_every_ms": refresh_interval_ms(table),
             "refreshing_since": None if view.claim is None else view.claim.started_ms,
             "last_refresh": view.refreshed_ms,

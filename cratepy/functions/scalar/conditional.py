@@ -12,6 +12,7 @@ from typing import Any, Final
 from cratepy.functions.scalar.operators import make_comparator
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.plan.expressions import BIND, BOUND_OPERAND
+from cratepy.model.plan.rollup_reads import IS_RECOMPUTED, IS_STORED
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.ordering import order_key
 
@@ -103,6 +104,11 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     # These two have no signatures, so SQL cannot call them. ``is_costly`` keeps an operand from being constant-folded.
     Declaration(name=BIND, signatures=(), row=_computed_by_evaluator, takes_null=True, can_raise=False),
     Declaration(name=BOUND_OPERAND, signatures=(), row=_computed_by_evaluator, is_costly=True),
+    # The handler node replaces these before a query runs.
+    *(
+        Declaration(name=name, signatures=(), row=_computed_by_evaluator, can_raise=False, is_costly=True)
+        for name in (IS_STORED, IS_RECOMPUTED)
+    ),
     Declaration(
         name="case",
         signatures=signatures("boolean...,T... -> T"),

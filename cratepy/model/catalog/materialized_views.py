@@ -13,9 +13,12 @@ import msgspec
 from msgspec.structs import replace
 
 from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
+from cratepy.model.catalog.rollups import RollupProgress
 
 #: The name under which the statements of a refresh read and write the view's rows. No other session can use it.
 MAINTAINED: Final = RelationName("sys", "maintained_view")
+#: The name under which a refresh reads the rows that it is to write to a rollup.
+RECOMPUTED: Final = RelationName("sys", "recomputed_groups")
 
 
 class SourceReference(msgspec.Struct, frozen=True, gc=False):
@@ -76,6 +79,9 @@ class MaterializedView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     #: The error of the last refresh and the time of the failure. A successful refresh clears them.
     error: str = ""
     failed_ms: int | None = None
+    #: Set if the view is maintained incrementally. Otherwise the reason says why it is not.
+    rollup: RollupProgress | None = None
+    not_incremental_reason: str = ""
 
     @property
     def sql(self) -> str:
@@ -91,7 +97,8 @@ class MaterializedView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
 
         Only the superuser can bring back a query that runs with another user's privileges.
         """
-        return replace(self.rename_sources(new_names), owner=self.owner if user == SUPERUSER else user)
+        owner = self.owner if user == SUPERUSER else user
+        return replace(self.rename_sources(new_names), owner=owner, rollup=self.rollup and self.rollup.after_restore())
 
     def rename_sources(self, new_names: Mapping[RelationName, RelationName]) -> MaterializedView:
         """Return the record with the relations that the query reads under their new names."""

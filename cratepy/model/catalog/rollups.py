@@ -12,8 +12,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cratepy import limits
-from cratepy.types.time_spans import EARLIEST, Spans
+from cratepy.types.time_spans import ALL_TIMES, EARLIEST, Spans
 
 #: The names of the columns of a rollup's table that statements do not see begin with this.
 HIDDEN_PREFIX: Final = "_rollup_"
@@ -22,6 +21,10 @@ BUCKET_COLUMN: Final = f"{HIDDEN_PREFIX}bucket"
 GENERATION_COLUMN: Final = f"{HIDDEN_PREFIX}generation"
 #: True if the row aggregates rows that retention has removed. Such a row is added to its group and is never replaced.
 EXPIRED_COLUMN: Final = f"{HIDDEN_PREFIX}expired"
+#: The rows that a refresh has replaced stay this long for queries that are being planned, unless those of this many
+#: refreshes are waiting.
+_REPLACED_KEPT_MS: Final = 2_000
+_REPLACED_GENERATIONS_MAX: Final = 8
 #: More generations than a view can start while a snapshot of it is being taken.
 _GENERATIONS_PER_SNAPSHOT_MAX: Final = 2**24
 
@@ -35,6 +38,15 @@ class ShardMark(msgspec.Struct, frozen=True, gc=False, array_like=True):
     rows: int
     #: Spans that contain the time of every row.
     extent: Spans
+
+
+class ObsoleteRows(msgspec.Struct, frozen=True, gc=False):
+    """Rows of a rollup's table that no longer count: those of some generations in some buckets."""
+
+    first_generation: int
+    last_generation: int
+    buckets: Spans
+    spares_expired: bool
 
 
 class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
@@ -51,24 +63,41 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
     aborted: tuple[tuple[int, int], ...] = ()
     #: Generations with the buckets whose older rows they replace, until those rows have been deleted.
     replaced: tuple[tuple[int, Spans], ...] = ()
+    #: When the last of those was written.
+    replaced_ms: int = 0
     #: For each shard of the base table, by :func:`shard_key`, the contents that the stored buckets aggregate.
     marks: dict[str, ShardMark] = {}
-    #: Times of the base table that have changed although its shards do not show that.
+    #: Times whose buckets may have changed although the shards of the base table do not show that.
     pending: Spans = ()
     #: The view's own retention has removed the buckets before this time.
     kept_from: int = EARLIEST
     has_expired_rows: bool = False
 
-    def start_generation(self) -> RollupProgress:
+    def start_generation(self, now_ms: int) -> RollupProgress:
         """Return the progress with the generation of a new refresh, which may delete the rows that no longer count."""
-        return replace(self, started=self.started + 1, readable_from=self.generation)
+        is_recent = 0 <= now_ms - self.replaced_ms < _REPLACED_KEPT_MS
+        keeps_rows = is_recent and len(self.replaced) < _REPLACED_GENERATIONS_MAX
+        return replace(
+            self, started=self.started + 1, readable_from=self.readable_from if keeps_rows else self.generation
+        )
 
     @property
     def failed_generations(self) -> tuple[tuple[int, int], ...]:
         """The runs of failed generations before the last one that was started, newest last."""
         is_new = self.started > self.generation + 1
-        runs = (*self.aborted, (self.generation + 1, self.started - 1)) if is_new else self.aborted
-        return runs[-limits.ROLLUP_ABORTED_RUNS_KEPT :]
+        return (*self.aborted, (self.generation + 1, self.started - 1)) if is_new else self.aborted
+
+    def with_replaced(self, buckets: Spans, now_ms: int) -> RollupProgress:
+        """Return the progress in which the last generation replaces the older rows of these buckets."""
+        return replace(self, replaced=(*self.replaced, (self.generation, buckets)), replaced_ms=now_ms)
+
+    def list_obsolete_rows(self, failed: tuple[tuple[int, int], ...]) -> list[ObsoleteRows]:
+        """Return the rows that were replaced, were removed by retention, or are of the ``failed`` generations."""
+        obsolete = [ObsoleteRows(first, last, ALL_TIMES, False) for first, last in failed]
+        obsolete += (ObsoleteRows(0, generation - 1, buckets, True) for generation, buckets in self.replaced)
+        if self.kept_from > EARLIEST:
+            obsolete.append(ObsoleteRows(0, self.generation, ((EARLIEST, self.kept_from),), False))
+        return obsolete
 
     def after_restore(self) -> RollupProgress:
         """Return the progress for a table that was restored from a snapshot.
@@ -81,3 +110,8 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
 def shard_key(table_uuid: str, shard: int) -> str:
     """Return the name of a shard of a table or partition, as marks and snapshots are keyed."""
     return f"{table_uuid}/{shard}"
+
+
+def table_of_shard(key: str) -> str:
+    """Return the uuid of the table or partition in a :func:`shard_key`."""
+    return key.rpartition("/")[0]

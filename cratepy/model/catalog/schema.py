@@ -16,6 +16,7 @@ from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition,
 from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.types.data_types import BIGINT, OBJECT, REAL, TEXT, DataType, TypeKind
 
@@ -175,6 +176,16 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     def is_permanent(self) -> bool:
         """True for a visible, non-temporary table, which snapshots and publications of all tables include."""
         return self.is_relation and not is_temporary(self.name.schema)
+
+    @property
+    def rollup(self) -> RollupProgress | None:
+        """The progress of an incrementally maintained view, or None for any other table."""
+        return None if self.materialized is None else self.materialized.rollup
+
+    @property
+    def visible_columns(self) -> tuple[ColumnDefinition, ...]:
+        """The columns that statements see, which are all except the hidden columns of a rollup."""
+        return self.columns if self.materialized is None else self.columns[: len(self.materialized.output_names)]
 
     @property
     def running_resize(self) -> Resize | None:

@@ -16,6 +16,7 @@ from cratepy.model.catalog.materialized_views import RefreshClaim
 from cratepy.model.catalog.mirrors import MirrorCheckpoint
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import JwtIdentity, Privilege, Role
+from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.schema import (
     CheckConstraint,
     ColumnDefinition,
@@ -131,6 +132,8 @@ class BeginRefresh(msgspec.Struct, frozen=True, tag_field="$", tag="begin_refres
     claim: RefreshClaim
     #: The types of the staging table's columns. If there are none, it has those of the view.
     column_types: tuple[DataType, ...] = ()
+    #: The new columns of a rollup, if the types in its query have changed.
+    columns: tuple[ColumnDefinition, ...] = ()
 
 
 class EndRefresh(msgspec.Struct, frozen=True, tag_field="$", tag="end_refresh", kw_only=True):
@@ -141,6 +144,17 @@ class EndRefresh(msgspec.Struct, frozen=True, tag_field="$", tag="end_refresh", 
     ended_ms: int
     is_populated: bool = True
     error: str = ""
+    #: For a rollup, the progress with the generation that the refresh has written.
+    progress: RollupProgress | None = None
+
+
+class ExpireRows(msgspec.Struct, frozen=True, tag_field="$", tag="expire_rows", kw_only=True):
+    """Ends the refreshes of all rollups above a relation, which have taken over its old rows, and drops those rows."""
+
+    source_oid: int
+    ends: tuple[EndRefresh, ...]
+    #: None if the relation is a rollup. Its own progress, among ``ends``, then leaves the rows out.
+    drop: DropPartitions | None
 
 
 class CreateSchema(msgspec.Struct, frozen=True, tag_field="$", tag="create_schema", kw_only=True):
@@ -576,6 +590,7 @@ Command = (
     | DropMaterializedViews
     | BeginRefresh
     | EndRefresh
+    | ExpireRows
     | CreateSchema
     | DropSchema
     | AlterTableSettings

@@ -43,6 +43,19 @@ def find_dependent_views(state: ClusterState, names: Collection[RelationName]) -
     return found
 
 
+def find_rollups_above(state: ClusterState, name: RelationName) -> list[TableDefinition]:
+    """Return the populated rollups that read a relation, directly or through rollups, the lower ones first."""
+    reached, found = {name}, []
+    for table in find_dependent_views(state, (name,)):
+        view = table.materialized
+        if view is not None and view.rollup is not None and view.sources[0].name in reached:
+            # A view that is being created is about to have rows.
+            if view.is_populated or view.claim is not None:
+                reached.add(table.name)
+                found.append(table)
+    return found
+
+
 def find_broken_views(
     state: ClusterState, old: TableDefinition, new: TableDefinition
 ) -> Iterator[tuple[RelationName, str]]:

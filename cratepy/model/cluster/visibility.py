@@ -9,21 +9,21 @@ from msgspec.structs import replace
 
 from cratepy.model.catalog.catalog_objects import CatalogObject, UserType, user_types_in
 from cratepy.model.catalog.roles import Access
-from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.types.registry import type_oid
 
 
 def filter_visible(state: ClusterState, access: Access) -> ClusterState:
-    """Return the state without the objects on which the user has no privilege, and without the targets of running
-    resizes.
+    """Return the state without the objects on which the user has no privilege, and without hidden tables and
+    columns.
 
     A type stays visible if a visible table, function or composite type uses it. The cost is linear in the number of
     objects.
     """
-    if access.is_superuser and not any(table.definition.is_hidden for table in state.tables.values()):
+    if access.is_superuser and not any(t.definition.is_hidden or t.definition.rollup for t in state.tables.values()):
         return state
     tables = {
-        uuid: table
+        uuid: _hide_columns(table) if table.definition.rollup else table
         for uuid, table in state.tables.items()
         if not table.definition.is_hidden and access.sees(table.definition.name.schema, table.definition.name.name)
     }
@@ -37,6 +37,11 @@ def filter_visible(state: ClusterState, access: Access) -> ClusterState:
         },
         objects=_filter_objects(state, access),
     )
+
+
+def _hide_columns(table: TableState) -> TableState:
+    """Return a rollup's table without its hidden columns."""
+    return replace(table, definition=replace(table.definition, columns=table.definition.visible_columns, ordinals=()))
 
 
 def _filter_objects(state: ClusterState, access: Access) -> dict[str, CatalogObject]:

@@ -184,6 +184,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.EndRestore()
             | commands.BeginRefresh()
             | commands.EndRefresh()
+            | commands.ExpireRows()
             | commands.BeginResize()
             | commands.AdvanceResize()
             | commands.ReportMirrors()

@@ -31,6 +31,7 @@ from cratepy.model.cluster.repositories import Repository
 from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item, KeyRead, Limit, OutputColumn, Project, Relation, RowCount, Sort
+from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.types.data_types import DataType, Field
 
 
@@ -151,6 +152,10 @@ class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only
     columns: tuple[OutputColumn, ...]
     subplans: tuple[SubPlan, ...] = ()
     tables: tuple[str, ...] = ()
+    #: The reads of rollups whose placeholders are in the phases.
+    rollups: tuple[RollupRead, ...] = ()
+    #: Once those have been replaced, the pinned snapshots that the scans read, by shard.
+    snapshots: dict[str, int] = {}
 
 
 def direct_leaf(plan: Plan) -> KeyRead | RowCount | None:

@@ -17,6 +17,7 @@ import msgspec
 
 from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import (
+    FALSE,
     TRUE,
     Aggregate,
     Branch,
@@ -294,6 +295,11 @@ def not_distinct_from(left: Expression, right: Expression) -> Call:
 def conjunction(predicates: Sequence[Expression]) -> Expression:
     """Join predicates with AND, in their order. Without any predicates, the result is TRUE."""
     return _build_chain("op_and", predicates) if predicates else TRUE
+
+
+def disjunction(predicates: Sequence[Expression]) -> Expression:
+    """Join predicates with OR, in their order. Without any predicates, the result is FALSE."""
+    return _build_chain("op_or", predicates) if predicates else FALSE
 
 
 #: Longer chains of AND and OR are kept as balanced trees, so that walking them needs few frames of Python's stack.

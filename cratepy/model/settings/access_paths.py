@@ -71,6 +71,7 @@ class AccessPath(StrEnum):
     SHARED_GROUPS = "shared_groups"
     #: The groups of ROLLUP, CUBE and GROUPING SETS are merged from the finest ones. If closed: computed from the rows.
     SUBTOTALS = "subtotals"
+    ROLLUPS = "rollups"
     #: A scan that fits in memory is read completely before the engine starts. If closed: block by block, on demand.
     WHOLE_SCANS = "whole_scans"
     #: Aggregations and joins are tried in memory first. If closed: aggregations spill to files and joins use

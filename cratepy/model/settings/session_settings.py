@@ -133,6 +133,7 @@ def _declare_rule_setting(name: str) -> Setting:
 READ_OWN_WRITES: Final = "read_own_writes"
 OPERATION_LIMIT: Final = "memory.operation_limit"
 UNENFORCED: Final = "unenforced"
+VIEW_READS: Final = "materialized_view_reads"
 TIMESTAMP_PRECISION: Final = "default_timestamp_precision"
 CATALOG_TYPES: Final = "catalog_types"
 COMPATIBILITY: Final = "compatibility"
@@ -221,6 +222,10 @@ _SILENT: Final = (
     _declare(
         "transaction_read_only", "text", "off",
         "Whether the session refuses writes.",
+    ),
+    _declare(
+        VIEW_READS, ("fresh", "stored"), "fresh",
+        "Whether a query of an incremental materialized view includes the changes since its last refresh.",
     ),
     _declare(
         UNENFORCED, ("error", "notice"), "error",

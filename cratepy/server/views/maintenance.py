@@ -53,6 +53,10 @@ class MaintenanceSession:
         """Run one statement so that it sees every write acknowledged so far. The caller drains or closes the result."""
         compiled = await self.compile(text)
         await self.refresh_tables(sorted({uuid for _, uuid in find_scanned_tables(compiled.plan)}))
+        return await self.execute(compiled, parameters)
+
+    async def execute(self, compiled: CompiledStatement, parameters: Sequence[Any] = ()) -> Result:
+        """Run a compiled statement on the rows that are visible now."""
         return await self._session.execute(compiled, parameters)
 
     async def refresh_tables(self, uuids: Sequence[str]) -> None:

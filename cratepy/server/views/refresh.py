@@ -19,8 +19,10 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, RelationUnknown, RequestTimeout, VersionConflict
 from cratepy.execution.commands.statements import run_command
+from cratepy.execution.engine.constants import fold
 from cratepy.execution.results import Result
 from cratepy.model.catalog.materialized_views import RefreshClaim
+from cratepy.model.catalog.refresh_schedule import ROLLUP_REFRESH_MS
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.commands import BeginRefresh, CreateTable, EndRefresh
@@ -29,7 +31,9 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_materialized_view, list_materialized_views
 from cratepy.server.session.session import SessionServices
 from cratepy.server.views.full_refresh import fill_from_query, find_column_types
+from cratepy.server.views.incremental_refresh import ExpiringRows, IncrementalRefresh
 from cratepy.server.views.maintenance import MaintenanceSession
+from cratepy.sql.analyze.query.rollups import complete_columns, describe_rollup
 
 logger = logging.getLogger(__name__)
 
@@ -57,6 +61,8 @@ class ViewRefresher:
             table = self._cluster.state.tables.get(definition.uuid)
             if table is None:
                 return created
+            if table.definition.rollup is not None:
+                return Result(rowcount=await self._write_generation(table.definition, claim), warnings=created.warnings)
             rows = await self._fill(table.definition, definition.uuid)
             await self._finish(table.definition.oid, claim, is_populated=True)
         return Result(rowcount=rows, warnings=created.warnings)
@@ -78,8 +84,14 @@ class ViewRefresher:
                 attempts += 1
 
     async def _refresh_once(self, oid: int, *, has_data: bool) -> int:
-        """Replace the view's rows through a staging table, and return their number."""
+        """Recompute a rollup's changed buckets, or replace all rows through a staging table.
+
+        Return the rows written.
+        """
         view = await self._wait_until_idle(oid)
+        if view.rollup is not None and has_data:
+            async with self.claim_rollup(oid) as (claimed, claim):
+                return await self._write_generation(claimed, claim)
         async with self._new_claim(staging_uuid=self._clock.new_id()) as claim:
             try:
                 check_blocks(view, "INSERT")
@@ -94,6 +106,46 @@ class ViewRefresher:
             rows = await self._fill(view, claim.staging_uuid) if has_data else 0
             await self._finish(oid, claim, is_populated=has_data)
         return rows
+
+    async def is_current(self, view: TableDefinition) -> bool:
+        """Return True for a rollup that was refreshed recently and has not changed since, so that it needs no claim."""
+        record = view.materialized
+        assert record is not None
+        lag_ms = record.compute_lag_ms(self._clock.wall_ms())
+        if record.rollup is None or record.error or lag_ms is None or lag_ms >= ROLLUP_REFRESH_MS:
+            return False
+        with suppress(CrateError):  # The refresh records the error.
+            async with aclosing(MaintenanceSession(self._services, view, view.uuid)) as session:
+                return not await IncrementalRefresh(self._services, session, view).is_needed()
+        return False
+
+    @asynccontextmanager
+    async def claim_rollup(self, oid: int) -> AsyncIterator[tuple[TableDefinition, RefreshClaim]]:
+        """Claim a rollup for a new generation, and provide its table and the claim. The block must end the refresh."""
+        view = await self._wait_until_idle(oid)
+        async with self._new_claim() as claim:
+            begin = BeginRefresh(view_oid=oid, claim=claim)
+            try:
+                check_blocks(view, "INSERT")
+                columns = complete_columns(describe_rollup(view, self._cluster.state, fold))
+            except CrateError:
+                await self._cluster.submit(begin)  # The claim is needed only to record the error.
+                raise
+            state = await self._cluster.submit(begin if columns == view.columns else replace(begin, columns=columns))
+            claimed = find_materialized_view(state, oid)
+            if claimed is None or claimed.materialized is None or claimed.materialized.claim != claim:
+                raise VersionConflict("The refresh was abandoned before it began")
+            yield claimed, claim
+
+    async def _write_generation(self, view: TableDefinition, claim: RefreshClaim) -> int:
+        """Recompute the changed buckets of a claimed rollup and publish them. Return the number of rows written."""
+        async with aclosing(MaintenanceSession(self._services, view, view.uuid)) as session:
+            written = await IncrementalRefresh(self._services, session, view).write(ExpiringRows())
+        await self._wait_for_copies(view.uuid)
+        await self._cluster.submit(
+            EndRefresh(view_oid=view.oid, claim_id=claim.id, ended_ms=self._clock.wall_ms(), progress=written.progress)
+        )
+        return written.rows
 
     async def _wait_until_idle(self, oid: int) -> TableDefinition:
         """Wait until the view is not being refreshed, resized or restored, and return it. Raises RelationUnknown."""

@@ -97,7 +97,8 @@ class RefreshSchedule:
         started_ms, last = self._clock.wall_ms(), self._attempts.get(view.oid)
         failures = 0
         try:
-            await self._refresher.refresh(view.oid)
+            if not await self._refresher.is_current(view):
+                await self._refresher.refresh(view.oid)
         except CrateError as error:
             failures = 1 if last is None else last.failures + 1
             logger.warning("the refresh of materialized view %s failed, will retry: %s", view.name, error.message)

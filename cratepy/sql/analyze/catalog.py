@@ -22,7 +22,7 @@ from cratepy.errors import (
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction, user_type, user_types_in
 from cratepy.model.catalog.full_text import AnalyzerDefinition
-from cratepy.model.catalog.materialized_views import MAINTAINED
+from cratepy.model.catalog.materialized_views import MAINTAINED, RECOMPUTED
 from cratepy.model.catalog.names import (
     BLOB_SCHEMA,
     CATALOG_NAME,
@@ -59,6 +59,8 @@ class _Index(msgspec.Struct, frozen=True):
 
     relations: dict[RelationName, TableDefinition | ViewDefinition | ForeignTable]
     schemas: frozenset[str]
+    #: The rollups by the name of the relation that they read.
+    rollups: dict[RelationName, list[TableDefinition]]
 
 
 #: The indexes of the last two cluster states. Nearly all statements are compiled against the newest one.
@@ -87,7 +89,11 @@ def _get_index(state: ClusterState) -> _Index:
             *(name.schema for name in (*relations, *(one.name for one in state.sequences.values()))),
         }
     )
-    index = _Index(relations, schemas)
+    rollups: dict[RelationName, list[TableDefinition]] = {}
+    for relation in relations.values():
+        if isinstance(relation, TableDefinition) and relation.materialized is not None and relation.rollup is not None:
+            rollups.setdefault(relation.materialized.sources[0].name, []).append(relation)
+    index = _Index(relations, schemas, rollups)
     _INDEX_CACHE[:] = [(state, index), *_INDEX_CACHE[:1]]
     return index
 
@@ -128,6 +134,11 @@ class CatalogView:
         self.search_path = search_path
         self.access = Access(state.roles, user)
         self._index = _get_index(state)
+
+    @property
+    def rollups(self) -> dict[RelationName, list[TableDefinition]]:
+        """Return all rollups, whether or not the user may see them, by the name of the relation that they read."""
+        return self._index.rollups
 
     @property
     def schemas(self) -> frozenset[str]:
@@ -257,6 +268,8 @@ class CatalogView:
         """
         if self.maintained is not None and parts == (MAINTAINED.schema, MAINTAINED.name):
             return self.maintained
+        if self.maintained is not None and parts == (RECOMPUTED.schema, RECOMPUTED.name):
+            return msgspec.structs.replace(self.maintained, name=RECOMPUTED, materialized=None)
         found = self.find(parts)
         if found is not None:
             # A request that writes a blob also reads its chunks, and needs only DML.

@@ -36,6 +36,7 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
 )
 from cratepy.model.plan.relations import OutputColumn, Project, Relation, Scan, output_columns
+from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.sql.analyzed_statements import (
@@ -63,6 +64,7 @@ from cratepy.sql.plan.explain import Note, logical_text, no_note, phases_text, r
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.materialized import plan_materialized
 from cratepy.sql.plan.optimizer import Optimized, Step, optimize
+from cratepy.sql.plan.rollups.reading import RollupCatalog, attach_reads, describe_reads, read_rollups
 from cratepy.sql.plan.rules.constants import Fold
 from cratepy.sql.plan.unique_columns import with_unique_columns
 from cratepy.types.data_types import TEXT
@@ -82,6 +84,8 @@ class PlannerContext:
     materialized: tuple[Relation, ...] = ()
     #: True while planning one step of a multi-step statement.
     is_step: bool = False
+    #: None if the cluster has no rollups.
+    rollups: RollupCatalog | None = None
 
     def with_materialized(self, queries: tuple[Relation, ...]) -> PlannerContext:
         """Return a copy of the context for a statement with these materialized WITH queries."""
@@ -203,6 +207,9 @@ def _plan_phases(
     """Optimize a query, apply foreign pushdown and direct reads, and cut it into phases."""
     relation = with_unique_columns(query.relation)
     columns = output_columns(relation)
+    reads: list[RollupRead] = []
+    if context.rollups is not None:
+        relation, reads = read_rollups(relation, context.rollups, context.settings, context.fold)
     optimized = optimize(relation, context.fold, context.settings, context.estimates)
     if context.state.objects_of_kind(ForeignTable):
         from cratepy.sql.plan.foreign_pushdown import push_down_to_foreign
@@ -221,7 +228,7 @@ def _plan_phases(
         estimates=context.estimates,
         settings=context.settings,
     )
-    return PlannedQuery(plan, columns, optimized)
+    return PlannedQuery(attach_reads(plan, reads) if reads else plan, columns, optimized)
 
 
 def _rewrite_as_direct_read(
@@ -335,7 +342,7 @@ def _plan_explain(statement: AnalyzedExplain, context: PlannerContext) -> Planne
     planned = plan_analyzed_query(query, context, may_be_direct=may_be_direct)
     note = _rows_note(context.estimates) if statement.shows_costs else no_note
     phases = "\n".join(filter(None, (phases_text(planned.plan, context.state), row_by_row_text(planned.plan))))
-    text = logical_text(planned.plan, planned.optimized, note)
+    text = "\n".join([logical_text(planned.plan, planned.optimized, note), *describe_reads(planned.plan)])
     if head is not None:
         text = "\n".join([head, *("  " + line if i else f"  └ {line}" for i, line in enumerate(text.split("\n")))])
     columns: tuple[OutputColumn, ...]

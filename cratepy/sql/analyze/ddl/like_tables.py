@@ -39,7 +39,7 @@ def like_definition(
         is_closed=False,
         comment="",
         next_column_oid=0,
-        columns=tuple(_copy_column(column, including) for column in found.columns),
+        columns=tuple(_copy_column(column, including) for column in found.visible_columns),
         part_defaults=found.part_defaults if "defaults" in including else (),
         indexes=found.indexes if has_indexes else (),
         analyzers=found.analyzers if has_indexes else (),

@@ -15,25 +15,29 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.materialized_views import MaterializedView, SourceReference, ViewSource
 from cratepy.model.catalog.names import SUPERUSER, SYSTEM_SCHEMAS, RelationName, check_relation_name
+from cratepy.model.catalog.retention import PERIOD
+from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import ChangeTable, CreateTable, DropMaterializedViews
 from cratepy.model.plan.plans import CommandPlan, CreateMaterializedViewPlan, NoOperationPlan, Plan, RefreshViewPlan
 from cratepy.model.settings.access_paths import CLOSED_PATHS
-from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, POSTGRES, POSTGRES_DEFAULTS
+from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, POSTGRES, POSTGRES_DEFAULTS, VIEW_READS
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.table_definitions import define_query_table
 from cratepy.sql.analyze.expression.stored_expressions import qualify_user_objects, to_stored_query
 from cratepy.sql.analyze.query.queries import analyze_query
+from cratepy.sql.analyze.query.rollups import analyze_rollup, complete_columns
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.parse.tokens import tokenize_statements
+from cratepy.sql.plan.rollups.definition import NotIncremental
 
 #: The prefixes of the session settings that choose among plans with the same result. A view does not keep them.
-_TUNING_SETTINGS: Final = (CLOSED_PATHS, "optimizer_", "enable_hashjoin", "insert_select_fail_fast")
+_TUNING_SETTINGS: Final = (CLOSED_PATHS, VIEW_READS, "optimizer_", "enable_hashjoin", "insert_select_fail_fast")
 #: The actions of ALTER TABLE that leave a view's columns and rows as its query defines them.
 _ALLOWED_ALTERS: Final = frozenset({"rename", "set", "reset", "reroute", "open", "close", "owner"})
 
@@ -72,6 +76,7 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
     names = (*node.columns, *output_names[len(node.columns) :])
     columns = tuple(replace(column, name=given) for column, given in zip(result.columns, names, strict=True))
     definition = replace(define_query_table(context, node.table, name, result.relation, columns), materialized=view)
+    definition = _choose_maintenance(context, definition)
     command = CreateTable(definition=definition, if_not_exists=node.table.if_not_exists)
     return CreateMaterializedViewPlan(command=command) if node.has_data else CommandPlan(command=command)
 
@@ -85,6 +90,24 @@ def _settings_of_query(context: Context) -> dict[str, SettingValue]:
         return settings
     own = {COMPATIBILITY: POSTGRES if context.is_postgres else CRATEDB}
     return {name: value for name, value in settings.items() if name not in POSTGRES_DEFAULTS} | own
+
+
+def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefinition:
+    """Return the view's table as a rollup if its query allows that, and tell the client which it is."""
+    assert table.materialized is not None
+    try:
+        rollup = analyze_rollup(table, context.catalog.state, context.fold)
+    except NotIncremental as reason:
+        context.notices.append(f'materialized view "{table.name.name}" is not incremental: {reason}')
+        return replace(table, materialized=replace(table.materialized, not_incremental_reason=str(reason)))
+    context.notices.append(f'materialized view "{table.name.name}" is incremental')
+    source = context.catalog.state.tables[rollup.groups.scan.table_uuid].definition
+    if source.rollup is None and not source.partitioned_by and PERIOD in source.settings:
+        context.notices.append(
+            f"{source.name} has no partitions, so the rows that its retention deletes leave the view"
+        )
+    view = replace(table.materialized, rollup=RollupProgress(started=1))
+    return replace(table, columns=complete_columns(rollup), materialized=view)
 
 
 def _collect_sources(context: Context) -> tuple[ViewSource, ...]:

@@ -108,7 +108,7 @@ def _default_columns(table: TableDefinition, node: statement_tree.CopyToNode) ->
     left_out = {name for name in table.partitioned_by if node.partition}
     return [
         column.name
-        for column in table.columns
+        for column in table.visible_columns
         if column.name not in left_out
         and not (column.generated_sql is not None and column.name in table.partitioned_by)
     ]

@@ -58,7 +58,9 @@ class TableSource:
 
     def __post_init__(self) -> None:
         if isinstance(self.definition, TableDefinition):
-            self._types = {column.name: (column.type, column.oid) for column in self.definition.columns}
+            is_maintained = self.definition is self.context.catalog.maintained
+            columns = self.definition.columns if is_maintained else self.definition.visible_columns
+            self._types = {column.name: (column.type, column.oid) for column in columns}
             if may_hold_conflicts(self.definition):
                 self.context.tables_with_conflicts[self.definition.uuid] = self.definition
         else:

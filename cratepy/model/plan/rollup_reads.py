@@ -1,0 +1,65 @@
+"""Describes how a query reads a rollup, as far as the planner knows it.
+
+A plan never says which buckets are current. It has a placeholder in the filters of both the stored rows and the base
+table's rows, which :mod:`cratepy.execution.distributed.rollup_reads` replaces each time that the query runs.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from cratepy.model.catalog.rollups import ShardMark
+from cratepy.model.plan.expressions import Call, Expression, Literal
+from cratepy.types.data_types import BOOLEAN, INTEGER
+from cratepy.types.time_spans import ALL_TIMES, NULL_TIME, Spans
+
+#: The placeholders ``f(time, slot)``: true for the times that are read from the stored buckets, and for the times that
+#: are computed from the base table.
+IS_STORED: Final = "_is_stored"
+IS_RECOMPUTED: Final = "_is_recomputed"
+
+
+class TimeBound(msgspec.Struct, frozen=True):
+    """A query's condition ``time <operator> value``, where the value is constant within the statement."""
+
+    operator: str
+    value: Expression
+
+
+class RollupRead(msgspec.Struct, frozen=True, kw_only=True):
+    """One read of a rollup in a query. ``slot`` is the number in its placeholders."""
+
+    slot: int
+    #: The view's name in EXPLAIN, which is empty if the user may not see it.
+    name: str
+    view_uuid: str
+    generation: int
+    #: The table at the bottom of the views, and the source of its timestamp column. The uuid is empty if only stored
+    #: buckets are read.
+    base_uuid: str
+    time_source: str
+    #: The bucket of each view from the base table up to this one, as an expression of the time before it.
+    buckets: tuple[Expression, ...]
+    fingerprint: str
+    #: What the stored buckets aggregate, and the times that are known to have changed whatever the shards say.
+    marks: dict[str, ShardMark]
+    changed: Spans
+    #: The query asks for the times that are ``wanted`` and within the bounds. Stored buckets answer from a time on.
+    bounds: tuple[TimeBound, ...] = ()
+    wanted: Spans = ALL_TIMES
+    usable_from: int = NULL_TIME
+
+
+def build_placeholder(function: str, time: Expression, slot: int) -> Call:
+    """Return the condition that stands for a set of times until the query runs."""
+    return Call(function, (time, Literal(slot, INTEGER)), BOOLEAN)
+
+
+def as_placeholder(expression: Expression) -> tuple[str, Expression, int] | None:
+    """Return the function, the time and the slot of a placeholder, or None for any other expression."""
+    match expression:
+        case Call(function, (time, Literal(slot))) if function in (IS_STORED, IS_RECOMPUTED):
+            return function, time, slot
+    return None

@@ -1,0 +1,312 @@
+"""Decides whether the query of a materialized view can be maintained incrementally, and what is then stored for it.
+
+Expressions over the rows of a table are compared in a canonical form, in which a column's id is its oid.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.functions.aggregate.partial import split_aggregate
+from cratepy.functions.bucket_boundaries import Bucketing, as_bucketing
+from cratepy.functions.volatility import is_immutable
+from cratepy.model.catalog.rollups import BUCKET_COLUMN, HIDDEN_PREFIX, RollupProgress
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal, conjuncts
+from cratepy.model.plan.relations import Aggregation, Filter, Item, Project, Relation, Scan, Sort, output_columns
+from cratepy.model.plan.walk import (
+    child_expressions,
+    column_ids,
+    count_nodes,
+    expression_key,
+    item_reference,
+    outer_column_ids,
+    reference,
+    subexpressions,
+    substitute,
+    transform,
+)
+from cratepy.records import dataclass
+from cratepy.sql.plan.formatting import expression_text
+from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER_KINDS, JSON_TEXT_KINDS, TEXT, DataType, TypeKind, innermost
+from cratepy.types.registry import definition_of
+
+COUNT_ALL: Final = Aggregate("count", (), BIGINT)
+_UNSTORED_KINDS: Final = JSON_TEXT_KINDS | {TypeKind.OBJECT, TypeKind.UNDEFINED, TypeKind.RECORD, TypeKind.GEO_SHAPE}
+
+
+class NotIncremental(Exception):
+    """A query cannot be maintained bucket by bucket. The message says why."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GroupedScan:
+    """An aggregation of the filtered rows of one table, in canonical form. The items keep their ids."""
+
+    scan: Scan
+    conditions: tuple[Expression, ...]
+    keys: tuple[Item, ...]
+    aggregates: tuple[Item, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class StoredValue:
+    """A group key or an aggregate of the base table's rows, and the hidden column that stores it."""
+
+    expression: Expression
+    #: The name without the type, which a widening of the base table's columns does not change.
+    stem: str
+
+    @property
+    def column_type(self) -> DataType:
+        """The type of the column. A numeric of any precision is stored as text, which loses no digits."""
+        kind = self.expression.type
+        return TEXT if kind.kind == TypeKind.NUMERIC and kind.precision is None else kind
+
+    @property
+    def column_name(self) -> str:
+        return self.stem if self.stem == BUCKET_COLUMN else f"{self.stem}_{self.column_type.kind.name.lower()}"
+
+    @property
+    def label(self) -> str:
+        """What EXPLAIN calls the value."""
+        return self.expression.function if isinstance(self.expression, Aggregate) else expression_text(self.expression)
+
+    def is_stored_in(self, name: str) -> bool:
+        """Return True for the value's column, and for the one that it had while it was an integer."""
+        former = INTEGER_KINDS if self.column_type == DOUBLE else ()
+        return name == self.column_name or any(name == f"{self.stem}_{kind.name.lower()}" for kind in former)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rollup:
+    """The analyzed query of an incrementally maintained view."""
+
+    #: The view's table.
+    table: TableDefinition
+    #: The first key is the time bucket.
+    groups: GroupedScan
+    bucketing: Bucketing
+    #: HAVING and the view's columns, as expressions of the keys and the aggregates.
+    having: tuple[Expression, ...]
+    outputs: tuple[Expression, ...]
+    #: What is stored for each group, by :func:`canonical_key`.
+    stored_keys: Mapping[bytes, StoredValue]
+    stored_aggregates: Mapping[bytes, StoredValue]
+    #: The rollup that the query reads, or None if it reads a table.
+    lower: Rollup | None
+    #: Changes whenever the same base rows could give other stored rows.
+    fingerprint: str
+
+    @property
+    def progress(self) -> RollupProgress:
+        return self.table.rollup or RollupProgress()
+
+    @property
+    def stored_values(self) -> list[StoredValue]:
+        return [*self.stored_keys.values(), *self.stored_aggregates.values()]
+
+    @property
+    def levels(self) -> tuple[Rollup, ...]:
+        """The rollups from the one that reads a table up to this one."""
+        return (self,) if self.lower is None else (*self.lower.levels, self)
+
+    @property
+    def filled_outputs(self) -> dict[str, Expression]:
+        """The view's own columns that place a row in a partition or a shard. The others are not stored."""
+        names = (*self.table.partitioned_by, self.table.clustered_by)
+        pairs = zip(self.table.columns, self.outputs, strict=False)
+        return {column.name: output for column, output in pairs if column.name in names}
+
+
+def canonical_key(expression: Expression) -> bytes:
+    """Return a key that is equal for canonical expressions that compute the same."""
+
+    def normalize(node: Expression) -> Expression:
+        is_exact = isinstance(node, Cast) and node.type == DOUBLE and node.argument.type.is_numeric
+        return replace(node, is_implicit=True) if is_exact else node
+
+    return expression_key(transform(expression, normalize))
+
+
+def cast_if_needed(expression: Expression, kind: DataType) -> Expression:
+    """Return the expression with this type."""
+    return expression if expression.type == kind else Cast(expression, kind)
+
+
+def as_grouped_scan(aggregation: Aggregation) -> GroupedScan | None:
+    """Return the canonical form of an aggregation of one table, or None if it reads anything but the
+    table's columns.
+    """
+    scan, steps = _split_steps(aggregation.child, (Filter, Project))
+    if not isinstance(scan, Scan) or any(not column.source[1:].isdigit() for column in scan.columns):
+        return None
+    columns = {column.id: Column(int(column.source[1:]), column.name, column.type) for column in scan.columns}
+    if (flat := _flatten(steps, columns)) is None:
+        return None
+    conditions, values = flat
+    keys, aggregates = (
+        tuple(Item(item.id, item.name, substitute(item.expression, values)) for item in items)
+        for items in (aggregation.keys, aggregation.aggregates)
+    )
+    if any(map(outer_column_ids, (*conditions, *(item.expression for item in (*keys, *aggregates))))):
+        return None
+    return GroupedScan(scan=scan, conditions=conditions, keys=keys, aggregates=aggregates)
+
+
+def _split_steps(
+    relation: Relation, kinds: tuple[type[Filter | Project | Sort], ...]
+) -> tuple[Relation, list[Relation]]:
+    """Return the first operator that is not of these kinds, and the operators above it from the bottom up."""
+    steps: list[Relation] = []
+    while isinstance(relation, kinds):
+        steps.append(relation)
+        relation = relation.child
+    return relation, steps[::-1]
+
+
+def _flatten(
+    steps: Sequence[Relation], values: Mapping[int, Expression]
+) -> tuple[tuple[Expression, ...], Mapping[int, Expression]] | None:
+    """Return the conditions and the output of filters and projections, as expressions of their input ``values``.
+
+    Return None if an expression would grow too large, or if one that is not immutable would be copied.
+    """
+    conditions: list[Expression] = []
+    for step in steps:
+        if isinstance(step, Filter):
+            conditions += conjuncts(substitute(step.predicate, values))
+        elif isinstance(step, Project):
+            values = {item.id: substitute(item.expression, values) for item in step.items}
+            most = limits.COPIED_NODES_MAX
+            if any(count_nodes(value, up_to=most) >= most or not is_immutable(value) for value in values.values()):
+                return None
+    return tuple(conditions), values
+
+
+def define_rollup(table: TableDefinition, query: Relation, find_lower: Callable[[Scan], Rollup | None]) -> Rollup:
+    """Describe the analyzed and constant-folded query of a view as a rollup, or raise NotIncremental.
+
+    ``find_lower`` returns the rollup that a scan reads, or None for a table.
+    """
+    aggregation, steps = _split_steps(query, (Filter, Project, Sort))
+    groups = as_grouped_scan(aggregation) if isinstance(aggregation, Aggregation) else None
+    if groups is None:
+        raise NotIncremental(
+            "it does more than filter and group the columns of one table. It must have GROUP BY, and no join, "
+            "subquery, DISTINCT, window function, LIMIT, MATCH or system column"
+        )
+    items = (*groups.keys, *groups.aggregates)
+    flat = _flatten(steps, {item.id: item_reference(item) for item in items})
+    if flat is None or not all(map(is_immutable, (*flat[0], *groups.conditions, *(i.expression for i in items)))):
+        raise NotIncremental("it has a very large expression, or a function whose result can change, such as now()")
+    lower = find_lower(groups.scan)
+    bucket, bucketing = _choose_bucket(groups.keys, lower)
+    keys = (bucket, *(key for key in groups.keys if key is not bucket))
+    aggregates = [*_list_stored_aggregates(item.expression for item in groups.aggregates)]
+    identity = (
+        [key.expression for key in keys],
+        groups.conditions,
+        aggregates,
+        None if lower is None else (lower.table.uuid, lower.fingerprint, lower.having, lower.outputs),
+    )
+    rollup = Rollup(
+        table=table,
+        groups=GroupedScan(scan=groups.scan, conditions=groups.conditions, keys=keys, aggregates=groups.aggregates),
+        bucketing=bucketing,
+        having=flat[0],
+        outputs=tuple(substitute(reference(column), flat[1]) for column in output_columns(query)),
+        stored_keys=_name_columns([key.expression for key in keys], first=BUCKET_COLUMN),
+        stored_aggregates=_name_columns(aggregates),
+        lower=lower,
+        fingerprint=_digest(identity),
+    )
+    _check_stored_values(rollup)
+    return rollup
+
+
+def _choose_bucket(keys: Sequence[Item], lower: Rollup | None) -> tuple[Item, Bucketing]:
+    """Return the key with the shortest time buckets. Above a rollup, it must round that rollup's bucket."""
+    found = [(key, bucketing) for key in keys if (bucketing := as_bucketing(key.expression)) is not None]
+    if not found:
+        raise NotIncremental("it does not group by date_trunc, date_bin or time_bucket of a timestamp column")
+    if lower is not None:
+        bucket = item_reference(lower.groups.keys[0])
+        oids = [
+            column.oid for column, output in zip(lower.table.columns, lower.outputs, strict=False) if output == bucket
+        ]
+        if not (found := [pair for pair in found if pair[1].column.id in oids]):
+            raise NotIncremental(f"it does not group by a time bucket of the bucket of '{lower.table.name}'")
+    return min(found, key=lambda pair: pair[1].width * pair[1].column.type.unit.micros)
+
+
+def _list_stored_aggregates(aggregates: Iterable[Expression]) -> Iterator[Expression]:
+    """Yield each aggregate and its partial aggregates, and those that let queries use ``sum`` and ``avg`` alike."""
+    yield COUNT_ALL
+    for aggregate in aggregates:
+        assert isinstance(aggregate, Aggregate)
+        yield aggregate
+        for related in (aggregate, *_list_related(aggregate)):
+            split = split_aggregate(related, itertools.count().__next__)
+            yield from () if split is None else (item.expression for item in split.partial)
+
+
+def _list_related(aggregate: Aggregate) -> Iterator[Aggregate]:
+    """Yield the sum and the average of the argument of either, if that is an integer or a float."""
+    if aggregate.function in ("sum", "avg"):
+        kind = aggregate.arguments[0].type
+        if kind.is_integer or kind.kind in (TypeKind.REAL, TypeKind.DOUBLE):
+            yield replace(aggregate, function="sum", type=BIGINT if kind.is_integer else kind)
+            yield replace(aggregate, function="avg", type=DOUBLE)
+
+
+def _name_columns(expressions: Sequence[Expression], *, first: str = "") -> dict[bytes, StoredValue]:
+    """Give each distinct expression a hidden column. These names are stored, so their derivation must never change."""
+    named: dict[bytes, StoredValue] = {}
+    for expression in expressions:
+        if (key := canonical_key(expression)) not in named:
+            stem = first if first and not named else HIDDEN_PREFIX + _digest([*_outline(expression)])
+            while any(StoredValue(expression, stem).column_name == known.column_name for known in named.values()):
+                stem += "x"
+            named[key] = StoredValue(expression, stem)
+    return named
+
+
+def _outline(expression: Expression) -> Iterator[object]:
+    """Yield the functions, columns and constants of an expression, as they stay when an integer column is widened."""
+    for node in subexpressions(expression):
+        match node:
+            case Cast(argument) if argument.type.is_integer:
+                pass
+            case Column():
+                yield node.name
+            case Literal(value):
+                yield float(value) if type(value) is int else value
+            case Aggregate():
+                yield node.function, node.is_distinct, len(child_expressions(node))
+            case Call():
+                yield node.function
+
+
+def _digest(value: object) -> str:
+    return hashlib.sha256(msgspec.msgpack.encode(value)).hexdigest()[:12]
+
+
+def _check_stored_values(rollup: Rollup) -> None:
+    """Raise NotIncremental unless the view's table can store every key and aggregate unchanged."""
+    for value in rollup.stored_values:
+        kind = innermost(value.column_type)
+        is_open_numeric = kind.kind == TypeKind.NUMERIC and kind.precision is None
+        if kind.kind in _UNSTORED_KINDS or is_open_numeric or not definition_of(kind).is_storable:
+            raise NotIncremental(f"it has a group key or an aggregate of type {value.expression.type.name}")
+    key_ids = {key.id for key in rollup.groups.keys}
+    for name, output in rollup.filled_outputs.items():
+        if not column_ids(output) <= key_ids:
+            raise NotIncremental(f"it is partitioned or clustered by '{name}', which is computed from an aggregate")

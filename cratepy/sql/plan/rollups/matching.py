@@ -1,0 +1,178 @@
+"""Decides whether an aggregation of a table can be computed from the stored groups of a rollup of that table.
+
+It can if the rollup filters by some of its conditions, the others are about the rollup's keys or bound its time, its
+keys follow from the rollup's keys, and the partial results of its aggregates are stored. Expressions are compared as
+they are written, so an exact aggregate is never computed from a sketch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import field
+from typing import Final
+
+from msgspec.structs import replace
+
+from cratepy.functions.aggregate.partial import split_aggregate
+from cratepy.functions.bucket_boundaries import as_bucketing
+from cratepy.functions.volatility import is_volatile
+from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Aggregate, Call, Cast, Column, Expression
+from cratepy.model.plan.relations import Item
+from cratepy.model.plan.rollup_reads import TimeBound
+from cratepy.model.plan.walk import column_ids, has_columns, replace_subexpressions, substitute
+from cratepy.records import dataclass
+from cratepy.sql.plan.rollups.definition import GroupedScan, Rollup, StoredValue, canonical_key, cast_if_needed
+from cratepy.types.data_types import FLOAT_KINDS, TypeKind, innermost
+from cratepy.types.time_spans import NULL_TIME
+
+INEQUALITIES: Final = frozenset({"op_<", "op_<=", "op_>", "op_>="})
+#: The aggregates whose result does not depend on how often a value occurs.
+_IGNORE_DUPLICATES: Final = frozenset({"min", "max", "bool_and", "bool_or", "hyperloglog_distinct"})
+#: The kinds of keys whose equal values, such as 0.0 and -0.0, form one group although functions tell them apart.
+_EQUAL_BUT_DIFFERENT: Final = FLOAT_KINDS | {TypeKind.NUMERIC, TypeKind.INTERVAL}
+
+
+@dataclass(slots=True)
+class GroupInputs:
+    """The stored values of a rollup that a query reads, each with the column that stands for it."""
+
+    rollup: Rollup
+    new_id: Callable[[], int]
+    #: By canonical key. The bucket comes first.
+    columns: dict[bytes, tuple[StoredValue, Column]] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self.find(self.rollup.bucketing.expression)
+
+    @property
+    def bucket(self) -> Column:
+        return next(iter(self.columns.values()))[1]
+
+    def find(self, expression: Expression) -> Column | None:
+        """Return the column for a canonical key or aggregate and add it to the inputs, or None if it is not stored."""
+        key = canonical_key(expression)
+        if key not in self.columns:
+            value = self.rollup.stored_keys.get(key) or self.rollup.stored_aggregates.get(key)
+            if value is None:
+                return None
+            self.columns[key] = value, Column(self.new_id(), value.label, expression.type)
+        return self.columns[key][1]
+
+    def renumber(self) -> GroupInputs:
+        """Return the same inputs with other column ids."""
+        columns = {key: (value, replace(column, id=self.new_id())) for key, (value, column) in self.columns.items()}
+        return GroupInputs(self.rollup, self.new_id, columns)
+
+    def merge(self, aggregate: Aggregate) -> tuple[list[Item], Expression] | None:
+        """Return the aggregates that merge an aggregate's stored partial results, and its value from their results.
+
+        Return None if it has no partial results, or if they are not stored.
+        """
+        split = split_aggregate(aggregate, self.new_id)
+        if split is None or any(
+            canonical_key(i.expression) not in self.rollup.stored_aggregates for i in split.partial
+        ):
+            return None
+        partials = {item.id: column for item in split.partial if (column := self.find(item.expression)) is not None}
+        return [replace(item, expression=substitute(item.expression, partials)) for item in split.merge], split.final
+
+
+@dataclass(slots=True)
+class Match:
+    """An aggregation of a table, expressed over the groups of a rollup."""
+
+    inputs: GroupInputs
+    conditions: list[Expression] = field(default_factory=list)
+    keys: list[Item] = field(default_factory=list)
+    merges: list[Item] = field(default_factory=list)
+    #: The query's aggregates, as expressions of ``merges``, or of the inputs if the query has the rollup's own groups.
+    results: list[Item] = field(default_factory=list)
+    has_same_groups: bool = False
+    #: The conditions that bound the time, in canonical form and as bounds.
+    time_conditions: list[Expression] = field(default_factory=list)
+    bounds: list[TimeBound] = field(default_factory=list)
+    #: Earlier buckets of the rollup may not lie within those of the query.
+    usable_from: int = NULL_TIME
+
+
+def match_rollup(query: GroupedScan, rollup: Rollup, new_id: Callable[[], int]) -> Match | None:
+    """Express an aggregation over the groups of a rollup of the same table, or return None if that is not possible."""
+    found = Match(GroupInputs(rollup, new_id))
+    conditions = {canonical_key(condition): condition for condition in query.conditions}
+    required = set(map(canonical_key, rollup.groups.conditions))
+    if not required <= conditions.keys():
+        return None
+    for condition in (condition for key, condition in conditions.items() if key not in required):
+        if (bound := _as_time_bound(condition, rollup.bucketing.column)) is not None:
+            found.time_conditions.append(condition)
+            found.bounds.append(bound)
+        elif (derived := _derive(condition, found)) is not None:
+            found.conditions.append(derived)
+        else:
+            return None
+    for key in query.keys:
+        if (derived := _derive(key.expression, found)) is None:
+            return None
+        found.keys.append(replace(key, expression=derived))
+    has_all_keys = rollup.stored_keys.keys() <= {canonical_key(key.expression) for key in query.keys}
+    if has_all_keys and all(canonical_key(item.expression) in rollup.stored_aggregates for item in query.aggregates):
+        found.has_same_groups = True
+        found.results = [replace(item, expression=found.inputs.find(item.expression)) for item in query.aggregates]
+        return found
+    return found if all(_add_aggregate(item, found) for item in query.aggregates) else None
+
+
+def _as_time_bound(condition: Expression, time: Column) -> TimeBound | None:
+    """Return the bound that a condition puts on the timestamp column, or None if it is something else."""
+    match condition:
+        case Call(operator, (left, right)) if operator in INEQUALITIES:
+            if not has_columns(left):
+                left, right, operator = right, left, MIRRORED_COMPARISONS[operator]
+            if isinstance(left, Cast) and left.type.is_timestamp and left.type.precision == time.type.precision:
+                left = left.argument
+            is_alike = right.type.is_timestamp and right.type.unit is time.type.unit
+            if left == time and is_alike and not has_columns(right) and not is_volatile(right):
+                return TimeBound(operator, right)
+    return None
+
+
+def _derive(expression: Expression, found: Match) -> Expression | None:
+    """Rewrite an expression of the table's rows over the keys of the rollup.
+
+    Return None if it needs more than those.
+    """
+    inputs, is_complete = found.inputs, not is_volatile(expression)
+    own = inputs.rollup.bucketing
+
+    def to_key(node: Expression) -> Expression | None:
+        nonlocal is_complete
+        if not has_columns(node):
+            return node
+        is_exact = node is expression or innermost(node.type).kind not in _EQUAL_BUT_DIFFERENT
+        if is_exact and not isinstance(node, Aggregate) and (column := inputs.find(node)) is not None:
+            return column
+        coarse = as_bucketing(node) if column_ids(node) == {own.column.id} else None
+        start = None if coarse is None else own.find_start_of_nesting(coarse)
+        if start is not None and (inputs.bucket.type == own.column.type or own.column.type.precision in (None, 3, 6)):
+            found.usable_from = max(found.usable_from, start)
+            return substitute(node, {own.column.id: cast_if_needed(inputs.bucket, own.column.type)})
+        is_complete &= not isinstance(node, Column)
+        return None
+
+    derived = replace_subexpressions(expression, to_key)
+    return derived if is_complete else None
+
+
+def _add_aggregate(item: Item, found: Match) -> bool:
+    """Add an aggregate of the query to the match, and return False if it cannot be computed from the rollup."""
+    aggregate = item.expression
+    assert isinstance(aggregate, Aggregate)
+    if (merged := found.inputs.merge(aggregate)) is None:
+        ignores_duplicates = aggregate.is_distinct or aggregate.function in _IGNORE_DUPLICATES
+        if not ignores_duplicates or (derived := _derive(aggregate, found)) is None:
+            return False
+        over_keys = Item(found.inputs.new_id(), item.name, derived)
+        merged = [over_keys], Column(over_keys.id, item.name, aggregate.type)
+    found.merges += merged[0]
+    found.results.append(replace(item, expression=merged[1]))
+    return True

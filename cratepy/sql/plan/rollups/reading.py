@@ -1,0 +1,350 @@
+"""Rewrites a query so that it reads rollups: where it names one, and where one can answer an aggregation of its table.
+
+Either way, the groups come from two places, and each bucket from exactly one::
+
+    Aggregation                                merges partial aggregates; left out if each group has one row
+    └ Union all
+      ├ Filter _is_stored(bucket)              and the rows count in the view's generation
+      │ └ Scan of the view's table
+      └ Aggregation                            partial aggregates
+        └ Filter _is_recomputed(time)          and the view's WHERE
+          └ Scan of the base table
+
+The rewrite runs before the optimizer, which pushes the query's filters into both scans.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from cratepy.errors import CrateError, TypeMismatch, UnsupportedFeature, ViewNotPopulated
+from cratepy.model.catalog.materialized_views import RECOMPUTED
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.rollups import table_of_shard
+from cratepy.model.catalog.schema import SettingValue, TableDefinition
+from cratepy.model.cluster.partitions import tables_with_shards
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import Aggregate, Branch, Call, Case, Column, Expression, Literal
+from cratepy.model.plan.plans import QueryPlan
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Filter,
+    Item,
+    OutputColumn,
+    Project,
+    Relation,
+    Scan,
+    ScanColumn,
+    SetOperation,
+    children,
+    with_children,
+)
+from cratepy.model.plan.rollup_reads import IS_RECOMPUTED, RollupRead, as_placeholder, build_placeholder
+from cratepy.model.plan.walk import (
+    column_ids,
+    conjunction,
+    expressions_of,
+    item_reference,
+    operators,
+    subexpressions,
+    substitute,
+    unused_ids,
+)
+from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.session_settings import VIEW_READS
+from cratepy.records import dataclass
+from cratepy.sql.plan.rollups.definition import COUNT_ALL, GroupedScan, Rollup, as_grouped_scan, cast_if_needed
+from cratepy.sql.plan.rollups.matching import INEQUALITIES, GroupInputs, Match, match_rollup
+from cratepy.sql.plan.rollups.stored_rows import StoredRows
+from cratepy.sql.plan.rules.constants import Fold, fold_constants
+from cratepy.types.data_types import BIGINT, BOOLEAN, TypeKind
+from cratepy.types.time_spans import ALL_TIMES, EARLIEST, subtract, unite
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RollupCatalog:
+    """The rollups of a cluster state, as the statements of one session may use them."""
+
+    state: ClusterState
+    access: Access
+    #: The rollups by the name of the relation that they read.
+    by_source: Mapping[RelationName, Sequence[TableDefinition]]
+    #: Analyzes the query of a rollup. Raises a CrateError if it is no longer valid.
+    describe: Callable[[TableDefinition], Rollup]
+    #: The view that the session refreshes, whose table it reads as it is.
+    maintained_uuid: str
+
+
+def read_rollups(
+    relation: Relation, catalog: RollupCatalog, settings: Mapping[str, SettingValue], fold: Fold
+) -> tuple[Relation, list[RollupRead]]:
+    """Return the query with its reads of rollups in place, and a description of each read."""
+    rewriter = _Rewriter(catalog, settings, fold, unused_ids(relation).__next__)
+    return rewriter.rewrite(relation), rewriter.reads
+
+
+def attach_reads(plan: QueryPlan, reads: Sequence[RollupRead]) -> QueryPlan:
+    """Return the plan in which it and each of its subplans lists the reads whose placeholders it has."""
+    expressions = (one for phase in plan.phases for step in operators(phase.relation) for one in expressions_of(step))
+    slots = {found[2] for one in expressions for node in subexpressions(one) if (found := as_placeholder(node))}
+    subplans = tuple(replace(one, plan=attach_reads(one.plan, reads)) for one in plan.subplans)
+    return replace(plan, rollups=tuple(read for read in reads if read.slot in slots), subplans=subplans)
+
+
+def describe_reads(plan: QueryPlan) -> Iterator[str]:
+    """Yield a line of EXPLAIN for each rollup that the plan reads."""
+    for read in plan.rollups:
+        rest = "changed and partial buckets from its source" if read.base_uuid else "stored buckets only"
+        yield f"Rollup[{read.name or 'a materialized view'} | {rest}]"
+    for subplan in plan.subplans:
+        yield from describe_reads(subplan.plan)
+
+
+class _Rewriter:
+    """Rewrites one query."""
+
+    def __init__(
+        self, catalog: RollupCatalog, settings: Mapping[str, SettingValue], fold: Fold, new_id: Callable[[], int]
+    ) -> None:
+        self._catalog, self._state, self._fold, self._new_id = catalog, catalog.state, fold, new_id
+        self._is_fresh = settings.get(VIEW_READS) != "stored" or bool(catalog.maintained_uuid)
+        self._is_automatic = is_open(AccessPath.ROLLUPS, settings)
+        self.reads: list[RollupRead] = []
+
+    def rewrite(self, relation: Relation) -> Relation:
+        """Replace the scans of rollups in a tree, and the aggregations that a rollup can answer."""
+        if isinstance(relation, Scan):
+            return self._expand(relation)
+        if isinstance(relation, Aggregation) and self._is_automatic and (found := self._find_match(relation)):
+            return self._answer(*found)
+        return with_children(relation, [self.rewrite(child) for child in children(relation)])
+
+    # --- queries that name the view ----------------------------------------------------------------------------------
+
+    def _expand(self, scan: Scan) -> Relation:
+        """Return the rows of a rollup for a scan of its table. Any other scan is returned as it is."""
+        table = self._state.tables.get(scan.table_uuid)
+        if table is None or table.definition.rollup is None:
+            return scan
+        if scan.table == RECOMPUTED:
+            return self._recompute(scan, self._describe_for_owner(table.definition))
+        if scan.table_uuid == self._catalog.maintained_uuid:
+            return scan
+        assert table.definition.materialized is not None
+        if not table.definition.materialized.is_populated:
+            raise ViewNotPopulated(f'materialized view "{scan.table}" has not been populated')
+        rollup = (self._describe_for_owner if self._is_fresh else self._catalog.describe)(table.definition)
+        inputs = GroupInputs(rollup, self._new_id)
+        keys = [Item(self._new_id(), key.name, _find(inputs, key.expression)) for key in rollup.groups.keys]
+        outputs = [_find_output(rollup, column) for column in scan.columns]
+        used, merges = column_ids(*outputs, *rollup.having), list[Item]()
+        values: dict[int, Expression] = {
+            old.id: item_reference(new) for old, new in zip(rollup.groups.keys, keys, strict=True)
+        }
+        has_parts = rollup.progress.has_expired_rows
+        for item in (item for item in rollup.groups.aggregates if item.id in used):
+            more, values[item.id] = _merge_parts(inputs, item) if has_parts else ([], _find(inputs, item.expression))
+            merges += more
+        read = self._add_read(rollup, str(rollup.table.name), is_fresh=self._is_fresh)
+        groups = self._read_groups(inputs, read, rollup.groups.scan, (), with_expired=True)
+        if has_parts:
+            groups = Aggregation(groups, tuple(keys), tuple(merges))
+        else:
+            values |= {old.id: new.expression for old, new in zip(rollup.groups.keys, keys, strict=True)}
+        groups = _filter(groups, [substitute(condition, values) for condition in rollup.having])
+        pairs = zip(scan.columns, outputs, strict=True)
+        return Project(groups, tuple(Item(to.id, to.name, substitute(output, values)) for to, output in pairs))
+
+    def _describe_for_owner(self, table: TableDefinition) -> Rollup:
+        """Describe a rollup whose source is about to be read, after checking that its owner may still read that."""
+        assert table.materialized is not None
+        rollup = self._catalog.describe(table)
+        source = rollup.groups.scan.table
+        Access(self._state.roles, table.materialized.owner).require("DQL", source.schema, source.name)
+        return rollup
+
+    def _recompute(self, scan: Scan, rollup: Rollup) -> Relation:
+        """Return the rows that a refresh writes to the scanned columns of a rollup's table."""
+        inputs = GroupInputs(rollup, self._new_id)
+        keys = {key.id: _find(inputs, key.expression) for key in rollup.groups.keys}
+        values = {name: substitute(output, keys) for name, output in rollup.filled_outputs.items()}
+        values |= {value.column_name: _find(inputs, value.expression) for value in rollup.stored_values}
+        read = self._add_read(rollup, str(rollup.table.name), is_fresh=True)
+        items = tuple(Item(to.id, to.name, cast_if_needed(values[to.name], to.type)) for to in scan.columns)
+        return Project(self._aggregate_source(inputs, read, rollup.groups.scan, ()), items)
+
+    # --- queries of the base table -----------------------------------------------------------------------------------
+
+    def _find_match(self, aggregation: Aggregation) -> tuple[GroupedScan, Match] | None:
+        """Return an aggregation in canonical form with the smallest rollup that can answer it, or None."""
+        scan = aggregation.child
+        while isinstance(scan, Filter | Project):
+            scan = scan.child
+        if not isinstance(scan, Scan) or not (views := self._catalog.by_source.get(scan.table)):
+            return None
+        folded = fold_constants(aggregation, self._fold)
+        query = as_grouped_scan(folded) if isinstance(folded, Aggregation) else None
+        if query is None or _may_be_direct_read(query, self._state.tables[scan.table_uuid].definition):
+            return None
+        for rollup in sorted(self._list_usable(views), key=lambda one: (-one.bucketing.width, len(one.stored_keys))):
+            if (found := match_rollup(query, rollup, self._new_id)) is not None:
+                return query, found
+        return None
+
+    def _list_usable(self, views: Sequence[TableDefinition]) -> list[Rollup]:
+        """Return those rollups of a table that have current rows and can be read.
+
+        A query never fails for the others.
+        """
+        usable = []
+        for view in views:
+            if view.uuid == self._catalog.maintained_uuid or not _is_readable(self._state, view):
+                continue
+            try:
+                rollup = self._catalog.describe(view)
+            except CrateError:
+                continue
+            if rollup.lower is None and rollup.fingerprint == rollup.progress.fingerprint:
+                usable.append(rollup)
+        return usable
+
+    def _answer(self, query: GroupedScan, found: Match) -> Relation:
+        """Return the relation that computes an aggregation from a rollup, with the aggregation's output columns."""
+        rollup = found.inputs.rollup
+        name = rollup.table.name
+        read = self._add_read(
+            rollup, str(name) if self._catalog.access.sees(name.schema, name.name) else "", is_fresh=True
+        )
+        kept_from = rollup.progress.kept_from
+        usable_from = found.usable_from if kept_from == EARLIEST else max(found.usable_from, kept_from)
+        self.reads[-1] = replace(read, bounds=tuple(found.bounds), wanted=ALL_TIMES, usable_from=usable_from)
+        groups = self._read_groups(found.inputs, read, query.scan, found.time_conditions, with_expired=False)
+        groups, keys = _filter(groups, found.conditions), tuple(found.keys)
+        if not found.has_same_groups:
+            groups = Aggregation(groups, keys, tuple(found.merges))
+            keys = tuple(replace(key, expression=item_reference(key)) for key in keys)
+        return Project(groups, (*keys, *found.results))
+
+    # --- the two places ----------------------------------------------------------------------------------------------
+
+    def _add_read(self, rollup: Rollup, name: str, *, is_fresh: bool) -> RollupRead:
+        """Describe a read of all buckets that the view keeps, and give it the next slot."""
+        progress, lowest = rollup.progress, rollup.levels[0]
+        base_uuid, is_current = lowest.groups.scan.table_uuid, rollup.fingerprint == progress.fingerprint
+        tables = self._state.tables
+        present = {uuid for uuid in tables_with_shards(self._state, base_uuid) if not tables[uuid].definition.is_closed}
+        gone = (mark.extent for key, mark in progress.marks.items() if table_of_shard(key) not in present)
+        changed = unite(span for spans in (progress.pending, *gone) for span in spans) if is_current else ALL_TIMES
+        read = RollupRead(
+            slot=len(self.reads),
+            name=name,
+            view_uuid=rollup.table.uuid,
+            generation=progress.generation,
+            base_uuid=base_uuid if is_fresh else "",
+            time_source=f"c{lowest.bucketing.column.id}",
+            buckets=tuple(level.bucketing.expression for level in rollup.levels),
+            fingerprint=rollup.fingerprint,
+            marks=progress.marks if is_current else {},
+            changed=changed if is_fresh else (),
+            wanted=subtract(ALL_TIMES, unite([(EARLIEST, progress.kept_from)])),
+        )
+        self.reads.append(read)
+        return read
+
+    def _read_groups(
+        self, inputs: GroupInputs, read: RollupRead, scan: Scan, conditions: Sequence[Expression], *, with_expired: bool
+    ) -> Relation:
+        """Return the columns of ``inputs`` for the stored and the changed buckets. ``conditions`` filter the source."""
+        rollup, values = inputs.rollup, [value for value, _ in inputs.columns.values()]
+        shown_name = rollup.table.name if read.name else RelationName(scan.table.schema, f"rollup of {scan.table.name}")
+        branches = [StoredRows(rollup, shown_name, self._new_id).build(values, read.slot, with_expired=with_expired)]
+        columns = tuple(OutputColumn(column.id, column.name, column.type) for _, column in inputs.columns.values())
+        if not read.base_uuid:
+            assert isinstance(branches[0], Project)
+            pairs = zip(branches[0].items, columns, strict=True)
+            return replace(branches[0], items=tuple(replace(item, id=column.id) for item, column in pairs))
+        branches.append(self._aggregate_source(inputs.renumber(), read, scan, conditions))
+        return SetOperation(kind="union_all", children=tuple(branches), columns=columns)
+
+    def _aggregate_source(
+        self, inputs: GroupInputs, read: RollupRead, scan: Scan, conditions: Sequence[Expression]
+    ) -> Relation:
+        """Return the columns of ``inputs``, in their order, computed from the rows of the changed buckets."""
+        rollup = inputs.rollup
+        is_changed = build_placeholder(IS_RECOMPUTED, rollup.bucketing.column, read.slot)
+        conditions = (is_changed, *rollup.groups.conditions, *conditions)
+        expressions = (*conditions, *(value.expression for value, _ in inputs.columns.values()))
+        used = {node.id: node for one in expressions for node in subexpressions(one) if isinstance(node, Column)}
+        renamed = {oid: replace(column, id=self._new_id()) for oid, column in used.items()}
+        columns = tuple(ScanColumn(new.id, new.name, new.type, f"c{oid}") for oid, new in renamed.items())
+        # A text index has only the current rows, and this scan may have to read earlier ones.
+        rows = self._expand(replace(scan, columns=columns, exact_indexes=()))
+        items = [Item(to.id, to.name, substitute(value.expression, renamed)) for value, to in inputs.columns.values()]
+        groups = Aggregation(
+            _filter(rows, [substitute(condition, renamed) for condition in conditions]),
+            tuple(item for item in items if not isinstance(item.expression, Aggregate)),
+            tuple(item for item in items if isinstance(item.expression, Aggregate)),
+        )
+        return Project(groups, tuple(replace(item, expression=item_reference(item)) for item in items))
+
+
+def _find(inputs: GroupInputs, expression: Expression) -> Column:
+    """Return the column for a key or an aggregate of the rollup's own query."""
+    column = inputs.find(expression)
+    assert column is not None
+    return column
+
+
+def _find_output(rollup: Rollup, column: ScanColumn) -> Expression:
+    """Return the expression of a scanned column of the view, over its keys and aggregates."""
+    for defined, output in zip(rollup.table.columns, rollup.outputs, strict=False):
+        if column.source == f"c{defined.oid}":
+            if output.type != column.type and output.type.kind != TypeKind.NUMERIC:
+                raise TypeMismatch(
+                    f"The query of materialized view '{rollup.table.name}' now gives {output.type.name} for column "
+                    f"'{column.name}'. Use REFRESH MATERIALIZED VIEW"
+                )
+            return cast_if_needed(output, column.type)
+    raise UnsupportedFeature(
+        f"Materialized view '{rollup.table.name}' is incremental and has no '{column.name}'. Select its own columns"
+    )
+
+
+def _merge_parts(inputs: GroupInputs, item: Item) -> tuple[list[Item], Expression]:
+    """Merge an aggregate of a group whose rows have expired in parts. One that cannot be merged is then unknown."""
+    assert isinstance(item.expression, Aggregate)
+    if (merged := inputs.merge(item.expression)) is not None:
+        return merged
+    kind = item.expression.type
+    parts = Item(inputs.new_id(), "count", COUNT_ALL)
+    only = Item(inputs.new_id(), item.name, Aggregate("any_value", (_find(inputs, item.expression),), kind))
+    is_whole = Call("op_=", (item_reference(parts), Literal(1, BIGINT)), BOOLEAN)
+    return [parts, only], Case((Branch(is_whole, item_reference(only)),), Literal(None, kind), kind)
+
+
+def _may_be_direct_read(query: GroupedScan, table: TableDefinition) -> bool:
+    """Return True for a bare row count, and for a filter on the whole primary key, which sees unrefreshed rows."""
+    if not query.keys and not query.conditions and all(item.expression == COUNT_ALL for item in query.aggregates):
+        return True
+    compared = [one for one in query.conditions if not isinstance(one, Call) or one.function not in INEQUALITIES]
+    names = {node.name for one in compared for node in subexpressions(one) if isinstance(node, Column)}
+    return bool(table.primary_key) and names.issuperset(table.primary_key)
+
+
+def _is_readable(state: ClusterState, view: TableDefinition) -> bool:
+    """Return True if the view is populated, and every shard of it is open and has a started primary."""
+    assert view.materialized is not None
+    tables = [state.tables[uuid] for uuid in (view.uuid, *tables_with_shards(state, view.uuid))]
+    return view.materialized.is_populated and all(
+        not table.definition.is_closed
+        and table.definition.settings.get("blocks.read") is not True
+        and all(routing.primary is not None and routing.primary.node_id in state.nodes for routing in table.routing)
+        for table in tables
+    )
+
+
+def _filter(relation: Relation, conditions: Sequence[Expression]) -> Relation:
+    return Filter(relation, conjunction(conditions)) if conditions else relation
