@@ -154,6 +154,7 @@ PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
     "array_to_string": _predict_array_to_string,
     "string_to_array": _predict_string_to_array,
     "format": _predict_format,
+    "_postgres_format": _predict_format,
     "array_set": _predict_array_set,
     "jsonb_pretty": _predict_pretty_json,
 }
@@ -180,7 +181,9 @@ def _predict_parts(text: str | None, delimiter: str | None, _null: str | None = 
 
 #: Maps a function that makes a Python object for each character, word or element to the bytes of these objects.
 WORK_PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
-    **dict.fromkeys(("initcap", "parse_ident", "parse_uri", "parse_url", "format"), _objects_per_item(0)),
+    **dict.fromkeys(
+        ("initcap", "parse_ident", "parse_uri", "parse_url", "format", "_postgres_format"), _objects_per_item(0)
+    ),
     **dict.fromkeys(("array_unique", "array_difference", "array_overlap", "array_to_string"), _predict_array_objects),
     **dict.fromkeys(("_array_op_@>", "_array_op_<@"), _predict_array_objects),
     "date_format": lambda *values: OBJECT_BYTES * sum(len(value) for value in values if isinstance(value, str)),

@@ -123,9 +123,10 @@ def format_point(value: list[float]) -> bytes:
     return f"({double_text(value[0])},{double_text(value[1])})".encode()
 
 
-def format_array(values: list[Any], encode: Callable[[Any], bytes]) -> bytes:
-    """Format values as a PostgreSQL array literal, quoting each non-NULL element."""
-    items = [b"NULL" if value is None else _quote_array_item(encode(value)) for value in values]
+def format_array(values: list[Any], encode: Callable[[Any], bytes], *, is_bare: bool = True) -> bytes:
+    """Format values as a PostgreSQL array literal. Unless ``is_bare``, each non-NULL element is quoted."""
+    quote = bytes if is_bare else _quote_array_item
+    items = [b"NULL" if value is None else quote(encode(value)) for value in values]
     return b"{" + b",".join(items) + b"}"
 
 

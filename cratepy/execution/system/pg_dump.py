@@ -10,14 +10,14 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
+from cratepy.execution.system import pg_types
 from cratepy.execution.system.information_schema import user_tables
-from cratepy.execution.system.pg_types import pg_types
 from cratepy.execution.system.view import Row, SystemView
 from cratepy.functions.catalog.pg_functions import get_dumped_columns
 from cratepy.functions.registry import SCALARS
 from cratepy.model.catalog.catalog_objects import UserFunction, user_types_in
 from cratepy.model.catalog.names import BLOB_SCHEMA, RelationName
-from cratepy.model.catalog.oids import default_oid, schema_oid
+from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, default_oid, schema_oid
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.sequences import shown_default
 from cratepy.model.catalog.subcolumns import split_path
@@ -33,6 +33,7 @@ _PUBLIC_SCHEMA: Final = {
     "nspowner": _DATABASE_OWNER,
     "nspacl": ["pg_database_owner=UC/pg_database_owner", "=U/pg_database_owner"],
 }
+_VIEW_RULE: Final = {"rulename": "_RETURN", "ev_type": "1", "ev_enabled": "O", "is_instead": True}
 _LANGUAGES: Final = {"javascript": 13_100, "python": 13_101}
 #: The properties of a function for which pg_dump writes no clause.
 _PLAIN_FUNCTION: Final = {"prokind": "f", "provolatile": "v", "proparallel": "u", "procost": 100.0, "prosupport": 0}
@@ -69,7 +70,7 @@ def _pg_class(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
     }
     for row in rows:
         if row["relnamespace"] not in _HIDDEN_SCHEMAS and row["relkind"] != "f":
-            yield {**row, "relhasindex": False} if row["oid"] in keyed_by_path else row
+            yield {**row, "relhasindex": False} if row["oid"] in keyed_by_path or row["relkind"] == "m" else row
 
 
 def _pg_attribute(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
@@ -77,7 +78,7 @@ def _pg_attribute(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
     columns = {
         (table.oid, c.name): (number, table, c) for number, (table, c) in get_dumped_columns(view.context).items()
     }
-    storage = {row["oid"]: row["typstorage"] for row in pg_types()}
+    storage = {row["oid"]: row["typstorage"] for row in pg_types.PROVIDERS["pg_type"](view)}
     for row in rows:
         changes: dict[str, object] = {"attstorage": storage.get(row["atttypid"], "p")}
         if found := columns.get((row["attrelid"], row["attname"])):
@@ -120,13 +121,34 @@ def _pg_language(view: SystemView, rows: Iterable[Row]) -> Iterable[Row]:
     return (*rows, *({"oid": oid, "lanname": name, "lanispl": False} for name, oid in _LANGUAGES.items()))
 
 
+def _pg_rewrite(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
+    """Give each view the rule by which PostgreSQL records its query.
+
+    The dependencies of a view are those of its rule.
+    """
+    stored = (table for table in user_tables(view.state) if table.materialized is not None)
+    for oid in (*(found.oid for found in view.state.views.values()), *(table.oid for table in stored)):
+        yield {"oid": _rule_oid(oid), "ev_class": oid, **_VIEW_RULE}
+
+
+def _rule_oid(view_oid: int) -> int:
+    """Return the oid of a view's rule. It is that of the index which a table with the view's oid would have."""
+    return view_oid + PRIMARY_KEY_INDEX_OFFSET
+
+
 def _pg_depend(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
     """Add the dependencies of views on relations, of defaults on sequences, and of composite types on types."""
     yield from rows
     state = view.state
     for found in state.views.values():
         for name in view.find_view_sources(found, view.whole_state):
-            yield _dependency("pg_class", found.oid, "pg_class", relation_oid(state, name) or 0)
+            yield _dependency("pg_rewrite", _rule_oid(found.oid), "pg_class", relation_oid(state, name) or 0)
+    for table in user_tables(state):
+        if table.materialized is not None:
+            # pg_dump finds the materialized views, whose refreshes it orders, by their own rows.
+            yield _dependency("pg_class", table.oid, "pg_namespace", schema_oid(table.name.schema))
+            for source in table.materialized.sources:
+                yield _dependency("pg_rewrite", _rule_oid(table.oid), "pg_class", relation_oid(state, source.name) or 0)
     sequences = {sequence.default_sql: sequence.oid for sequence in state.all_sequences()}
     for table in user_tables(state):
         for number, column in enumerate(table.columns, 1):
@@ -160,6 +182,7 @@ _ADAPTERS: Final[Mapping[str, Callable[[SystemView, Iterable[Row]], Iterable[Row
     "pg_language": _pg_language,
     "pg_namespace": _pg_namespace,
     "pg_proc": _pg_proc,
+    "pg_rewrite": _pg_rewrite,
     "pg_roles": _pg_roles,
     **dict.fromkeys(("pg_publication", "pg_publication_rel", "pg_subscription"), lambda _view, _rows: ()),
 }

@@ -12,13 +12,18 @@ from typing import Final
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.names import CATALOG_NAME
 from cratepy.model.catalog.oids import DATABASE_OID, role_oid
-from cratepy.model.settings.session_settings import SETTINGS
+from cratepy.model.settings.session_settings import SETTINGS, SILENT_SETTINGS
 from cratepy.types.registry import type_oid
+
+_LISTED_FOR_POSTGRES: Final = (
+    "default_transaction_isolation", "default_transaction_read_only", "integer_datetimes", "lc_collate", "lc_ctype",
+    "server_encoding", "transaction_isolation", "transaction_read_only",
+)  # fmt: skip
 
 
 def _pg_settings(view: SystemView) -> Iterator[Row]:
-    """Yield a row for each setting of the current session, as SHOW ALL lists them."""
-    for definition in SETTINGS:
+    """Yield a row for each setting of the current session, with those of PostgreSQL's that clients look up here."""
+    for definition in (*SETTINGS, *map(SILENT_SETTINGS.__getitem__, _LISTED_FOR_POSTGRES)):
         given = view.context.settings.get(definition.name, definition.default)
         yield {
             "name": definition.name,

@@ -100,8 +100,10 @@ def _position_row(arguments: tuple[DataType, ...], _result: DataType) -> Callabl
     return position
 
 
-def _dimension_length(array: list[Any] | None, dimension: int | None) -> int | None:
-    """Return the greatest length that the array has in the 1-based ``dimension``.
+def _dimension_length(
+    array: list[Any] | None, dimension: int | None, choose: Callable[[list[int]], int] = max
+) -> int | None:
+    """Return the greatest length, or the one that ``choose`` picks, that the array has in the 1-based ``dimension``.
 
     Return None if the array is empty, as in PostgreSQL, if it lacks that dimension, or if an argument is NULL.
     """
@@ -112,7 +114,7 @@ def _dimension_length(array: list[Any] | None, dimension: int | None) -> int | N
     for _ in range(dimension):
         sizes = [len(inner) for inner in level if isinstance(inner, list)]
         level = [item for inner in level if isinstance(inner, list) for item in inner]
-    return max(sizes) if sizes else None
+    return choose(sizes) if sizes else None
 
 
 def _upper_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
@@ -122,9 +124,11 @@ def _upper_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[.
 
 
 def _lower_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
-    """Return the row function for ``array_lower``, which is 1 for any non-empty dimension."""
-    upper = _upper_row(arguments, _result)
-    return lambda array, dimension: 1 if upper(array, dimension) else None
+    """Return the row function for ``array_lower``, which is 1 if no array of the dimension is empty."""
+    depth = array_depth(arguments[0])
+    return lambda array, dimension: (
+        1 if (dimension or 0) <= depth and _dimension_length(array, dimension, min) else None
+    )
 
 
 def _slice(array: list[Any] | None, start: int | None, end: int | None) -> list[Any] | None:

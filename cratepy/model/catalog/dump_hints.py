@@ -6,7 +6,8 @@ type, followed by *hints*: comments that PostgreSQL skips and our grammar reads 
     body json /* cratepy column: OBJECT(DYNAMIC) AS ("n" BIGINT) */ /* cratepy guessed: [["n"]] */
 
 ``column`` replaces the type and adds clauses, and ``guessed`` lists the paths whose types were guessed. ``table``, on
-the first column, has the key, the named indexes, the layout and the settings. ``aggregate`` marks a function as one.
+the first column, has the key, the named indexes, the layout and the settings. A materialized view has it before its
+query. ``aggregate`` marks a function as one.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from msgspec.structs import replace
 
 from cratepy.model.catalog import table_text
 from cratepy.model.catalog.keywords import format_identifier
+from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.sql_text import strip_line_comments
 from cratepy.types.data_types import INET, DataType, Field, TypeKind, array_of, innermost, is_undetermined
@@ -73,6 +75,12 @@ def format_dumped_column(table: TableDefinition, column: ColumnDefinition) -> st
 def format_dumped_type(data_type: DataType) -> str:
     """Return our own name of a type, in a form that means the same in a session that restores a dump."""
     return table_text.type_text(spell_out_type(data_type), 1, "", {}, {})
+
+
+def format_dumped_layout(view: TableDefinition) -> str:
+    """Return the hint that precedes the query of a materialized view: the names of its columns, and its layout."""
+    names = ", ".join(quoted_name(column.name) for column in view.columns)
+    return format_hint("table", f"({names}) {_format_table_hint(replace(view, primary_key=(), indexes=()))}")
 
 
 def _format_table_hint(table: TableDefinition) -> str:

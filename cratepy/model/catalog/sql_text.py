@@ -19,6 +19,12 @@ def quote_literal(text: str) -> str:
     return "'" + text.replace("'", "''") + "'"
 
 
+def quote_escaped(text: str) -> str:
+    """Quote a string as a SQL literal. One with backslashes becomes an E string with the backslashes doubled."""
+    quoted = "'" + text.replace("'", "''").replace("\\", "\\\\") + "'"
+    return f" E{quoted}" if "\\" in text else quoted
+
+
 def strip_line_comments(sql: str) -> str:
     """Return stored SQL without ``--`` comments. One at its end would swallow what is printed after it."""
     if "--" not in sql:

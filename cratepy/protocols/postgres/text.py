@@ -1,6 +1,6 @@
 """Encodes SQL values in PostgreSQL's text format.
 
-As in CrateDB, every array element is quoted, but with PostgreSQL's escaping. Nested arrays and objects are JSON, as
+Array elements other than numbers and booleans are always quoted, as in CrateDB. Nested arrays and objects are JSON, as
 their OIDs say. A scalar type has its formatter in :mod:`cratepy.types.registry`.
 """
 
@@ -32,7 +32,8 @@ def text_encoder(data_type: DataType, styles: Styles | None = None) -> TextEncod
         if element.kind in (TypeKind.ARRAY, TypeKind.GEO_SHAPE):
             return json_array_encoder(data_type)
         encode_element = text_encoder(element, styles)
-        return lambda value: format_array(value, encode_element)
+        is_bare = element.is_numeric or element.kind == TypeKind.BOOLEAN
+        return lambda value: format_array(value, encode_element, is_bare=is_bare)
     if data_type.kind == TypeKind.RECORD:
         encoders = [text_encoder(field.type, styles) for field in data_type.fields]
         return lambda value: _encode_record(value, encoders)

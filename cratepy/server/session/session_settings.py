@@ -44,7 +44,7 @@ _DURATION_MS: Final[dict[str, float]] = {
 _DUMP_MODE_MARKERS: Final = {"synchronize_seqscans": DUMP, "xmloption": RESTORE}
 #: The settings that each dump mode implies. pg_dump locks its tables, but only against changes of the schema.
 _DUMP_MODE_SETTINGS: Final = {
-    DUMP: {COMPATIBILITY: POSTGRES, UNENFORCED: "notice", TIME_ZONE: UTC.name},
+    DUMP: {COMPATIBILITY: POSTGRES, UNENFORCED: "notice", TIME_ZONE: UTC.name, "search_path": "pg_catalog"},
     RESTORE: {COMPATIBILITY: POSTGRES},
 }
 

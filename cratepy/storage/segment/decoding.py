@@ -190,7 +190,8 @@ def chunk_reader(
     encoding = chunk.encoding
     if encoding is Encoding.NULL:
         return read_null
-    if storage_type != stored_type(data_type):
+    is_encoded_number = data_type.kind == TypeKind.NUMERIC and storage_type == pa.string()
+    if storage_type != stored_type(data_type) or is_encoded_number:
         return None
     if encoding is Encoding.ARROW or (encoding is Encoding.PLAIN and storage_type != pa.string()):
         return cell_reader(decode(chunk, data, rows, storage_type), data_type)

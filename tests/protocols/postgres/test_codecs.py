@@ -76,10 +76,10 @@ PAIR = DataType("record", fields=(Field("a", TEXT), Field("b", INTEGER)))
         (
             array_of(INTEGER),
             [1, 2, None],
-            '{"1","2",NULL}',
+            "{1,2,NULL}",
             "000000010000000100000017000000030000000100000004000000010000000400000002ffffffff",
         ),
-        (array_of(BOOLEAN), [True, False], '{"t","f"}', "000000010000000000000010000000020000000100000001010000000100"),
+        (array_of(BOOLEAN), [True, False], "{t,f}", "000000010000000000000010000000020000000100000001010000000100"),
         (array_of(array_of(INTEGER)), [[1, 2], [3]], "[[1,2],[3]]", "5b5b312c325d2c5b335d5d"),
         (array_of(OBJECT), [{"a": 1}], '{"{\\"a\\":1}"}', None),
         (array_of(TEXT), ["a", 'b"\\', "", None], '{"a","b\\"\\\\","",NULL}', None),

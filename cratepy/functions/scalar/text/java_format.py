@@ -2,7 +2,7 @@
 
 A specifier is ``%[index$][flags][width][.precision]conversion``. Widths are limited, whereas CrateDB tries to build a
 string of a billion characters. Not supported: date conversions other than ``%tY %tm %td %tH %tM %tS``, and Java's hash
-codes (``%h``) of anything but strings.
+codes (``%h``) of anything but strings. PostgreSQL's ``%I`` and ``%L``, which quote a name and a literal, are added.
 """
 
 from __future__ import annotations
@@ -14,7 +14,10 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.errors import SQLParseError
+from cratepy.errors import BadRequest, SQLParseError
+from cratepy.model.catalog.keywords import format_identifier
+from cratepy.model.catalog.sql_text import quote_escaped
+from cratepy.types.array_format import array_text
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import (
     INTEGER_KINDS,
@@ -31,8 +34,8 @@ _SPECIFIER: Final = re.compile(r"%(?:(\d{1,99})\$)?([-#+ 0,(<]*+)(\d{1,99})?(?:\
 _DATES: Final = {"Y": "{0:04d}", "m": "{1:02d}", "d": "{2:02d}", "H": "{3:02d}", "M": "{4:02d}", "S": "{5:02d}"}
 
 
-def java_format(template: str, values: Sequence[Any], types: Sequence[DataType]) -> str:
-    """Format the values by a Java format string.
+def java_format(template: str, values: Sequence[Any], types: Sequence[DataType], *, is_postgres: bool = False) -> str:
+    """Format the values by a Java format string. With ``is_postgres``, ``%s`` follows PostgreSQL.
 
     Raises SQLParseError if a specifier has no value or does not match the value's type.
     """
@@ -47,7 +50,10 @@ def java_format(template: str, values: Sequence[Any], types: Sequence[DataType])
         position = _argument_index(state, index, flags)
         if position >= len(values):
             raise SQLParseError(f"Format specifier '{match.group()}'")
-        text = _format_value(values[position], types[position], conversion, flags, precision)
+        if conversion in ("I", "L") or (is_postgres and conversion == "s" and precision is None):
+            text = _format_as_postgres(values[position], types[position], conversion)
+        else:
+            text = _format_value(values[position], types[position], conversion, flags, precision)
         return _pad(text, flags, width)
 
     _refuse_stray_percent(template)
@@ -107,6 +113,16 @@ def _format_value(value: Any, data_type: DataType, conversion: str, flags: str, 
     else:
         raise SQLParseError(f"Conversion = '{conversion}'")
     return text.upper() if conversion[0].isupper() else text
+
+
+def _format_as_postgres(value: Any, data_type: DataType, conversion: str) -> str:
+    """Format a value for PostgreSQL's conversions ``%s``, ``%I`` and ``%L``."""
+    if value is None:
+        if conversion == "I":
+            raise BadRequest("null values cannot be formatted as an SQL identifier")
+        return "NULL" if conversion == "L" else ""
+    text = cast_to_text(value, data_type) if data_type.element is None else array_text(value, data_type)
+    return format_identifier(text) if conversion == "I" else quote_escaped(text) if conversion == "L" else text
 
 
 def _format_general(value: Any, data_type: DataType, conversion: str) -> str:

@@ -11,6 +11,7 @@ import binascii
 import hashlib
 import re
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from cratepy import limits
@@ -27,7 +28,9 @@ from cratepy.functions.scalar.text.string_kernels import (
 )
 from cratepy.functions.signatures import Declaration, TemplateChooser, signatures
 from cratepy.model.catalog.keywords import format_identifier
+from cratepy.model.catalog.sql_text import quote_escaped
 from cratepy.model.plan.expressions import Call, Literal
+from cratepy.types.array_format import array_text
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import TEXT, DataType, TypeKind
 
@@ -277,10 +280,10 @@ def _pad_to_char_length(given: Any, length: int) -> Any:
     return given.rstrip(" ").ljust(length)
 
 
-def _format_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
+def _format_row(arguments: tuple[DataType, ...], _result: DataType, *, is_postgres: bool = False) -> Callable[..., Any]:
     """Return the row function of ``format``, which fills in a Java-style template."""
-    types = arguments[1:]
-    return lambda template, *values: None if template is None else java_format(template, values, types)
+    fill = partial(java_format, types=arguments[1:], is_postgres=is_postgres)
+    return lambda template, *values: None if template is None else fill(template, values)
 
 
 def _array_to_string_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
@@ -295,12 +298,6 @@ def _array_to_string_row(arguments: tuple[DataType, ...], _result: DataType) -> 
         return separator.join(text for text in texts if text is not None)
 
     return array_to_string
-
-
-def _quote_literal(text: str) -> str:
-    """Quote a string as a SQL literal. One with backslashes becomes an E string with the backslashes doubled."""
-    quoted = "'" + text.replace("'", "''").replace("\\", "\\\\") + "'"
-    return f" E{quoted}" if "\\" in text else quoted
 
 
 def _declare(
@@ -492,11 +489,11 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         takes_null=True,
     ),
     _declare("quote_ident", "text -> text", format_identifier),
-    _declare("quote_literal", "text -> text", _quote_literal),
+    _declare("quote_literal", "text -> text", quote_escaped),
     Declaration(
         name="quote_nullable",
         signatures=signatures("text -> text"),
-        row=lambda text: "NULL" if text is None else _quote_literal(text),
+        row=lambda text: "NULL" if text is None else quote_escaped(text),
         takes_null=True,
     ),
     _declare("parse_ident", ("text -> text[]", "text,boolean -> text[]"), _parse_ident),
@@ -535,6 +532,17 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         can_raise=False,
     ),
     Declaration(name="format", signatures=signatures("text,V... -> text"), row_of=_format_row, takes_null=True),
+    Declaration(
+        name="_postgres_format",
+        signatures=signatures("text,V... -> text"),
+        row_of=partial(_format_row, is_postgres=True),
+        takes_null=True,
+    ),
+    Declaration(
+        name="_array_text",
+        signatures=signatures("E[] -> text"),
+        row_of=lambda arguments, _result: partial(array_text, data_type=arguments[0]),
+    ),
     Declaration(
         name="array_to_string",
         signatures=signatures("E[],text -> text", "E[],text,text -> text"),

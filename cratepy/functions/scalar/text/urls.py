@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import urllib.parse
+from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy.errors import SQLParseError
@@ -51,7 +52,12 @@ def _parse_uri(text: str) -> dict[str, Any]:
         parts |= {"path": None, "query": None}
     if parts["hostname"] is not None and not parts["hostname"].isascii():
         parts["hostname"] = None
-    return parts
+    return _decode_components(parts, urllib.parse.unquote)
+
+
+def _decode_components(parts: dict[str, Any], decode: Callable[[str], str]) -> dict[str, Any]:
+    """Return the components with the escapes such as ``%20`` decoded in those that may have them."""
+    return parts | {name: decode(parts[name]) for name in ("userinfo", "path", "query", "fragment") if parts[name]}
 
 
 def _parse_url(text: str) -> dict[str, Any]:
@@ -61,6 +67,7 @@ def _parse_url(text: str) -> dict[str, Any]:
         raise SQLParseError("URI is not absolute")
     query = parts["query"]
     parameters = urllib.parse.parse_qs(query, keep_blank_values=True) if query else None
+    parts = _decode_components(parts, urllib.parse.unquote_plus)
     return {**parts, "hostname": parts["hostname"] or "", "parameters": parameters}
 
 

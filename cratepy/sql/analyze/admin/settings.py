@@ -19,6 +19,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant, text_value
 from cratepy.sql.parse import tree
 
+_POSTGRES_STORAGE = re.compile(r"fillfactor|parallel_workers|(?:toast[._]|(?:log_)?autovacuum_|vacuum_).*")
 _ALLOCATION: Final = re.compile(r"routing\.allocation\.(include|require|exclude)\.[\w.-]+\Z")
 #: Cluster settings whose names end in an arbitrary suffix.
 _WILDCARD_CLUSTER_SETTINGS: Final = re.compile(
@@ -43,7 +44,11 @@ _REPLICAS: Final = re.compile(r"(\d+)(?:-(\d+|all)?)?\Z")
 
 def table_settings(context: Context, written: tuple[tuple[str, tree.Node], ...]) -> dict[str, SettingValue]:
     """Validate the settings of CREATE TABLE … WITH or ALTER TABLE … SET, and return them in canonical form."""
-    return {name: table_setting(name, evaluate_constant(context, node)) for name, node in written}
+    skipped = [name for name, _ in written if _POSTGRES_STORAGE.fullmatch(name)]
+    context.notices += (f"{name} has no effect: it is about PostgreSQL's storage" for name in skipped)
+    return {
+        name: table_setting(name, evaluate_constant(context, node)) for name, node in written if name not in skipped
+    }
 
 
 def table_setting(name: str, value: Any) -> SettingValue:

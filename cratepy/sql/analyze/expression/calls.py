@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from functools import partial
 from typing import Final
@@ -13,9 +14,7 @@ from cratepy.functions import registry
 from cratepy.functions.aggregate.aggregates import ORDERED_SETS, REGRESSIONS
 from cratepy.model.plan.expressions import (
     Aggregate,
-    Branch,
     Call,
-    Case,
     Column,
     Expression,
     FrameBound,
@@ -29,8 +28,9 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.settings.session_settings import DUMP
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.bucket_calls import BUCKET_CALLS, analyze_bucket_call
+from cratepy.sql.analyze.expression.casts import boolean_to_integer
 from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to, default_to_any_json, resolve_overload
-from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, negate_if
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_call
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_pattern_arguments, numerics_to_doubles
@@ -48,6 +48,7 @@ from cratepy.types.data_types import (
     ANY_JSON,
     BIGINT,
     BOOLEAN,
+    GEO_SHAPE,
     INTEGER,
     INTERVAL,
     NUMERIC_KINDS,
@@ -73,6 +74,7 @@ _ADVISORY_LOCKS: Final = frozenset(
     )
     for suffix in ("", "_shared")
 )
+_SHAPE_TEXT: Final = re.compile(r"\s*(?:\{|LINE|POLY|MULTI|GEOM)", re.IGNORECASE)
 _ACCEPT_IGNORE_NULLS: Final = frozenset({"lag", "lead", "first_value", "last_value", "nth_value"})
 
 
@@ -97,7 +99,7 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         case "_rounded", (argument,):  # Emitted for other SQL dialects, whose casts to integers round.
             value = a.analyze(argument)
             if value.type == BOOLEAN:
-                return share_operands([value], lambda shared: _boolean_to_integer(shared[0]), uses=2)
+                return share_operands([value], lambda shared: boolean_to_integer(shared[0]), uses=2)
             has_fraction = value.type.kind in NUMERIC_KINDS and not value.type.is_integer
             return a.call("round", [value, Literal(0, INTEGER)], node) if has_fraction else value
     if node.name[-1] in ORDERED_SETS and registry.is_aggregate(name):
@@ -121,12 +123,6 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     if registry.is_table_function(name):
         return _analyze_set_returning(a, name, node)
     return _analyze_scalar(a, name, node)
-
-
-def _boolean_to_integer(truth: Expression) -> Expression:
-    """Return a CASE expression that converts a boolean to 1, 0 or NULL."""
-    branches = (Branch(truth, Literal(1, INTEGER)), Branch(negate_if(truth, True), Literal(0, INTEGER)))
-    return Case(branches, Literal(None, INTEGER), INTEGER)
 
 
 def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
@@ -154,6 +150,11 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
     arguments = [a.analyze(argument) for argument in written]
     if plain in ("trim", "ltrim", "rtrim") and len(arguments) == 2:
         name = "btrim" if plain == "trim" else plain
+    match plain, arguments:
+        case "within", [Literal(str() as text) as inner, _] if _SHAPE_TEXT.match(text):
+            arguments[0] = cast_to(a.context, inner, GEO_SHAPE)  # A string would otherwise be taken for a point.
+        case "format", _ if a.context.is_postgres:
+            name = "_postgres_format"
     _refuse_unknown_elements(plain, arguments)
     return a.call(name, arguments, node)
 

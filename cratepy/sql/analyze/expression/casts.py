@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
 
 from cratepy.errors import (
     RelationUnknown,
@@ -14,18 +17,36 @@ from cratepy.functions.scalar.operators import array_depth
 from cratepy.limits import ARRAY_DEPTH_MAX
 from cratepy.model.cluster.state import relation_oid
 from cratepy.model.plan.expressions import (
+    Aggregate,
+    Branch,
+    Call,
+    Case,
     Cast,
     Expression,
     Literal,
     Parameter,
 )
 from cratepy.model.plan.walk import has_columns
-from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name, to_exact_numeric
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.analyze.expression.coercion import (
+    NUMERIC_DIGITS_MAX,
+    cast_to,
+    deepen_array,
+    resolve_type_name,
+    to_exact_numeric,
+)
 from cratepy.sql.analyze.expression.session_zone import build_cast
+from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.timestamp_precision import cast_target
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import (
     ANY_JSON,
+    BOOLEAN,
+    CHARACTER_KINDS,
+    DOUBLE,
+    GEO_POINT,
+    INTEGER,
+    JSON,
     JSON_TEXT_KINDS,
     NUMERIC,
     OBJECT,
@@ -34,7 +55,9 @@ from cratepy.types.data_types import (
     DataType,
     TypeKind,
     array_of,
+    decimal_digits,
     innermost,
+    numeric,
     object_of,
 )
 from cratepy.types.literal_format import type_text
@@ -76,8 +99,14 @@ def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression,
             return operand
     if isinstance(operand, Parameter) and operand.type == OBJECT and target.kind in JSON_TEXT_KINDS:
         return cast_to(a.context, operand, target)
+    if isinstance(operand, Parameter) and operand.type == OBJECT and target == TEXT:
+        operand = cast_to(a.context, operand, JSON)  # The client may send any JSON value.
     if target.element is not None and isinstance(operand, Literal) and operand.type == TEXT:
         target = _with_dimensions(target, operand.value or "")
+    if target.element is not None and isinstance(operand, Parameter) and innermost(target).kind not in _LISTS:
+        target = deepen_array(target, array_depth(operand.type))
+    if (rewritten := _rewrite_cast(a, node, operand, target)) is not None:
+        return rewritten
     if target == REGCLASS and isinstance(operand, Literal) and isinstance(operand.value, str):
         return _resolve_regclass(a, operand.value)
     if not node.is_try and (operand.type.kind, target.kind) in _BY_CATALOG:
@@ -91,12 +120,16 @@ def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression,
         raise SQLParseError(f"Cannot cast expressions from type `{source}` to type `{wanted}`")
     if target.kind == TypeKind.NUMERIC and isinstance(operand, Literal) and operand.written is not None:
         operand = to_exact_numeric(operand)
+    if target == NUMERIC and isinstance(operand, Literal) and isinstance(node.operand, tree.NumberLiteral):
+        operand = replace(to_exact_numeric(operand), written=node.operand.text)  # Its scale shows in a cast to text.
     if target == NUMERIC:
         number = to_exact_numeric(operand) if isinstance(operand, Literal) else operand
         target = bounded_argument(NUMERIC, number.type)
     return build_cast(a.context, operand, _merge_object_fields(operand.type, target), is_try=node.is_try)
 
 
+#: The kinds whose values are cast from arrays, so that a deeper array is not one of more dimensions.
+_LISTS: Final = (TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR)
 #: Pseudo-types that are only a notation for an oid or a name, with the function that converts in both directions.
 _BY_NAME: Final = {"regnamespace": "_regnamespace", "regrole": "_regrole"}
 #: The functions for casts that have to look up names in the cluster state.
@@ -116,11 +149,64 @@ def _with_dimensions(target: DataType, text: str) -> DataType:
     """
     text = strip_array_bounds(text)
     braces = text[: len(text) - len(text.lstrip("{ "))].count("{")
-    for _ in (
-        range(array_depth(target), min(braces, ARRAY_DEPTH_MAX)) if innermost(target).kind != TypeKind.OBJECT else ()
-    ):
-        target = array_of(target)
-    return target
+    return target if innermost(target).kind == TypeKind.OBJECT else deepen_array(target, min(braces, ARRAY_DEPTH_MAX))
+
+
+def _rewrite_cast(
+    a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression, target: DataType
+) -> Expression | None:
+    """Return the expression for a cast that can only be written, and is built from other operations, or else None."""
+    source = operand.type
+    if source == BOOLEAN and target.is_integer:
+        digit = share_operands([operand], lambda shared: boolean_to_integer(shared[0]), uses=2)
+        return cast_to(a.context, digit, target)
+    if source == GEO_POINT and target.element is not None and target.element.is_numeric:
+        return build_cast(a.context, share_operands([operand], _point_to_array, uses=3), target, is_try=node.is_try)
+    if source.element is not None and target.kind in CHARACTER_KINDS:
+        a.context.require(Capability.NEWEST_FUNCTIONS, "A cast from an array to text")
+        if innermost(source).is_timestamp:  # Their text depends on the session's time zone.
+            operand = build_cast(a.context, operand, deepen_array(TEXT, array_depth(source)))
+        return Cast(Call("_array_text", (operand,), TEXT), target)
+    if source.kind == TypeKind.NUMERIC and source.precision is None and target.kind in CHARACTER_KINDS:
+        scale = _find_written_scale(operand)
+        whole = (digits[0] - digits[1]) if (digits := decimal_digits(source)) else NUMERIC_DIGITS_MAX
+        if scale and whole + scale <= NUMERIC_DIGITS_MAX:
+            return Cast(Cast(operand, numeric(whole + scale, scale)), target)
+    return None
+
+
+def boolean_to_integer(truth: Expression) -> Expression:
+    """Return a CASE expression that converts a boolean to 1, 0 or NULL."""
+    branches = (Branch(truth, Literal(1, INTEGER)), Branch(Call("op_not", (truth,), BOOLEAN), Literal(0, INTEGER)))
+    return Case(branches, Literal(None, INTEGER), INTEGER)
+
+
+def _point_to_array(operands: Sequence[Expression]) -> Expression:
+    """Return the expression for the longitude and latitude of a point as an array, or NULL for no point."""
+    (point,), kind = operands, array_of(DOUBLE)
+    both = Call("_array", (Call("longitude", (point,), DOUBLE), Call("latitude", (point,), DOUBLE)), kind)
+    return Case((Branch(Call("op_isnull", (point,), BOOLEAN), Literal(None, kind)),), both, kind)
+
+
+def _find_written_scale(expression: Expression) -> int | None:
+    """Return the digits after the point that PostgreSQL prints for every value of a numeric, or None if they vary.
+
+    A numeric without a precision keeps no trailing zeros, but those of constants, of columns with a scale, and of their
+    sums and products are known.
+    """
+    match expression:
+        case Literal(value=str() as text, written=written) if expression.type.kind in (TypeKind.TEXT, TypeKind.NUMERIC):
+            fraction = (written or text).strip().partition(".")[2]
+            return len(fraction) if fraction.isdigit() or not fraction else None
+        case _ if expression.type.precision is not None or expression.type.is_integer:
+            return expression.type.scale or 0
+        case Cast(operand) if expression.type.kind == TypeKind.NUMERIC:
+            return _find_written_scale(operand)
+        case Call("op_+" | "op_-" | "op_*" | "op_negate" | "abs") | Aggregate("sum" | "min" | "max"):
+            scales = [scale for scale in map(_find_written_scale, expression.arguments) if scale is not None]
+            if len(scales) == len(expression.arguments):
+                return sum(scales) if expression.function == "op_*" else max(scales)
+    return None
 
 
 def _merge_object_fields(source: DataType, target: DataType) -> DataType:

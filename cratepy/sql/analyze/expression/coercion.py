@@ -13,6 +13,7 @@ import msgspec
 
 from cratepy.errors import ConversionError, CrateError, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
+from cratepy.functions.scalar.operators import array_depth
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.session_zone import (
@@ -75,6 +76,8 @@ def _scalar_type(context: Context, written: TypeName) -> DataType:
     name = written.name if not written.is_quoted else f'"{written.name}"'
     known = TYPE_NAMES.get(name) or TYPE_NAMES.get(written.name)
     known = known or context.catalog.user_type((written.schema, written.name) if written.schema else (written.name,))
+    if known is None and written.is_quoted and written.name.lower() in TYPE_NAMES:
+        return _scalar_type(context, msgspec.structs.replace(written, name=written.name.lower(), is_quoted=False))
     if known is None and written.name.startswith("_") and written.name[1:] in TYPE_NAMES:
         return array_of(_scalar_type(context, msgspec.structs.replace(written, name=written.name[1:])))
     if known is None or written.name == "undefined":
@@ -180,10 +183,21 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
     if isinstance(expression, Literal):
         return _cast_literal(context, expression, target)
     if not registry.can_cast(source, target, explicit=_is_untyped_string(expression, target)):
+        deeper = deepen_array(source, array_depth(target))
+        if isinstance(expression, Parameter) and source.element and registry.can_cast(deeper, target, explicit=False):
+            # The type that a client declares for an array says nothing about its dimensions.
+            return cast_to(context, context.override_parameter_type(expression, deeper), target)
         raise SQLParseError(f"Cannot cast expressions from type `{source.name}` to type `{target.name}`")
     if _is_wider(source, target):
         return _relabel_column(expression, target)
     return build_cast(context, expression, target, is_implicit=True)
+
+
+def deepen_array(target: DataType, depth: int) -> DataType:
+    """Return the array type with at least ``depth`` dimensions."""
+    for _ in range(array_depth(target), depth):
+        target = array_of(target)
+    return target
 
 
 def _is_untyped_string(expression: Expression, target: DataType) -> bool:

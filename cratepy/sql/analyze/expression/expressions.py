@@ -77,9 +77,11 @@ from cratepy.sql.analyze.expression.timestamp_precision import widen_for_interva
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
+from cratepy.types.cast_rules import common_type
 from cratepy.types.data_types import (
     ANY_JSON,
     BOOLEAN,
+    GEO_SHAPE,
     INTEGER,
     INTERVAL,
     JSONB,
@@ -203,6 +205,8 @@ class ExpressionAnalyzer:
         )
         if chosen.function in registry.CATALOG_READERS:
             self.context.reads_catalog = True
+        if chosen.function in ("op_||", "concat") and all(one.type.fields for one in arguments):
+            return Call(chosen.function, tuple(arguments), common_type(*(one.type for one in arguments)))
         return Call(chosen.function, cast, chosen.result_type)
 
     def unknown_function(self, error: FunctionUnknown, types: list[DataType], node: Node) -> FunctionUnknown:
@@ -315,7 +319,15 @@ def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expre
         if operator in _ORDERINGS and (left.type == TEXT) != (right.type == TEXT):
             _refuse_unordered(a, operator, left, right, node)
         left, right = coerce_for_comparison(a.context, *align_with_time(a.context, left, right))
+    if operator in ("=", "<>") and left.type == right.type == GEO_SHAPE:
+        return negate_if(share_operands([left, right], _build_shape_equality, uses=2), operator == "<>")
     return a.call(f"op_{operator}", [left, right], node)
+
+
+def _build_shape_equality(shapes: Sequence[Expression]) -> Expression:
+    """Return the condition that two shapes cover the same points, however they are written."""
+    tests = (Call("within", tuple(order), BOOLEAN) for order in (shapes, shapes[::-1]))
+    return Call("op_and", tuple(tests), BOOLEAN)
 
 
 def _refuse_unordered(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression, node: Node) -> None:

@@ -29,6 +29,7 @@ from cratepy.types.data_types import (
     CATALOG_NAME_TYPE,
     INT2VECTOR,
     INTEGER,
+    OBJECT,
     TEXT,
     UNDEFINED,
     DataType,
@@ -114,7 +115,7 @@ def _resolve_doc_subscript(a: ExpressionAnalyzer, node: tree.Subscript) -> Expre
 
 
 def analyze_field_access(a: ExpressionAnalyzer, node: tree.FieldOf) -> Expression:
-    """Analyze ``(value).field`` on a composite value, a record or an object."""
+    """Analyze ``(value).field`` on a composite value, a record or an object. One without declared keys may have any."""
     base = a.analyze(node.base)
     if base.type.kind == TypeKind.COMPOSITE:
         names = [field.name for field in base.type.attributes]
@@ -126,6 +127,8 @@ def analyze_field_access(a: ExpressionAnalyzer, node: tree.FieldOf) -> Expressio
         if part is None:
             raise ColumnUnknown(f"The record {format_syntax_node(node.base)} does not contain the field `{node.field}`")
         return Call("subscript", (base, Literal(node.field, TEXT)), part)
+    if base.type == OBJECT:
+        return Call("subscript", (base, Literal(node.field, TEXT)), UNDEFINED)
     return _build_subscript(a, base, Literal(node.field, TEXT), node)
 
 

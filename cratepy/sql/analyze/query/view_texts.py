@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from cratepy.model.catalog.dump_hints import format_dumped_layout
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ViewDefinition
@@ -29,15 +30,19 @@ def find_view_sources(view: ViewDefinition, state: ClusterState) -> list[Relatio
 def format_dumped_view(context: Context, oid: str) -> Literal:
     """Return what ``pg_get_viewdef`` gives pg_dump: the view's query with a schema before each name, or NULL."""
     state, access = context.catalog.state, context.catalog.access
-    view = next((one for one in state.views.values() if str(one.oid) == oid), None)
+    view, hint = next((one for one in state.views.values() if str(one.oid) == oid), None), ""
+    for table in (one.definition for one in state.tables.values()):
+        if str(table.oid) == oid and (stored := table.materialized) is not None:
+            view = ViewDefinition(table.name, table.oid, stored.sql, stored.owner, stored.search_path)
+            hint = format_dumped_layout(table)
     if view is None or not access.sees(view.name.schema, view.name.name):
         return Literal(None, TEXT)
     catalog, text = _catalog_of(view, state), view.sql
-    for table, name in sorted(_resolve_tables(view, catalog), key=lambda pair: -pair[0].start):
-        if len(table.parts) == 1 and table.start >= 0:
-            text = f"{text[: table.start]}{format_identifier(name.schema)}.{text[table.start :]}"
+    for written, name in sorted(_resolve_tables(view, catalog), key=lambda pair: -pair[0].start):
+        if len(written.parts) == 1 and written.start >= 0:
+            text = f"{text[: written.start]}{format_identifier(name.schema)}.{text[written.start :]}"
     text = show_query(stored_expressions.qualify_user_objects(catalog, text), is_postgres=True)
-    return Literal(f" {show_view_query(text)};", TEXT)
+    return Literal(f"{hint} {show_view_query(text)};", TEXT)
 
 
 def _catalog_of(view: ViewDefinition, state: ClusterState) -> CatalogView:
