@@ -25,7 +25,7 @@ from cratepy.protocols.ingest.prometheus_read import Matcher, Query, ResponseBui
 from cratepy.protocols.ingest.prometheus_write import SAMPLES
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.types.data_types import TEXT, TIMESTAMPTZ, DataType, array_of
+from cratepy.types.data_types import TEXT, TIMESTAMPTZ_MICROS, DataType, array_of
 
 
 class RemoteRead:
@@ -106,8 +106,8 @@ class _Conditions:
         self.values: list[Any] = []
         self.types: list[DataType] = []
         self.texts = [
-            f'"time" >= {self.bind(query.start_ms, TIMESTAMPTZ)}',
-            f'"time" < {self.bind(query.end_ms + 1, TIMESTAMPTZ)}',
+            f'"time" >= {self.bind(query.start_ms * 1000, TIMESTAMPTZ_MICROS)}',
+            f'"time" < {self.bind((query.end_ms + 1) * 1000, TIMESTAMPTZ_MICROS)}',
             "value IS NOT NULL",
         ]
 
