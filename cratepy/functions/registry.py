@@ -48,7 +48,7 @@ from cratepy.functions.scalar.time import (
     zones,
 )
 from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, TableFunctionDeclaration, bind
-from cratepy.functions.time_series import buckets, counters, gaps
+from cratepy.functions.time_series import buckets, counters, gaps, sketches
 from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.types.cast_rules import can_cast
@@ -86,6 +86,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *buckets.DECLARATIONS,
     *gaps.DECLARATIONS,
     *counters.DECLARATIONS,
+    *sketches.DECLARATIONS,
     *zones.DECLARATIONS,
     *constructors.DECLARATIONS,
     *interval_functions.DECLARATIONS,

@@ -200,6 +200,7 @@ _SUMS: Final = (
     "numeric -> numeric",
 )
 _SPREAD: Final = (*(f"{n} -> double" for n in _MEASURED), "numeric -> numeric")
+_SKETCHED: Final = ("text", "bigint", "double", "timestamptz", "timestamp", "ip", "uuid")
 _TO_DOUBLE: Final = tuple(f"{n} -> double" for n in (*_MEASURED, "numeric"))
 
 #: The aggregates that are written with WITHIN GROUP. Their last argument says whether the order is descending.
@@ -234,6 +235,9 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare_aggregate("min_by", *_BY_ORDER, aliases=("first",)),
     _declare_aggregate("max_by", *_BY_ORDER, aliases=("last",)),
     _declare_aggregate("counter_agg", "timestamptz,double -> double[]", "timestamp,double -> double[]"),
+    _declare_aggregate("hyperloglog", *(f"integer,{n} -> bigint[]" for n in _SKETCHED)),
+    _declare_aggregate("percentile_agg", "double -> bigint[]"),
+    _declare_aggregate("rollup", "bigint[] -> bigint[]"),
     _declare_aggregate("percentile", *_PERCENTILE),
     _declare_aggregate("median", *(f"{n} -> double" for n in ("double", "real", "numeric", *_INTEGERS))),
     _declare_aggregate("hyperloglog_distinct", "V -> bigint", "V,integer -> bigint"),

@@ -30,6 +30,7 @@ from cratepy.functions.aggregate.collectors import (
 from cratepy.functions.kernel_utils import to_mask, to_numbers
 from cratepy.functions.scalar.comparison_keys import comparison_keys_of_array
 from cratepy.functions.time_series.counters import summarize_counters
+from cratepy.functions.time_series.sketches import build_hyperloglogs, build_percentile_sketches, merge_sketches
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
@@ -41,7 +42,12 @@ ArrayCollector = Callable[[Any], Any]
 Types = tuple[DataType, ...]
 Constants = tuple[Any, ...]
 #: The collectors that take a list array for each argument. They have no implementation in Python.
-COLLECTORS_OF_ALL_ARGUMENTS: Final[dict[str, Callable[..., Any]]] = {"counter_agg": summarize_counters}
+COLLECTORS_OF_ALL_ARGUMENTS: Final[dict[str, Callable[..., Any]]] = {
+    "counter_agg": summarize_counters,
+    "hyperloglog": build_hyperloglogs,
+    "percentile_agg": build_percentile_sketches,
+    "rollup": merge_sketches,
+}
 
 _NUMBERS: Final = frozenset(
     {TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REAL, TypeKind.DOUBLE}

@@ -69,6 +69,8 @@ def split_aggregate(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAgg
             return _split_min_max_by(aggregate, new_id)
         case "_covariance":
             return _split_covariance(aggregate, new_id)
+        case "hyperloglog" | "percentile_agg" | "rollup":
+            return _split_simple(aggregate, "rollup", aggregate.type, new_id)
         case "collect_set":
             return _split_simple(aggregate, "_merge_sets", aggregate.type, new_id)
     return _split_dispersion(aggregate, new_id) if function in _DISPERSION_FUNCTIONS else None
