@@ -135,7 +135,7 @@ def _read_and_run(
 
 def _run_on_arrays(relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> OperatorResult:
     """Run the operators with the array executor, or return the inputs unchanged if the engine must run them."""
-    batches = try_run_on_arrays(relation, inputs[0], context)
+    batches = try_run_on_arrays(relation, inputs, context)
     return OperatorResult(inputs=inputs) if batches is None else OperatorResult(batches=batches)
 
 

@@ -1,4 +1,4 @@
-"""Groups, sorts and cuts one small batch with NumPy and Arrow, without starting the engine.
+"""Groups, sorts and cuts small batches with NumPy and Arrow, without starting the engine.
 
 The engine needs about three milliseconds to plan a grouped and sorted query, whatever the number of rows. The few
 thousand rows behind a dashboard's chart take a tenth of that here.
@@ -9,7 +9,9 @@ numbers, times or strings. Everything else is left to the engine, including ever
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import reduce
+from operator import and_, eq, ge, gt, le, lt, or_
 from typing import Final
 
 import numpy as np
@@ -21,7 +23,9 @@ from cratepy.execution.batches import batch_of, batch_of_rows, distinct_values
 from cratepy.execution.engine.direct_kernels import evaluate_with_kernels
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.rows.executor import Declined, limit_slice, try_run_in_python
-from cratepy.model.plan.expressions import Aggregate, Column, Expression, SortKey
+from cratepy.functions.kernel_utils import to_mask, to_numbers
+from cratepy.functions.time_buckets import as_time_bucket
+from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal, SortKey
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -33,14 +37,16 @@ from cratepy.model.plan.relations import (
     Project,
     Relation,
     Scan,
+    SetOperation,
     Sort,
     output_columns,
 )
+from cratepy.model.plan.walk import expressions_of, operators
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.storage.segment.column_cache import take_rows, to_numpy
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema, arrow_type
-from cratepy.types.data_types import INTEGER_KINDS, TypeKind
+from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER_KINDS, TypeKind
 
 #: Kinds whose values are equal and ordered exactly as the integers that represent them.
 _WHOLE: Final = INTEGER_KINDS | {TypeKind.TIMESTAMP, TypeKind.TIMESTAMPTZ, TypeKind.DATE}
@@ -49,25 +55,35 @@ _GROUPED_KINDS: Final = _WHOLE | {TypeKind.TEXT, TypeKind.BOOLEAN}
 _SORTED_KINDS: Final = _NUMBERS | {TypeKind.TEXT}
 #: Integers are summed as doubles, which is exact up to here.
 _EXACT_SUM_MAX: Final = 2**53
+#: Runs of equal keys are worth finding if they have this many rows on average.
+_RUN_ROWS_MIN: Final = 4
+_SLICES_MAX: Final = 8
+_COMPARISONS: Final = {"op_=": eq, "op_<": lt, "op_<=": le, "op_>": gt, "op_>=": ge}
 
 
 def can_run_on_arrays(relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> bool:
     """Return True if the operators and the size of their input suit this executor. It may still decline the values."""
-    if len(inputs) != 1 or not is_open(AccessPath.SMALL_BATCHES, context.settings):
+    if not inputs or not is_open(AccessPath.SMALL_BATCHES, context.settings):
         return False
     if context.is_profiled or not is_open(AccessPath.IN_MEMORY, context.settings):
         return False  # Only the engine measures its operators, and only the engine spills.
-    (given,) = inputs
-    if given.unread or given.files or not given.columns or given.row_count > limits.ARRAY_EXECUTOR_ROWS_MAX:
+    if any(given.files or given.is_streamed or not given.columns for given in inputs):
         return False
-    return _is_supported(relation)
+    rows = sum(given.row_count for given in inputs)
+    if rows > limits.ARRAY_EXECUTOR_ROWS_MAX:
+        return rows <= limits.SMALL_FRAGMENT_ROWS_MAX and _is_supported(relation) and _is_simple_grouping(relation)
+    return not any(given.unread for given in inputs) and _is_supported(relation)
 
 
 def _is_supported(relation: Relation) -> bool:
-    """Return True if the array executor supports every operator of the tree. A scan must have no filter."""
+    """Return True if the array executor supports every operator of the tree."""
     match relation:
         case Scan() | ExchangeInput():
-            return isinstance(relation, ExchangeInput) or relation.filter is None
+            return (
+                isinstance(relation, ExchangeInput) or relation.filter is None or _is_plain_condition(relation.filter)
+            )
+        case SetOperation(kind="union_all"):
+            return all(map(_is_supported, relation.children))
         case Aggregation():
             is_plain = all(key.expression.type.kind in _GROUPED_KINDS for key in relation.keys) and all(
                 _is_plain_aggregate(item.expression) for item in relation.aggregates
@@ -79,6 +95,42 @@ def _is_supported(relation: Relation) -> bool:
         case _:
             return False
     return is_plain and _is_supported(relation.child)
+
+
+def _is_simple_grouping(relation: Relation) -> bool:
+    """Return True if the operators group all their rows, and compute only time buckets and merged aggregates.
+
+    Such work is rarely declined, so it is worth trying on a larger input.
+    """
+    steps = [step for step in operators(relation) if not isinstance(step, Scan)]
+    return any(isinstance(step, Aggregation) and step.keys and step.aggregates for step in steps) and all(
+        isinstance(one, Column) or _as_merged_result(one) or (isinstance(one, Call) and as_time_bucket(one))
+        for step in steps
+        for expression in expressions_of(step)
+        for one in (expression.arguments if isinstance(expression, Aggregate) else (expression,))
+    )
+
+
+def _as_merged_result(expression: Expression) -> tuple[Column | None, Column] | None:
+    """Return the sum and the count in the last step of a merged average. A merged count has no sum."""
+    match expression:
+        case Call("coalesce", (Column() as count, Literal(0))) if count.type == expression.type == BIGINT:
+            return None, count
+        case Call("op_/", (Column() as total, Cast(Call("nullif", (Column() as count, Literal(0)))))):
+            return (total, count) if total.type == expression.type == DOUBLE and count.type == BIGINT else None
+    return None
+
+
+def _is_plain_condition(condition: Expression) -> bool:
+    """Return True for AND and OR of boolean columns, tests for NULL, and comparisons of integers and timestamps."""
+    match condition:
+        case Call("op_and" | "op_or", parts):
+            return all(map(_is_plain_condition, parts))
+        case Column() | Call("op_not" | "op_isnull", (Column(),)) | Call("op_not", (Call("op_isnull", (Column(),)),)):
+            return True
+        case Call(operator, (Column(type=kind), Literal(int()) as value)) if operator in _COMPARISONS:
+            return kind == value.type and kind.kind in _WHOLE - {TypeKind.DATE}
+    return False
 
 
 def _is_plain_aggregate(aggregate: Expression) -> bool:
@@ -97,22 +149,43 @@ def _is_plain_aggregate(aggregate: Expression) -> bool:
 
 
 def try_run_on_arrays(
-    relation: Relation, given: FragmentInput, context: StatementContext
+    relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext
 ) -> list[pa.RecordBatch] | None:
     """Return the result of operators that :func:`can_run_on_arrays` accepts, or None if the engine must run them."""
-    batches = [batch for partition in given.partitions for batch in partition if batch.num_rows]
-    batch = pa.concat_batches(batches) if len(batches) > 1 else (batches or [batch_of_rows([], given.columns)])[0]
     try:
-        found = _execute(relation, batch, context)
+        found = _execute(relation, iter(inputs), context)
     except (Declined, CrateError):
         return None
     return [found] if found.num_rows else []
 
 
-def _execute(relation: Relation, given: pa.RecordBatch, context: StatementContext) -> pa.RecordBatch:
-    """Return the operator's rows as a batch with columns ``c<id>``. Raise Declined if it needs the engine."""
+def _read_leaf(given: FragmentInput, condition: Expression | None) -> pa.RecordBatch:
+    """Return the rows of an input that pass a plain condition, as one batch."""
+    batches = [*(batch for partition in given.partitions for batch in partition), *(one.read() for one in given.unread)]
+    if condition is not None:
+        batches = [part for batch in batches if batch.num_rows for part in _select(batch, _test(condition, batch))]
+    batches = [batch for batch in batches if batch.num_rows]
+    return pa.concat_batches(batches) if len(batches) > 1 else (batches or [batch_of_rows([], given.columns)])[0]
+
+
+def _select(batch: pa.RecordBatch, passing: np.ndarray) -> list[pa.RecordBatch]:
+    """Return the rows that a mask selects. A few runs of rows are not copied."""
+    edges = np.flatnonzero(np.diff(passing, prepend=False, append=False))
+    if len(edges) > 2 * _SLICES_MAX:
+        return [_take(batch, passing.nonzero()[0])]
+    return [batch[start:end] for start, end in edges.reshape(-1, 2).tolist()]
+
+
+def _execute(relation: Relation, given: Iterator[FragmentInput], context: StatementContext) -> pa.RecordBatch:
+    """Return the operator's rows as a batch with columns ``c<id>``. Raise Declined if it needs the engine.
+
+    ``given`` yields the inputs of the leaves, from left to right.
+    """
+    if isinstance(relation, SetOperation):
+        schema, branches = arrow_schema(relation.columns), [_execute(one, given, context) for one in relation.children]
+        return pa.concat_batches([batch_of(schema, one.columns, one.num_rows) for one in branches])
     if not isinstance(relation, Aggregation | Sort | Filter | Project | Limit):
-        return given
+        return _read_leaf(next(given), relation.filter if isinstance(relation, Scan) else None)
     batch = _execute(relation.child, given, context)
 
     def evaluate(expression: Expression) -> pa.Array:
@@ -137,11 +210,32 @@ def _execute(relation: Relation, given: pa.RecordBatch, context: StatementContex
             members: np.ndarray = np.zeros(rows, np.intp)
             members[groups] = np.arange(len(groups))
             arrays = [take_rows(key, members) for key in keys]
+            sizes = np.bincount(groups, minlength=rows)
             for item in relation.aggregates:
                 assert isinstance(item.expression, Aggregate)
                 argument = next(map(evaluate, item.expression.arguments), None)
-                arrays.append(_aggregate(item.expression, argument, groups, rows))
+                arrays.append(_aggregate(item.expression, argument, groups, sizes))
     return batch_of(arrow_schema(output_columns(relation)), arrays, rows)
+
+
+def _test(condition: Expression, batch: pa.RecordBatch) -> np.ndarray:
+    """Return a mask of the rows for which a plain condition is true."""
+    match condition:
+        case Call("op_and" | "op_or" as operator, parts):
+            return reduce(and_ if operator == "op_and" else or_, (_test(part, batch) for part in parts))
+        case Column(id=column):
+            return to_mask(batch.column(f"c{column}").fill_null(False))
+        case Call("op_isnull", (Column(id=column),)):
+            return to_mask(batch.column(f"c{column}").is_null())
+        case Call("op_not", (Column(id=column),)):
+            return ~to_mask(batch.column(f"c{column}").fill_null(True))
+        case Call("op_not", (never_null,)):
+            return ~_test(never_null, batch)
+        case Call(operator, (Column(id=column), Literal(value))):
+            numbers, is_valid = to_numpy(batch.column(f"c{column}"))
+            passing: np.ndarray = _COMPARISONS[operator](numbers, value)
+            return passing if is_valid is None else passing & is_valid
+    raise Declined
 
 
 def _evaluate(expression: Expression, batch: pa.RecordBatch, source: Relation, context: StatementContext) -> pa.Array:
@@ -151,6 +245,12 @@ def _evaluate(expression: Expression, batch: pa.RecordBatch, source: Relation, c
     """
     if isinstance(expression, Column):
         return batch.column(f"c{expression.id}")
+    if (merged := _as_merged_result(expression)) is not None:
+        total, counts = merged[0], batch.column(f"c{merged[1].id}").fill_null(0)
+        if total is None:
+            return counts
+        divisors = to_numbers(counts)
+        return pc.divide(batch.column(f"c{total.id}"), pa.array(divisors.astype(np.float64), mask=divisors == 0))
     item = Item(0, "", expression)
     if (arrays := evaluate_with_kernels([item], batch, context)) is not None:
         return arrays[0]
@@ -190,36 +290,57 @@ def _number_groups(keys: Sequence[pa.Array], rows: int) -> tuple[np.ndarray, int
     groups: np.ndarray = np.zeros(rows, np.intp)
     count = 1
     for key in keys:
-        distinct, codes = distinct_values(key)
-        if count > 1:
-            distinct, codes = distinct_values(pa.array(groups * len(distinct) + codes))
-        groups, count = codes.astype(np.intp), len(distinct)
+        size, codes = _number_values(key)
+        if count > 1 and count * size <= rows:
+            pairs = groups * size + codes
+            numbers = np.cumsum(np.bincount(pairs) > 0)
+            size, codes = int(numbers[-1]), (numbers - 1)[pairs]
+        elif count > 1:
+            size, codes = _number_values(pa.array(groups * size + codes))
+        groups, count = codes, size
     return groups, count
 
 
-def _aggregate(aggregate: Aggregate, argument: pa.Array | None, groups: np.ndarray, count: int) -> pa.Array:
-    """Compute an aggregate for each of ``count`` groups, given each row's group number in ``groups``.
+def _number_values(values: pa.Array) -> tuple[int, np.ndarray]:
+    """Return the number of distinct values, and each value's index among them.
+
+    Of a run of equal times or integers, such as the buckets of rows in the order of time, only the first is hashed.
+    """
+    if values and not values.null_count and (pa.types.is_temporal(values.type) or pa.types.is_integer(values.type)):
+        numbers = to_numpy(values)[0]
+        starts = np.flatnonzero(np.concatenate(([True], numbers[1:] != numbers[:-1])))
+        if len(starts) * _RUN_ROWS_MIN <= len(numbers):
+            distinct, codes = distinct_values(pa.array(numbers[starts]))
+            return len(distinct), np.repeat(codes.astype(np.intp), np.diff(starts, append=len(numbers)))
+    distinct, codes = distinct_values(values)
+    return len(distinct), codes.astype(np.intp)
+
+
+def _aggregate(aggregate: Aggregate, argument: pa.Array | None, groups: np.ndarray, sizes: np.ndarray) -> pa.Array:
+    """Compute an aggregate for each group, given each row's group number and each group's number of rows.
 
     ``argument`` is None for ``count(*)``. Except for a count, raise Declined for NaN, infinities, -0.0, and sums that
     could overflow or lose integer precision.
     """
-    is_valid = None
+    count, is_valid = len(sizes), None
     if argument is not None and argument.null_count:
         is_valid = argument.is_valid().to_numpy(zero_copy_only=False)
         groups = groups[is_valid]
-    sizes = np.bincount(groups, minlength=count)
+        sizes = np.bincount(groups, minlength=count)
     if argument is None or aggregate.function == "count":
         return pa.array(sizes)
     numbers = to_numpy(argument)[0] if is_valid is None else to_numpy(argument)[0][is_valid]
-    if numbers.dtype.kind == "f" and (not np.isfinite(numbers).all() or np.signbit(numbers[numbers == 0]).any()):
+    low, high = numbers.min(initial=1).item(), numbers.max(initial=0).item()
+    if numbers.dtype.kind == "f" and not (-np.inf < low and high < np.inf):
+        raise Declined
+    if numbers.dtype.kind == "f" and low <= 0 and np.signbit(numbers[numbers == 0]).any():
         raise Declined
     if aggregate.function in ("min", "max"):
         found = np.zeros(count, numbers.dtype)
         found[groups] = numbers
         (np.minimum if aggregate.function == "min" else np.maximum).at(found, groups, numbers)
     else:
-        largest = max(-numbers.min(initial=0).item(), numbers.max(initial=0).item())
-        if largest * len(numbers) >= (np.inf if numbers.dtype.kind == "f" else _EXACT_SUM_MAX):
+        if max(-low, high) * len(numbers) >= (np.inf if numbers.dtype.kind == "f" else _EXACT_SUM_MAX):
             raise Declined
         found = np.bincount(groups, numbers, count)
         if aggregate.function == "avg":

@@ -22,7 +22,7 @@ from cratepy.execution.rows.array_executor import can_run_on_arrays, try_run_on_
 from cratepy.execution.rows.executor import rows_of_batch
 from cratepy.execution.scan.sources import leaves
 from cratepy.model.plan.plans import NO_STATEMENT
-from cratepy.model.plan.relations import Relation, output_columns
+from cratepy.model.plan.relations import OutputColumn, Relation, output_columns
 from cratepy.sql.plan.optimizer import optimize
 from cratepy.storage.segment.column_cache import take_rows
 from cratepy.types.arrow import to_arrow
@@ -58,6 +58,11 @@ QUERIES = [
     "SELECT DISTINCT b, w FROM t ORDER BY b DESC, w NULLS FIRST",
     "SELECT * FROM t ORDER BY x DESC, r NULLS FIRST, w, n LIMIT 20",
     "SELECT w, n, w FROM t LIMIT 5",
+    "SELECT x / nullif(b, 0::bigint), coalesce(b, 0::bigint) FROM t ORDER BY n",
+    "SELECT n / 5, w, count(*) FROM t GROUP BY 1, 2 ORDER BY 1, 2",
+    "SELECT n FROM t WHERE (ts >= 60000 AND NOT f) OR w IS NULL OR (f AND b < 1::bigint AND x IS NOT NULL) ORDER BY n",
+    "SELECT w, sum(k) FROM (SELECT w, b AS k FROM t UNION ALL SELECT w, count(*) FROM t WHERE f GROUP BY w) AS u "
+    "GROUP BY 1 ORDER BY 1",
 ]
 
 
@@ -74,27 +79,28 @@ def _rows(values: dict[str, list[Any]]) -> st.SearchStrategy[list[dict[str, Any]
     )
 
 
-def _plan(sql: str, rows: list[dict[str, Any]]) -> tuple[Relation, FragmentInput]:
+def _plan(sql: str, rows: list[dict[str, Any]]) -> tuple[Relation, list[FragmentInput]]:
     relation = optimize(analysis(sql, STATE).statement.relation, fold).relation  # type: ignore[union-attr]
-    columns = output_columns(leaves(relation)[0])
+    return relation, [_to_input(output_columns(leaf), rows) for leaf in leaves(relation)]
+
+
+def _to_input(columns: tuple[OutputColumn, ...], rows: list[dict[str, Any]]) -> FragmentInput:
     values = [[(row | {"n": number})[column.name] for column in columns] for number, row in enumerate(rows)]
-    return relation, FragmentInput(
-        columns, [[batch_of_rows(values[:3], columns)], [batch_of_rows(values[3:], columns)]]
-    )
+    return FragmentInput(columns, [[batch_of_rows(values[:3], columns)], [batch_of_rows(values[3:], columns)]])
 
 
 @given(sql=st.sampled_from(QUERIES), rows=_rows(PLAIN) | _rows(EDGES))
 @settings(max_examples=300, deadline=None)
 def test_a_result_equals_the_engines(engine: Engine, sql: str, rows: list[dict[str, Any]]) -> None:
     relation, given = _plan(sql, rows)
-    assert can_run_on_arrays(relation, [given], NO_STATEMENT)
+    assert can_run_on_arrays(relation, given, NO_STATEMENT)
     found = try_run_on_arrays(relation, given, NO_STATEMENT)
     if found is None:
         assert any(
             value is not None and repr(value) not in repr(PLAIN[name]) for row in rows for name, value in row.items()
         )
         return
-    wanted = trio.run(engine.run_small, relation, [given], NO_STATEMENT)
+    wanted = trio.run(engine.run_small, relation, given, NO_STATEMENT)
     shown = [
         [repr(row) for batch in one for row in rows_of_batch(batch, output_columns(relation))]
         for one in (found, wanted)
@@ -114,7 +120,7 @@ def test_a_result_equals_the_engines(engine: Engine, sql: str, rows: list[dict[s
 )
 def test_other_operators_are_left_to_the_engine(sql: str) -> None:
     relation, given = _plan(sql, [])
-    assert not can_run_on_arrays(relation, [given], NO_STATEMENT)
+    assert not can_run_on_arrays(relation, given, NO_STATEMENT)
 
 
 def test_an_error_and_a_long_sort_are_left_to_the_engine() -> None:
