@@ -64,7 +64,7 @@ def test_a_total_function_never_raises(call: Call) -> None:
 
 
 def test_every_function_that_is_declared_never_to_raise_is_exercised() -> None:
-    special = {"op_and", "op_or", "op_not", "if", "concat_ws", "_bind"}
+    special = {"op_and", "op_or", "op_not", "if", "concat_ws", "_bind", "_is_stored", "_is_recomputed"}
     assert {one.name for one in SCALARS if not one.can_raise} - {call.function for call in TOTAL_CALLS} <= special
 
 

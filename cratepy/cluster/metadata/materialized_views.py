@@ -37,7 +37,7 @@ from cratepy.model.cluster.commands import (
     RenameTable,
     SwapTables,
 )
-from cratepy.model.cluster.partitions import tables_with_shards
+from cratepy.model.cluster.partitions import partitions_of, tables_with_shards
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import (
     find_dependent_views,
@@ -45,6 +45,7 @@ from cratepy.model.cluster.view_dependencies import (
     find_rollups_above,
     list_materialized_views,
     refuse_broken_views,
+    refuse_expired_partitions,
 )
 
 
@@ -221,5 +222,6 @@ def check_swap(state: ClusterState, command: SwapTables) -> None:
         if new in find_dependent_views(state, (old.name,)):
             raise DependentObjects(f"Cannot swap '{old.name}' with materialized view '{new.name}', which reads it")
         refuse_broken_views(state, old, new)
+        refuse_expired_partitions(state, old.name, partitions_of(state, new.uuid).by_values)
     if command.drops_source:
         refuse_dependent_views(state, (command.source,))

@@ -25,6 +25,7 @@ from cratepy.model.cluster.commands import BeginRestore, RestoredTable
 from cratepy.model.cluster.partitions import partition_ident, partitions_of
 from cratepy.model.cluster.snapshots import RunningRestore
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
+from cratepy.model.cluster.view_dependencies import refuse_expired_partitions
 
 replace = msgspec.structs.replace
 
@@ -117,6 +118,7 @@ def _attach_partition(state: ClusterState, partition: TableDefinition, table_uui
         raise PartitionAlreadyExists(
             f"Partition '{partition_ident(values)}' of relation '{partition.name}' already exists"
         )
+    refuse_expired_partitions(state, state.tables[table_uuid].definition.name, (values,))
     return replace(partition, partition=replace(partition.partition, table_uuid=table_uuid))
 
 

@@ -7,6 +7,7 @@ deleted only after they have stopped counting. ``docs/architecture/rollups.md`` 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -25,6 +26,8 @@ EXPIRED_COLUMN: Final = f"{HIDDEN_PREFIX}expired"
 #: refreshes are waiting.
 _REPLACED_KEPT_MS: Final = 2_000
 _REPLACED_GENERATIONS_MAX: Final = 8
+#: The expired partitions that a view remembers, so that their rows are not brought back and counted twice.
+_EXPIRED_PARTITIONS_KEPT: Final = 4_096
 #: More generations than a view can start while a snapshot of it is being taken.
 _GENERATIONS_PER_SNAPSHOT_MAX: Final = 2**24
 
@@ -72,6 +75,8 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
     #: The view's own retention has removed the buckets before this time.
     kept_from: int = EARLIEST
     has_expired_rows: bool = False
+    #: The values of the last partitions of the base table whose rows have expired into the view.
+    expired_partitions: tuple[tuple[str | None, ...], ...] = ()
 
     def start_generation(self, now_ms: int) -> RollupProgress:
         """Return the progress with the generation of a new refresh, which may delete the rows that no longer count."""
@@ -90,6 +95,11 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
     def with_replaced(self, buckets: Spans, now_ms: int) -> RollupProgress:
         """Return the progress in which the last generation replaces the older rows of these buckets."""
         return replace(self, replaced=(*self.replaced, (self.generation, buckets)), replaced_ms=now_ms)
+
+    def with_expired_partitions(self, values: Iterable[tuple[str | None, ...]]) -> RollupProgress:
+        """Return the progress that also remembers the partitions with these values as expired."""
+        known = tuple(dict.fromkeys((*self.expired_partitions, *values)))
+        return replace(self, expired_partitions=known[-_EXPIRED_PARTITIONS_KEPT:])
 
     def list_obsolete_rows(self, failed: tuple[tuple[int, int], ...]) -> list[ObsoleteRows]:
         """Return the rows that were replaced, were removed by retention, or are of the ``failed`` generations."""

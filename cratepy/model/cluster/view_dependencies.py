@@ -8,6 +8,7 @@ from cratepy.errors import DependentObjects
 from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.partitions import partition_ident
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.types.data_types import DataType, TypeKind, innermost
 
@@ -54,6 +55,22 @@ def find_rollups_above(state: ClusterState, name: RelationName) -> list[TableDef
                 reached.add(table.name)
                 found.append(table)
     return found
+
+
+def refuse_expired_partitions(
+    state: ClusterState, name: RelationName, partitions: Collection[tuple[str | None, ...]]
+) -> None:
+    """Raise DependentObjects if a table is to get back partitions whose rows a rollup has kept, and
+    would count twice.
+    """
+    for table in find_rollups_above(state, name):
+        for values in (
+            (values for values in table.rollup.expired_partitions if values in partitions) if table.rollup else ()
+        ):
+            raise DependentObjects(
+                f"Partition '{partition_ident(values)}' cannot be brought back to '{name}': its rows have expired into "
+                f"materialized view '{table.name}', which would count them twice. Keep it in a table with another name"
+            )
 
 
 def find_broken_views(

@@ -95,6 +95,9 @@ class Downsampler:
                     progress = replace(progress, pending=expiring.buckets)
                 elif drop is not None:
                     checks.append((refresh, written.expired_marks))
+                    tables = map(self._cluster.state.tables.get, drop.partitions)
+                    partitions = (table.definition.partition for table in tables if table is not None)
+                    progress = progress.with_expired_partitions(one.values for one in partitions if one is not None)
                 ends.append(EndRefresh(view_oid=view.oid, claim_id=claim.id, ended_ms=ended_ms, progress=progress))
             for refresh, marks in checks:
                 if await refresh.find_marks(expiring.partitions) != marks:

@@ -71,6 +71,7 @@ from cratepy.model.plan.relations import (
     children,
     output_columns,
 )
+from cratepy.model.plan.rollup_reads import as_placeholder
 from cratepy.model.plan.walk import column_ids, expressions_of, operators, subexpressions
 from cratepy.sql.plan.formatting import expression_text, expressions_text, items_text, keys_text
 from cratepy.sql.plan.join_keys import find_equi_join_keys
@@ -358,7 +359,7 @@ def _is_row_by_row(call: Call) -> bool:
     """Return True if the call is evaluated row by row in Python, for lack of a SQL or Arrow implementation."""
     if call.function in ("op_like", "op_ilike") and column_ids(call.arguments[1]):
         return True
-    if expand_quantified_like(call) is not None or call.function == "if":
+    if expand_quantified_like(call) is not None or call.function == "if" or as_placeholder(call) is not None:
         return False
     if is_table_function(call.function) or call.function.startswith(USER_FUNCTION) or is_native_split_part(call):
         return False

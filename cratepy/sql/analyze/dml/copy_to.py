@@ -138,7 +138,7 @@ def _one_of(value: object, supported: tuple[str, ...]) -> str | None:
 
 def _routing_expression(table: TableDefinition) -> tree.Node:
     """Build the expression that computes a row's routing string, as ``model.cluster.routing`` defines it."""
-    row_id = tree.Name(("_id",))
+    row_id = tree.Name(("_id",)) if table.rollup is None else tree.StringLiteral("")  # A rollup's rows have no ids.
     if table.clustered_by in (None, "_id") or table.primary_key == (table.clustered_by,):
         return row_id
     assert table.clustered_by is not None

@@ -23,7 +23,7 @@ from cratepy.model.plan.walk import column_ids, has_columns, replace_subexpressi
 from cratepy.records import dataclass
 from cratepy.sql.plan.rollups.definition import GroupedScan, Rollup, StoredValue, canonical_key, cast_if_needed
 from cratepy.types.data_types import FLOAT_KINDS, TypeKind, innermost
-from cratepy.types.time_spans import NULL_TIME
+from cratepy.types.time_spans import EARLIEST, NULL_TIME
 
 INEQUALITIES: Final = frozenset({"op_<", "op_<=", "op_>", "op_>="})
 #: The aggregates whose result does not depend on how often a value occurs.
@@ -154,7 +154,8 @@ def _derive(expression: Expression, found: Match) -> Expression | None:
         coarse = as_bucketing(node) if column_ids(node) == {own.column.id} else None
         start = None if coarse is None else own.find_start_of_nesting(coarse)
         if start is not None and (inputs.bucket.type == own.column.type or own.column.type.precision in (None, 3, 6)):
-            found.usable_from = max(found.usable_from, start)
+            if start > EARLIEST:
+                found.usable_from = max(found.usable_from, start)
             return substitute(node, {own.column.id: cast_if_needed(inputs.bucket, own.column.type)})
         is_complete &= not isinstance(node, Column)
         return None

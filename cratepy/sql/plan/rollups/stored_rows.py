@@ -52,7 +52,7 @@ class StoredRows:
         reasons = [self._compare_generation("op_>", obsolete.last_generation)]
         if obsolete.first_generation:
             reasons.append(self._compare_generation("op_<", obsolete.first_generation))
-        if obsolete.spares_expired:
+        if obsolete.spares_expired and self._rollup.progress.has_expired_rows:
             reasons.append(self._read_named(EXPIRED_COLUMN))
         return disjunction(
             [*reasons, build_span_condition(self._read_named(BUCKET_COLUMN), complement(obsolete.buckets))]
