@@ -69,7 +69,7 @@ def test_attributes_of_any_name_and_type_are_kept_and_bodies_are_searchable(clus
     ]
     body = gzip.compress(encode_logs(records[:2]))
     assert post(first, "logs", "otlp_logs", body, Content_Encoding="gzip") == (200, b"")
-    assert post(second, "logs", "otlp_logs", encode_logs(records[2:])) == (200, b"")
+    assert post(second, "logs", "", encode_logs(records[2:]), Default_Schema="otlp_logs") == (200, b"")
     sent[1]["ratio"], sent[2]["traceId"] = "Infinity", "/w=="
     assert select(third, "otlp_logs.logs", "attributes") == [{"attributes": one} for one in sent]
     outputs = "time, service, scope['name'] AS scope, attributes['http.status'] AS status, body, is_body_json AS json"
@@ -163,7 +163,7 @@ def test_a_users_table_is_used_as_it_is_and_only_with_dml(cluster):
     )
     node.sql("CREATE USER otlp_user WITH (password = 'secret')")
     login = "Basic " + b64encode(b"otlp_user:secret").decode()
-    records = [{"body": to_any_value(text), "observed_time_unix_nano": 0} for text in ("kept", "secret")]
+    records = [{"body": to_any_value(text)} for text in ("kept", "secret")]
     body = encode_logs([*records, {"severity_text": "INFO"}])
     status, reply = post(node, "logs", "otlp_own", body, Authorization=login)
     assert (status, "otlp_own" in Status.FromString(reply).message) == (403, True)

@@ -25,7 +25,9 @@ async def _export(call: Call, *, signal: str, noun: str, rejected_field: str) ->
     media_type = _read_media_type(call.request)
     if media_type not in (_PROTOBUF, _JSON):
         raise BodyRefused(Refusal(415, f"Content-Type must be {_PROTOBUF} or {_JSON}"))
-    is_json, schema = media_type == _JSON, call.query.get("schema") or _DEFAULT_SCHEMA
+    # An exporter may drop the query string of its URL, but every exporter can send a header.
+    named = call.request.headers.get("default-schema", "").encode("latin-1").decode(errors="replace")
+    is_json, schema = media_type == _JSON, call.query.get("schema") or named or _DEFAULT_SCHEMA
 
     def decode(body: bytes) -> tuple[list[TableBatch], Outcome]:
         from cratepy.protocols.ingest.otlp import decode_export_request
