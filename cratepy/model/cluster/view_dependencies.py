@@ -60,13 +60,10 @@ def find_rollups_above(state: ClusterState, name: RelationName) -> list[TableDef
 def refuse_expired_partitions(
     state: ClusterState, name: RelationName, partitions: Collection[tuple[str | None, ...]]
 ) -> None:
-    """Raise DependentObjects if a table is to get back partitions whose rows a rollup has kept, and
-    would count twice.
-    """
+    """Raise DependentObjects if a table is to get back partitions whose expired rows a rollup has kept."""
     for table in find_rollups_above(state, name):
-        for values in (
-            (values for values in table.rollup.expired_partitions if values in partitions) if table.rollup else ()
-        ):
+        assert table.rollup is not None
+        for values in filter(partitions.__contains__, table.rollup.expired_partitions):
             raise DependentObjects(
                 f"Partition '{partition_ident(values)}' cannot be brought back to '{name}': its rows have expired into "
                 f"materialized view '{table.name}', which would count them twice. Keep it in a table with another name"

@@ -39,7 +39,9 @@ def make_window_udf(
     ignores_nulls: bool,
 ) -> WindowUDF:
     """Return a DataFusion user-defined window function called ``name`` that computes ``function`` with NumPy."""
-    from datafusion.user_defined import WindowEvaluator, udwf  # imported lazily, like the engine's session
+    # The package comes first: a thread that begins with the submodule can deadlock with one that loads the engine.
+    from datafusion import udwf
+    from datafusion.user_defined import WindowEvaluator
 
     def evaluate(columns: list[Any]) -> Any:
         given = columns[: -3 if offsets is None else -1]

@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy.errors import TypeMismatch
+from cratepy.errors import TypeMismatch, VersionConflict
 from cratepy.model.catalog.guessed_types import is_widening
 from cratepy.model.catalog.rollups import EXPIRED_COLUMN, GENERATION_COLUMN
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
@@ -28,7 +28,10 @@ _DESCRIBED: Final[list[tuple[ClusterState | None, dict[str, Rollup]]]] = [(None,
 
 
 def describe_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> Rollup:
-    """Return the analyzed query of a rollup of this cluster state. Raise a CrateError if it is no longer a rollup."""
+    """Return the analyzed query of a rollup as this cluster state has it. Raise a CrateError if it is invalid."""
+    if table.uuid not in state.tables:
+        raise VersionConflict(f"Materialized view '{table.name}' was dropped or resized")
+    table = state.tables[table.uuid].definition
     known_state, described = _DESCRIBED[0]
     if known_state is not state:
         _DESCRIBED[0] = state, (described := {})
