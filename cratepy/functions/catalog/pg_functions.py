@@ -7,6 +7,7 @@ output follows PostgreSQL's ruleutils as psql, pgjdbc and SQLAlchemy read it.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import field
 from typing import Final
@@ -40,6 +41,8 @@ from cratepy.model.settings.session_settings import COMPATIBILITY, DUMP, DUMP_MO
 from cratepy.records import dataclass
 from cratepy.types.data_types import TypeKind
 from cratepy.types.pg_names import format_type, type_oid_of_name
+
+_NAME_PIECE: Final = re.compile(r'"((?>[^"]|"")*+)"?|(\.)|([^".]+)')
 
 # --- definitions as text ---------------------------------------------------------------------------------------------
 
@@ -185,18 +188,13 @@ def _regclass_text(context: StatementContext, oid: int) -> str:
 
 def split_qualified_name(text: str) -> tuple[str, ...]:
     """Split a qualified name such as ``a."B c"`` into its identifiers, lowercasing the unquoted ones."""
-    parts: list[str] = []
-    current: list[str] = []
-    is_quoted = False
-    for character in text.strip():
-        if character == '"':
-            is_quoted = not is_quoted
-        elif character == "." and not is_quoted:
-            parts.append("".join(current))
-            current = []
+    parts = [""]
+    for quoted, dot, plain in _NAME_PIECE.findall(text):
+        if dot:
+            parts.append("")
         else:
-            current.append(character if is_quoted else character.lower())
-    return (*parts, "".join(current))
+            parts[-1] += quoted.replace('""', '"') or plain.strip().lower()
+    return tuple(parts)
 
 
 def _to_regclass(context: StatementContext, text: str) -> int | None:

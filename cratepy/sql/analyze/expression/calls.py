@@ -90,8 +90,8 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         return analyze_user_call(a, node, overloads)
     a.context.require_function(name)
     match name.removeprefix("pg_catalog."), node.arguments:
-        case "date_part", (tree.StringLiteral() as unit, moment) if registry.is_built_in(
-            f"extract_{unit.value.lower()}"
+        case "date_part", ((tree.StringLiteral() as unit) | tree.CastNode(tree.StringLiteral() as unit), moment) if (
+            registry.is_built_in(f"extract_{unit.value.lower()}")
         ):
             return a.call(f"extract_{unit.value.lower()}", [a.analyze(moment)], node)
         case "pg_get_viewdef", (tree.CastNode(tree.StringLiteral(oid)),) if a.context.dump_mode == DUMP:

@@ -124,7 +124,7 @@ def _parse_create(cursor: Cursor) -> Statement:
     if not or_replace and cursor.take("schema"):
         if_not_exists = cursor.take_words("if", "not", "exists")
         return statement_tree.CreateSchemaNode(name=parse_qualified_name(cursor), if_not_exists=if_not_exists)
-    if not or_replace and cursor.take("sequence"):
+    if not or_replace and (cursor.take("sequence") or cursor.take_words("unlogged", "sequence")):
         return parse_create_sequence(cursor)
     if cursor.key in ("function", "aggregate"):
         return parse_function_statement(cursor, is_drop=False, or_replace=or_replace)

@@ -327,6 +327,7 @@ def parse_table_elements(cursor: Cursor) -> dict[str, Any]:
             cursor.advance()
             checks.append((name, *parse_with_text(cursor)))
             cursor.expect(")")
+            cursor.take_words("no", "inherit")
         elif cursor.peek() == "(" and cursor.take("unique"):
             uniques.append(parse_column_list(cursor))
             take_deferral(cursor)

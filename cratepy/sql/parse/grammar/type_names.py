@@ -52,6 +52,11 @@ def parse_type(cursor: Cursor) -> TypeName:
     else:
         written = _parse_named_type(cursor)
     depth = written.depth
+    if cursor.take("array"):  # The standard's spelling of ``[]``. As in PostgreSQL, a size is ignored.
+        depth += 1
+        if cursor.take("["):
+            cursor.integer()
+            cursor.expect("]")
     while cursor.key == "[" and cursor.peek() == "]":
         cursor.advance()
         cursor.advance()
@@ -91,6 +96,8 @@ def _complete_type_name(cursor: Cursor, name: str) -> str:
             return f"{name} with time zone"
         if cursor.take_words("without", "time", "zone"):
             return f"{name} without time zone"
+    if name == "interval" and cursor.peek() == "to" and cursor.peek(2) == "second":
+        cursor.rewind(cursor.index + 3)  # Fields that go down to seconds cut nothing off.
     if name == "character" and cursor.take("varying"):
         return "character varying"
     return name
