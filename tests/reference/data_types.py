@@ -20,8 +20,8 @@ TYPES = {
     "double precision": ("1.5", "An IEEE 754 floating-point number of 64 bits."),
     "numeric(9, 2)": (
         "'1.255'",
-        "An exact decimal number with a precision (all digits) and a scale (digits after the point). A column must "
-        "declare the precision.",
+        "An exact decimal number with a precision (all digits) and a scale (digits after the point). Without a "
+        "precision it holds numbers of any size, keeps no trailing zeros, and is slower.",
     ),
     "text": ("'héllo'", "A UTF-8 string, ordered by code point. `varchar(n)` limits it to n characters."),
     "character(3)": ("'a'", "A string of a fixed length, padded with spaces."),
