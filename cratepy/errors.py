@@ -148,6 +148,10 @@ class GroupingError(SQLParseError):
     sqlstate = "42803"
 
 
+class InvalidTableDefinition(SQLParseError):
+    sqlstate = "42P16"
+
+
 class NotNullViolation(SQLParseError):
     sqlstate = "23502"
 
@@ -279,7 +283,7 @@ class ResourceUnknown(CrateError):
 
 
 class ResizeFailed(CrateError):
-    """The number of shards of a table could not be changed. The table is unchanged."""
+    """A table could not be resized or rewritten. The table is unchanged."""
 
     code, sqlstate, label = 5000, "55000", "IllegalStateException"
 

@@ -900,6 +900,10 @@ MIRROR_CHECKPOINT_S: Final = 5.0
 #: How long a resize may seal a table. Writes then resume for at least as long before the next attempt.
 RESIZE_SEAL_S: Final = 5.0
 RESIZE_SEALS_MAX: Final = 20
+#: How often a change of the schema asks a node whether its earlier writes to the table have ended.
+EARLIER_WRITES_POLL_S: Final = 0.02
+#: How long a cancelled or failed ALTER TABLE tries to take back what it has begun.
+ALTER_UNDO_S: Final = 5.0
 #: The primary terms of the new shards start this far above the old ones, so that a pair of ``_seq_no`` and
 #: ``_primary_term`` never identifies two row versions.
 RESIZE_TERM_GAP: Final = 1_000

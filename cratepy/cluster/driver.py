@@ -229,6 +229,13 @@ class Driver:
         ):
             logger.warning("node %s may not join: its version does not have materialized views", packet.node.name)
             return
+        if (
+            isinstance(packet, JoinRequest)
+            and self._transport.message_version(packet.node.id) < Capability.TABLE_REWRITES
+            and any(table.definition.rewrite for table in self._core.coordination_state.accepted.tables.values())
+        ):
+            logger.warning("node %s may not join yet: its version cannot take part in a rewrite", packet.node.name)
+            return
         self.post(arrived)
 
     def _is_duplicate_of_live_node(self, node: NodeInfo) -> bool:

@@ -24,6 +24,7 @@ from cratepy.execution.rows.constant_rows import constant_row, is_constant_query
 from cratepy.execution.rows.executor import rows_of_batch
 from cratepy.execution.scan.inline_searches import InlineSearches
 from cratepy.execution.scan.key_reads import KeyReads
+from cratepy.execution.writes.admission import is_held, is_outdated
 from cratepy.execution.writes.routing.pending import Outcome, resolve_outcome
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.plan.plans import (
@@ -96,7 +97,10 @@ class FastPath:
         """
         if key_read(plan) is None or not self._may_begin(context):
             return Unanswered.NEEDS_TASK
-        pending = self._key_reads.start_remote_read(plan, context)
+        try:
+            pending = self._key_reads.start_remote_read(plan, context)
+        except StaleRouting:
+            return Unanswered.NEEDS_TASK
         if pending is None:
             return Unanswered.NEEDS_TASK
         waiting = PendingJob(self._start_job(plan, context), self._jobs, on_answer=on_answer)
@@ -157,7 +161,10 @@ class FastPath:
 
         Return ``NEEDS_TASK`` if the write cannot start inline.
         """
-        if not self._may_begin(context):
+        state = self._cluster.state
+        if not self._may_begin(context) or is_held(state, plan.table_uuid):
+            return Unanswered.NEEDS_TASK
+        if state.version > compiled.state_version and is_outdated(state, plan):
             return Unanswered.NEEDS_TASK
         started = self._clock.monotonic()
         try:
@@ -169,6 +176,7 @@ class FastPath:
         if pending is None:
             return Unanswered.NEEDS_TASK
         waiting = PendingJob(self._start_job(plan, context), self._jobs, on_answer=on_answer)
+        waiting.job.record_writes((plan.table_uuid,), state_version=state.version)
 
         def done(outcome: Outcome, _error: BaseException | None) -> None:
             if isinstance(outcome, int | CrateError):

@@ -64,6 +64,8 @@ class Job:
         "materialized",
         "started",
         "started_ms",
+        "writes_since",
+        "written_tables",
     )
 
     def __init__(
@@ -92,6 +94,9 @@ class Job:
         self.materialized: dict[int, MaterializedRows] = {}
         #: Warnings for the client about the files that the statement has read, or None if it has read none.
         self.file_report: FileReport | None = None
+        #: The uuids of the tables that the statement writes, and the version of the cluster state that admitted it.
+        self.written_tables: tuple[str, ...] = ()
+        self.writes_since = 0
         self._timeout_s = timeout_s
         self._deadline = _NEVER if timeout_s is None else trio.current_time() + timeout_s
         self._scopes: list[Cancellable] = []
@@ -109,6 +114,10 @@ class Job:
             session_id=context.session_id,
             classification=self.classification,
         )
+
+    def record_writes(self, table_uuids: tuple[str, ...], *, state_version: int) -> None:
+        """Record that the statement begins to write to these tables, under this version of the cluster state."""
+        self.written_tables, self.writes_since = table_uuids, state_version
 
     def list_file_warnings(self) -> tuple[str, ...]:
         return () if self.file_report is None else self.file_report.list_warnings()
@@ -314,6 +323,10 @@ class JobRegistry:
             text,
             (context.job_id, context.user, text, context.session_id, classification, ended_ms, error, took_s, rowcount),
         )
+
+    def list_written(self, before_version: int) -> set[str]:
+        """Return the uuids of the tables that running jobs began to write before this version of the cluster state."""
+        return {uuid for job in self._jobs.values() if job.writes_since < before_version for uuid in job.written_tables}
 
     def job(self, job_id: str) -> Job | None:
         """Return the running job with this id, or None if there is none."""

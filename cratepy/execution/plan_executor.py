@@ -12,7 +12,7 @@ from cratepy.clock import Clock
 from cratepy.errors import UnsupportedFeature
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.passwords import run_role_command
-from cratepy.execution.commands.resizes import run_resize
+from cratepy.execution.commands.resizes import run_resize, run_rewrite
 from cratepy.execution.commands.snapshots import SnapshotStatements
 from cratepy.execution.commands.statements import KillExecutor, explain, run_command, table_required_empty
 from cratepy.execution.distributed.distributed_copy import DistributedCopy
@@ -62,6 +62,7 @@ from cratepy.model.plan.plans import (
     ResetPlan,
     ResizePlan,
     RestoreSnapshotPlan,
+    RewritePlan,
     RolePlan,
     ScriptPlan,
     SessionCallsPlan,
@@ -184,6 +185,8 @@ class PlanExecutor:
                 return await self._snapshots.execute(plan, context.user)
             case ResizePlan():
                 return await run_resize(plan, self._cluster, self._clock)
+            case RewritePlan():
+                return await run_rewrite(plan, context, self._cluster, self._clock)
             case SubscribePlan():
                 connection = self._value_of(plan.connection, context) or ""
                 warnings = await self._mirrors.subscriber.subscribe(plan, connection, context.user)

@@ -10,10 +10,10 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import TYPE_CHECKING, TypeVar
 
 from cratepy import limits
-from cratepy.errors import ShardUnavailable, StaleRouting
+from cratepy.errors import RelationUnknown, ShardUnavailable, StaleRouting
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.jobs import Job
-from cratepy.model.plan.plans import CompiledStatement, StatementContext
+from cratepy.model.plan.plans import CompiledStatement, QueryPlan, RefreshPlan, StatementContext
 from cratepy.shards.primary.primary_routing import wait_until_opened
 
 if TYPE_CHECKING:
@@ -51,6 +51,14 @@ class RoutingRetrier:
                 job.materialized.clear()  # The new plan may produce different columns.
                 with job.scope():
                     compiled = await self._recompile_for_new_routing(compiled, context, stale)
+            except RelationUnknown:
+                # A rewrite gives a table another uuid. If the table was dropped, compiling fails in the same way.
+                is_outdated = self._cluster.state.version > compiled.state_version and compiled.may_recompile
+                if self.recompile is None or not is_outdated or not isinstance(compiled.plan, QueryPlan | RefreshPlan):
+                    raise
+                job.materialized.clear()
+                with job.scope():
+                    compiled = await self.recompile(compiled, context, ())
         raise ShardUnavailable(f"routing kept changing; gave up after {limits.ROUTING_RETRIES_MAX} attempts")
 
     async def _recompile_for_new_routing(

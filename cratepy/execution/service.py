@@ -55,6 +55,7 @@ from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.system.load_history import LoadHistory
 from cratepy.execution.system.tables import SystemTables
+from cratepy.execution.writes.admission import WriteAdmission
 from cratepy.execution.writes.inserts import StaleInBulk
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.functions.evaluate import evaluate_expression
@@ -138,6 +139,7 @@ class ExecutionService:
         self._missing_nodes = MissingNodeTracker(clock)
         cluster.add_applier(self._missing_nodes.apply)
         self.load_history = LoadHistory(self._jobs.durations, clock)
+        self._admission = WriteAdmission(cluster=cluster, jobs=self._jobs)
         self._killer = KillExecutor(cluster=cluster, jobs=self._jobs)
         self.alter_cluster = AlterClusterExecutor(
             cluster=cluster,
@@ -210,6 +212,7 @@ class ExecutionService:
             self._killer.start()
             self.alter_cluster.register()
             self._writes.register()
+            self._admission.register()
             self._readers.register()
             self._shards.start(nursery)
             task_status.started()
@@ -336,6 +339,7 @@ class ExecutionService:
         async def write(current: CompiledStatement) -> list[BulkItem]:
             rows = parameter_rows[len(done) :] if done else parameter_rows
             with job.scope():
+                await self._admission.admit(job, current)
                 try:
                     rest = await self._writes.bulk(current.plan, context, rows, stops_at_error=stops_at_error)
                 except StaleInBulk as stale:
@@ -513,6 +517,7 @@ class ExecutionService:
         """Start a query plan, or execute any other plan within the job's cancel scope."""
         if not isinstance(plan, QueryPlan):
             with job.scope():
+                await self._admission.admit(job, compiled)
                 return await self._plans.execute(plan, compiled, context)
         finish = self._make_query_end_callback(job)
         if len(plan.phases) == 1:

@@ -25,7 +25,7 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.service import ExecutionService
 from cratepy.execution.system.tables import SystemTables
-from cratepy.model.catalog.guessed_types import is_widening
+from cratepy.execution.writes.rows.conversion import convert_rows
 from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
 from cratepy.model.catalog.schema import ViewDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
@@ -48,7 +48,8 @@ from cratepy.sql.parse.parser import parse
 from cratepy.sql.session_view import SessionView
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.store import ShardStore
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, innermost
+from cratepy.types.registry import type_oid
 
 #: The fraction of the process's memory for each of the engine's two pools, and the largest fraction on a node with
 #: little memory.
@@ -98,7 +99,13 @@ class StatementServices:
         sequences = Sequences(cluster, self._query_extreme_value)
         running_queries = QueryRegistry()
         self.shards = ShardServices(
-            cluster=cluster, store=self.store, clock=clock, readers=running_queries, places=places, outside=outside
+            cluster=cluster,
+            store=self.store,
+            clock=clock,
+            readers=running_queries,
+            places=places,
+            outside=outside,
+            convert_rows=partial(convert_rows, self.engine),
         )
         self.execution = ExecutionService(
             cluster=cluster,
@@ -185,7 +192,7 @@ class StatementServices:
         (again,) = await self.for_sessions.compiler.run(compiled.text, work)
         if compiled.is_described:
             pairs = zip(compiled.columns or (), again.columns or (), strict=False)
-            if any(is_widening(described.type, column.type) for described, column in pairs):
+            if any(_differ_on_the_wire(described.type, column.type) for described, column in pairs):
                 # Drivers recognize this message and prepare the statement again.
                 raise UnsupportedFeature("cached plan must not change result type")
             again = msgspec.structs.replace(again, is_described=True)
@@ -246,3 +253,8 @@ class StatementServices:
         except CrateError:
             return ()
         return tuple((column.name, column.type) for column in compiled.columns or ())
+
+
+def _differ_on_the_wire(described: DataType, new: DataType) -> bool:
+    """Return True if values of the new type cannot be sent with the encoder of the type that was described."""
+    return (type_oid(described), innermost(described).has_micros) != (type_oid(new), innermost(new).has_micros)

@@ -12,6 +12,7 @@ from cratepy.shards.lifecycle.lifecycle import ShardLifecycle
 from cratepy.shards.lifecycle.refresh import Refresher
 from cratepy.shards.lifecycle.scrubbing import Scrubber
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.mirroring.change_requests import ConvertRows
 from cratepy.shards.mirroring.mirror_service import MirrorService
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.readers import ShardReaders
@@ -33,6 +34,7 @@ class ShardServices:
         readers: ShardReaders,
         places: RepositoryLocations,
         outside: ExternalAccessPolicy,
+        convert_rows: ConvertRows,
     ) -> None:
         self.store = store
         self.workers = workers = Workers()
@@ -53,6 +55,7 @@ class ShardServices:
             clock=clock,
             outside=outside,
             wait_visible_on_replicas=self.replicator.wait_visible_on_replicas,
+            convert_rows=convert_rows,
         )
         self._refresher = Refresher(store=store, workers=workers, clock=clock, on_failed=self.lifecycle.on_failed)
         self._scrubber = Scrubber(store=store, clock=clock)

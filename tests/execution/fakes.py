@@ -528,7 +528,13 @@ async def _start_server(
     execution = ExecutionService(
         cluster=cluster,
         shards=ShardServices(
-            cluster=cluster, store=store, clock=clock, readers=runs, places=NO_LOCATIONS, outside=outside
+            cluster=cluster,
+            store=store,
+            clock=clock,
+            readers=runs,
+            places=NO_LOCATIONS,
+            outside=outside,
+            convert_rows=lambda _table, rows: rows,
         ),
         running_queries=runs,
         outside=outside,

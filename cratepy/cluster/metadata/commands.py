@@ -41,6 +41,7 @@ from cratepy.model.cluster.commands import (
     BeginRefresh,
     BeginResize,
     BeginRestore,
+    BeginRewrite,
     BeginSnapshot,
     ChangePrivileges,
     ChangeTable,
@@ -118,7 +119,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
                 state = materialized_views.drop_dependent_views(state, (command.name,), cascade=command.cascade)
             return table_commands.drop_table(state, command)
         case CreatePartitions():
-            return table_commands.create_partitions(state, command, avoided)
+            grown = table_commands.create_partitions(state, command, avoided)
+            return resizes.mirror_new_partitions(grown, command.table_uuid, avoided)
         case DropPartitions():
             return table_commands.drop_partitions(state, command)
         case AddColumns():
@@ -184,6 +186,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return restores.end_restore(state, restore_id, reason)
         case BeginResize():
             return resizes.begin_resize(state, command, avoided)
+        case BeginRewrite():
+            return resizes.begin_rewrite(state, command, avoided)
         case AdvanceResize():
             return resizes.advance_resize(state, command)
         case ReportMirrors(reports):

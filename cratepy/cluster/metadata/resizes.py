@@ -8,23 +8,31 @@ wait::
                 └──────────────────────────────────┘
 
 Until the last step the table keeps all its rows and the mirror stays hidden, so a resize can be abandoned at any time.
+
+A *rewrite* is a resize whose mirror has another schema. A partitioned table and each of its partitions then have a
+resize of their own. They take every step together, and the table's resize is the one that commands name.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
+from uuid import NAMESPACE_OID, uuid5
 
 import msgspec
 
 from cratepy import limits
 from cratepy.cluster.allocation import allocation
-from cratepy.cluster.metadata.table_commands import check_shard_limit, drop_tables, with_definitions
-from cratepy.errors import OperationOnInaccessibleRelation, RelationUnknown
+from cratepy.cluster.metadata.table_commands import check_shard_limit, drop_tables, extend_ordinals, with_definitions
+from cratepy.errors import OperationOnInaccessibleRelation, RelationUnknown, VersionConflict
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
-from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.commands import AdvanceResize, BeginResize, MirrorReport
+from cratepy.model.catalog.retention import retention_policy
+from cratepy.model.catalog.rewrites import apply_rewrite, find_disturbed_column
+from cratepy.model.catalog.schema import Partition, TableDefinition
+from cratepy.model.cluster.commands import AdvanceResize, BeginResize, BeginRewrite, MirrorReport
+from cratepy.model.cluster.partitions import partitions_of
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
+from cratepy.model.cluster.view_dependencies import refuse_broken_views
 
 replace = msgspec.structs.replace
 
@@ -33,44 +41,129 @@ def begin_resize(state: ClusterState, command: BeginResize, avoided: Collection[
     """Start changing a table's number of shards by adding the mirror, a hidden table that receives the rows.
 
     A running resize to another number is abandoned. No mirror is added if the table already has that many shards, or is
-    already being resized to that number.
+    already being resized to that number. Asking for the present number also abandons a rewrite.
     """
     table = state.current(command.table_uuid)
     if table is None:
         raise RelationUnknown(f"Relation '{command.table_uuid}' unknown")
     source, running = table.definition, table.definition.running_resize
-    if source.restored_from is not None or source.subscription:
-        why = "it is included in a logical replication subscription" if source.subscription else "it is being restored"
-        raise OperationOnInaccessibleRelation(f'The number of shards of "{source.name}" cannot be changed: {why}')
+    subject = f'The number of shards of "{source.name}" cannot be changed'
+    _check_replaceable(source, subject)
+    if (leader := find_leader(state, source)).rewrite is not None:
+        if command.shards != source.shards:
+            raise OperationOnInaccessibleRelation(f"{subject}: it is being rewritten")
+        return _abandon(state, leader, "another statement has cancelled it")
     if running is not None:
         if running.shards == command.shards:
             return state
         state = drop_tables(state, (running.mirror_uuid,))
     if command.shards == source.shards:
         return state if source.resize is None else with_definitions(state, (replace(source, resize=None),))
-    check_shard_limit(state, command.shards)
-    mirror = _build_mirror_definition(source, command, oid=state.next_oid)
-    term = max(routing.primary_term for routing in table.routing) + limits.RESIZE_TERM_GAP
-    (placed,) = allocation.allocate_new_tables(state, (mirror,), avoided, terms={mirror.uuid: [term] * command.shards})
-    resize = Resize(mirror_uuid=mirror.uuid, shards=command.shards, started_ms=command.started_ms)
-    state = with_definitions(state, (replace(source, resize=resize),))
-    return replace(state, tables={**state.tables, mirror.uuid: placed}, next_oid=state.next_oid + 1)
+    resize = Resize(mirror_uuid=command.mirror_uuid, shards=command.shards, started_ms=command.started_ms)
+    return _add_mirrors(state, [replace(source, resize=resize)], avoided)
 
 
-def _build_mirror_definition(source: TableDefinition, command: BeginResize, *, oid: int) -> TableDefinition:
+def begin_rewrite(state: ClusterState, command: BeginRewrite, avoided: Collection[str]) -> ClusterState:
+    """Start rewriting a table to another definition by adding a mirror for it and for each of its partitions.
+
+    Raise VersionConflict if the table has changed since the command was prepared, or if it or one of its partitions is
+    being resized or rewritten.
+    """
+    target = command.rewrite.target
+    table = state.tables.get(target.uuid)
+    if table is None or table.definition.version != target.version or is_being_replaced(state, target.uuid):
+        raise VersionConflict(f"Relation '{target.name}' was changed by another statement at the same time")
+    for entry in _with_partitions(state, table.definition):
+        _check_replaceable(entry, f'The table "{target.name}" cannot be rewritten')
+    retention_policy(target)
+    refuse_broken_views(state, table.definition, target)
+    resize = Resize(mirror_uuid=command.mirror_uuid, shards=target.shards, started_ms=command.started_ms)
+    source = replace(
+        table.definition,
+        resize=resize,
+        rewrite=replace(command.rewrite, target=target.make_standalone()),
+        next_column_oid=target.next_column_oid,
+    )
+    return mirror_new_partitions(_add_mirrors(state, [source], avoided), source.uuid, avoided)
+
+
+def mirror_new_partitions(state: ClusterState, table_uuid: str, avoided: Collection[str]) -> ClusterState:
+    """Add a mirror for each partition that has none, if the table is being rewritten."""
+    table = state.tables[table_uuid].definition
+    if table.rewrite is None or table.resize is None:
+        return state
+    sources = []
+    for part in _with_partitions(state, table)[1:]:
+        if part.running_resize is None:
+            mirror_uuid = str(uuid5(NAMESPACE_OID, f"{table.resize.mirror_uuid} {part.uuid}"))
+            sources.append(replace(part, resize=replace(table.resize, mirror_uuid=mirror_uuid, shards=part.shards)))
+    return _add_mirrors(state, sources, avoided) if sources else state
+
+
+def is_being_replaced(state: ClusterState, table_uuid: str) -> bool:
+    """Return True if the table exists, and it or one of its partitions is being resized or rewritten."""
+    table = state.tables.get(table_uuid)
+    return table is not None and any(entry.running_resize for entry in _with_partitions(state, table.definition))
+
+
+def _check_replaceable(source: TableDefinition, subject: str) -> None:
+    """Raise OperationOnInaccessibleRelation if the rows of a table or partition come from elsewhere."""
+    if source.restored_from is not None or source.subscription:
+        why = "it is included in a logical replication subscription" if source.subscription else "it is being restored"
+        raise OperationOnInaccessibleRelation(f"{subject}: {why}")
+
+
+def _with_partitions(state: ClusterState, table: TableDefinition) -> list[TableDefinition]:
+    """Return the definition of a table, followed by those of its partitions."""
+    return [table, *(state.tables[uuid].definition for uuid in partitions_of(state, table.uuid).by_oid.values())]
+
+
+def find_leader(state: ClusterState, entry: TableDefinition) -> TableDefinition:
+    """Return the table of a partition that is being rewritten, and otherwise the given table or partition itself."""
+    table = entry if entry.partition is None else state.tables[entry.partition.table_uuid].definition
+    return entry if table.rewrite is None else table
+
+
+def _list_sources(state: ClusterState, leader: TableDefinition) -> list[tuple[TableDefinition, Resize]]:
+    """Return the table and partitions whose resizes take their steps together with the leader's, each
+    with its resize.
+    """
+    entries = [leader] if leader.rewrite is None else _with_partitions(state, leader)
+    return [(entry, entry.running_resize) for entry in entries if entry.running_resize is not None]
+
+
+def _add_mirrors(state: ClusterState, sources: Sequence[TableDefinition], avoided: Collection[str]) -> ClusterState:
+    """Store definitions that have a new resize, and add and allocate the mirrors of those resizes."""
+    mirrors = [_build_mirror_definition(source, oid=oid) for oid, source in enumerate(sources, state.next_oid)]
+    check_shard_limit(state, sum(mirror.shards for mirror in mirrors if not mirror.partitioned_by))
+    terms = {}
+    for source, mirror in zip(sources, mirrors, strict=True):
+        term = max((routing.primary_term for routing in state.tables[source.uuid].routing), default=0)
+        terms[mirror.uuid] = [term + limits.RESIZE_TERM_GAP] * mirror.shards
+    placed = allocation.allocate_new_tables(state, mirrors, avoided, terms=terms)
+    state = with_definitions(state, sources)
+    tables = {**state.tables, **{table.definition.uuid: table for table in placed}}
+    return replace(state, tables=tables, next_oid=state.next_oid + len(mirrors))
+
+
+def _build_mirror_definition(source: TableDefinition, *, oid: int) -> TableDefinition:
     """Build the definition of the hidden table that a resize copies the rows to."""
+    assert source.resize is not None
+    shards = source.resize.shards
     # With the same routing modulus, a new shard reads only a few of the old shards; with another it must scan them all.
-    fits = source.routing_shards % command.shards == 0
+    fits = source.routing_shards % shards == 0
+    # The mirror must accept writes, and must have the rows on disk by the time the source is deleted.
+    omitted = ("blocks.", "translog.durability", "retention.")
     return TableDefinition(
         name=source.name,
-        uuid=command.mirror_uuid,
+        uuid=source.resize.mirror_uuid,
         oid=oid,
         columns=(),
-        shards=command.shards,
-        routing_shards=source.routing_shards if fits else routing_shards_of(command.shards),
+        shards=shards,
+        routing_shards=source.routing_shards if fits else routing_shards_of(shards),
         replicas=source.replicas,
-        # The mirror must accept writes, and must have the rows on disk by the time the source is deleted.
-        settings={k: v for k, v in source.settings.items() if not k.startswith(("blocks.", "translog.durability"))},
+        partitioned_by=source.partitioned_by,
+        settings={name: value for name, value in source.settings.items() if not name.startswith(omitted)},
         mirror_of=MirrorSource(source.uuid, source.shards, source.routing_shards),
     )
 
@@ -78,16 +171,38 @@ def _build_mirror_definition(source: TableDefinition, command: BeginResize, *, o
 def advance_resize(state: ClusterState, command: AdvanceResize) -> ClusterState:
     """Move a resize to its next step, or abandon it and drop the new shards if the command reports a failure.
 
-    The steps alternate between copying rows and being sealed for the last changes to be copied. The command is ignored
-    unless the resize is still at the step that it names.
+    The steps alternate between copying rows and being sealed for the last changes to be copied. A command without a
+    failure is ignored unless the resize is still at the step that it names.
     """
-    source = _source_of(state, command.mirror_uuid)
-    if source is None or source.resize is None or source.resize.step != command.step:
+    leader = _source_of(state, command.mirror_uuid)
+    if leader is None or leader.resize is None:
         return state
     if command.failure:
-        state = drop_tables(state, (command.mirror_uuid,))
-    resize = replace(source.resize, step=command.step + 1, failure=command.failure)
-    return with_definitions(state, (replace(source, resize=resize),))
+        return _abandon(state, leader, command.failure)
+    if leader.resize.step != command.step:
+        return state
+    if command.holds_writes is None:
+        step, holds_writes = command.step + 1, leader.resize.holds_writes and not leader.is_sealed
+    else:
+        # Giving up counts as an attempt to seal the table.
+        step, holds_writes = command.step + (0 if command.holds_writes else 2), command.holds_writes
+    changed = (
+        replace(entry, resize=replace(resize, step=step, holds_writes=holds_writes))
+        for entry, resize in _list_sources(state, leader)
+    )
+    return _finish_if_due(with_definitions(state, changed), command.mirror_uuid)
+
+
+def _abandon(
+    state: ClusterState, leader: TableDefinition, failure: str, error: tuple[str, str] | None = None
+) -> ClusterState:
+    """Drop the mirrors of a running resize or rewrite, and record why it has failed."""
+    sources = _list_sources(state, leader)
+    failed = (
+        replace(entry, rewrite=None, resize=replace(resize, failure=failure, error=error, holds_writes=False))
+        for entry, resize in sources
+    )
+    return with_definitions(drop_tables(state, [resize.mirror_uuid for _, resize in sources]), failed)
 
 
 def record_mirror_checkpoints(state: ClusterState, reports: Iterable[MirrorReport]) -> ClusterState:
@@ -110,10 +225,23 @@ def record_mirror_checkpoints(state: ClusterState, reports: Iterable[MirrorRepor
     changed = {uuid: replace(state.tables[uuid], routing=tuple(routing)) for uuid, routing in routings.items()}
     state = replace(state, tables={**state.tables, **changed})
     for uuid, mirror in changed.items():
-        source = _source_of(state, uuid)
-        if source is not None and source.is_sealed and not describe_resize_wait(state, source):
-            state = _switch_to_mirror(state, source, mirror)
+        errors = (routing.mirrored.error for routing in mirror.routing if routing.mirrored is not None)
+        if (error := next(filter(None, errors), None)) is None:
+            state = _finish_if_due(state, uuid)
+        elif (source := _source_of(state, uuid)) is not None:
+            state = _abandon(state, find_leader(state, source), "a row does not fit the new definition", error)
     return state
+
+
+def _finish_if_due(state: ClusterState, mirror_uuid: str) -> ClusterState:
+    """Replace the table that is copied into this mirror, if it is sealed and nothing is left to wait for."""
+    source = _source_of(state, mirror_uuid)
+    if source is None or not source.is_sealed:
+        return state
+    leader = find_leader(state, source)
+    if describe_resize_wait(state, leader) or (leader.rewrite is not None and _find_rewrite_failure(state, leader)):
+        return state
+    return _switch_to_mirrors(state, leader)
 
 
 def _source_of(state: ClusterState, mirror_uuid: str) -> TableDefinition | None:
@@ -124,10 +252,15 @@ def _source_of(state: ClusterState, mirror_uuid: str) -> TableDefinition | None:
     return state.tables[mirror.definition.mirror_of.uuid].definition
 
 
-def describe_resize_wait(state: ClusterState, source: TableDefinition) -> str:
+def describe_resize_wait(state: ClusterState, leader: TableDefinition) -> str:
     """Describe what keeps a running resize from its next step. Return an empty string if nothing does."""
+    return next(filter(None, (_describe_wait(state, source) for source, _ in _list_sources(state, leader))), "")
+
+
+def _describe_wait(state: ClusterState, source: TableDefinition) -> str:
+    """Describe what the resize of one table or partition waits for, or return an empty string."""
     assert source.resize is not None
-    copies = min(map(_count_started_copies, state.tables[source.uuid].routing))
+    copies = min(map(_count_started_copies, state.tables[source.uuid].routing), default=0)
     for routing in state.tables[source.resize.mirror_uuid].routing:
         checkpoint = routing.mirrored
         if routing.primary is None:
@@ -139,19 +272,23 @@ def describe_resize_wait(state: ClusterState, source: TableDefinition) -> str:
         if _count_started_copies(routing) < min(copies, sum(not copy.is_extra for copy in routing.copies)):
             return f"new shard {routing.shard} has fewer started copies than the old ones"
     for snapshot in state.snapshots.values():
-        if snapshot.is_running and source.uuid in snapshot.entries:
+        if snapshot.is_running and (source.uuid in snapshot.entries or source.uuid in snapshot.relations):
             return f"snapshot {snapshot.repository}.{snapshot.name} reads the old shards"
     return ""
 
 
-def find_resize_failure(state: ClusterState, resize: Resize) -> str:
+def find_resize_failure(state: ClusterState, leader: TableDefinition) -> str:
     """Return the reason why a running resize must be abandoned, with advice, or an empty string if it can continue."""
-    if resize.step >= 2 * limits.RESIZE_SEALS_MAX:
+    assert leader.resize is not None
+    if leader.resize.step >= 2 * limits.RESIZE_SEALS_MAX:
         return (
             f"the last changes were not copied within {limits.RESIZE_SEAL_S:g}s in any of {limits.RESIZE_SEALS_MAX} "
             "attempts; try again when the cluster has less to do"
         )
-    for routing in state.tables[resize.mirror_uuid].routing:
+    if leader.rewrite is not None and (failure := _find_rewrite_failure(state, leader)):
+        return failure
+    mirrors = (state.tables[resize.mirror_uuid] for _, resize in _list_sources(state, leader))
+    for routing in (routing for mirror in mirrors for routing in mirror.routing):
         if not routing.in_sync and routing.copies[0].node_id is None:
             return (
                 f"no node may have new shard {routing.shard}; look at the disk watermarks and the routing.allocation "
@@ -162,28 +299,65 @@ def find_resize_failure(state: ClusterState, resize: Resize) -> str:
     return ""
 
 
+def _find_rewrite_failure(state: ClusterState, table: TableDefinition) -> str:
+    """Describe a change to the table that its running rewrite cannot follow, or return an empty string."""
+    if (name := find_disturbed_column(table)) is not None:
+        return f'another statement has changed the definition of column "{name}"; try again'
+    if any(entry.running_resize is None for entry in _with_partitions(state, table)):
+        return "a partition was restored into the table; try again"
+    return ""
+
+
 def _count_started_copies(routing: ShardRouting) -> int:
     return sum(copy.state == "started" for copy in routing.copies)
 
 
-def _switch_to_mirror(state: ClusterState, source: TableDefinition, mirror: TableState) -> ClusterState:
-    """Finish a resize: replace the source table's shards with the mirror's, and drop the old shards."""
-    own = mirror.definition
+def _switch_to_mirrors(state: ClusterState, leader: TableDefinition) -> ClusterState:
+    """Finish a resize or rewrite: replace the shards of its table or partitions with those of the mirrors."""
+    sources, switched = _list_sources(state, leader), {}
+    for source, resize in sources:
+        mirror = state.tables[resize.mirror_uuid]
+        definition = _take_over_shards(source, mirror.definition)
+        if leader.rewrite is not None:
+            definition = _take_over_schema(definition, leader)
+        routing = tuple(replace(routing, mirrored=None) for routing in mirror.routing)
+        switched[definition.uuid] = TableState(definition, routing)
+    old = [source.uuid for source, _ in sources]
+    tables = {**state.tables, **switched}
+    for uuid in old:
+        del tables[uuid]
+    dropped = (*state.dropped, *old)[-limits.DROPPED_TABLES_MAX :]
+    return allocation.reroute(replace(state, tables=tables, dropped=dropped), table_uuids=tuple(switched))
+
+
+def _take_over_shards(source: TableDefinition, own: TableDefinition) -> TableDefinition:
+    """Return the definition of a table or partition with the identity and the shards of its mirror, ``own``."""
     definition = replace(
         source,
         uuid=own.uuid,
         # Clients identify a table by its oid. A partition's oid is part of its shard keys, which now stand for other
         # rows.
         oid=source.oid if source.partition is None else own.oid,
-        shards=own.shards,
-        routing_shards=own.routing_shards,
-        settings={k: own.routing_shards if k == "number_of_routing_shards" else v for k, v in source.settings.items()},
         resize=None,
         formerly=(*source.formerly, FormerIdentity(source.uuid, source.oid))[-limits.FORMER_IDENTITIES_KEPT :],
         # The version must exceed that of the full definition which the mirror's shards hold.
         version=source.version + own.version + 1,
     )
-    tables = {uuid: table for uuid, table in state.tables.items() if uuid != source.uuid}
-    tables[own.uuid] = TableState(definition, tuple(replace(routing, mirrored=None) for routing in mirror.routing))
-    dropped = (*state.dropped, source.uuid)[-limits.DROPPED_TABLES_MAX :]
-    return allocation.reroute(replace(state, tables=tables, dropped=dropped), table_uuids=(own.uuid,))
+    if source.partitioned_by:
+        return definition  # Its number of shards is a setting for new partitions, which may have changed meanwhile.
+    settings = {k: own.routing_shards if k == "number_of_routing_shards" else v for k, v in source.settings.items()}
+    return replace(definition, shards=own.shards, routing_shards=own.routing_shards, settings=settings)
+
+
+def _take_over_schema(entry: TableDefinition, table: TableDefinition) -> TableDefinition:
+    """Return a table or partition that has taken over its new shards, as it is once the rewrite of ``table`` is done.
+
+    It forgets its former identities, so that no statement that was planned for the old schema can reach it.
+    """
+    assert table.rewrite is not None
+    assert table.resize is not None
+    if entry.partition is not None:
+        return replace(entry, formerly=(), partition=Partition(table.resize.mirror_uuid, entry.partition.values))
+    earlier = (*entry.rewritten_from, *entry.uuids[1:])[-limits.FORMER_IDENTITIES_KEPT :]
+    changed = extend_ordinals(table.rewrite.target, apply_rewrite(entry))
+    return replace(changed, rewrite=None, formerly=(), rewritten_from=earlier)

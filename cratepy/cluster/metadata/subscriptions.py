@@ -113,7 +113,10 @@ def _sync_subscription(
         # Publishers of earlier versions list their BLOB tables, too.
         if remote.partition is None and is_publishable(remote.make_standalone()):
             try:
-                state, table = _sync_table(state, subscription, remote, _pop_mirror(mirrors, remote), avoided)
+                known = _pop_mirror(mirrors, remote)
+                if outdated := next((mirrors.pop(old) for old in remote.rewritten_from if old in mirrors), None):
+                    state, known = _replace_rewritten(state, subscription, outdated, remote, avoided)
+                state, table = _sync_table(state, subscription, remote, known, avoided)
                 state = _sync_partitions(state, subscription, table, partitions.get(remote.uuid, ()), avoided)
             except CrateError as error:
                 problems.append(error)
@@ -165,8 +168,8 @@ def _sync_table(
 
     Return the new state and the copy's definition. An existing copy keeps its own name, shards, replicas and settings.
     """
-    wanted = replace(remote.make_standalone(), is_closed=False, mirror_of=_build_mirror_source(subscription, remote))
     if known is None:
+        wanted = _build_copy(remote, subscription)
         check_relation_name(remote.name)
         refuse_denied_name(Access(state.roles, subscription.owner), remote.name)
         if relation_exists(state, remote.name):
@@ -179,8 +182,19 @@ def _sync_table(
         }
         state, (made,) = _create_mirrors(state, subscription, [replace(wanted, settings=settings)], avoided)
         return state, made
-    wanted = replace(
-        wanted,
+    wanted = _adopt_schema(known, remote, subscription)
+    return (state if wanted == known else with_definitions(state, (wanted,))), wanted
+
+
+def _build_copy(remote: TableDefinition, subscription: Subscription) -> TableDefinition:
+    """Return the definition of a published table as that of a mirror of it."""
+    return replace(remote.make_standalone(), is_closed=False, mirror_of=_build_mirror_source(subscription, remote))
+
+
+def _adopt_schema(known: TableDefinition, remote: TableDefinition, subscription: Subscription) -> TableDefinition:
+    """Return the local copy ``known`` with the schema of the published table."""
+    return replace(
+        _build_copy(remote, subscription),
         name=known.name,
         uuid=known.uuid,
         oid=known.oid,
@@ -189,9 +203,30 @@ def _sync_table(
         replicas=known.replicas,
         settings=known.settings,
         is_published=known.is_published,
+        rewritten_from=known.rewritten_from,
         version=known.version,
     )
-    return (state if wanted == known else with_definitions(state, (wanted,))), wanted
+
+
+def _replace_rewritten(
+    state: ClusterState,
+    subscription: Subscription,
+    outdated: TableDefinition,
+    remote: TableDefinition,
+    avoided: Collection[str],
+) -> tuple[ClusterState, TableDefinition]:
+    """Replace the local copy of a table that the publisher has rewritten with an empty one of the new schema.
+
+    The copy keeps its name, oid, shards, settings and privileges. Return the new state and the copy's definition.
+    """
+    wanted = replace(
+        _adopt_schema(outdated, remote, subscription),
+        rewritten_from=(*outdated.rewritten_from, outdated.uuid)[-limits.FORMER_IDENTITIES_KEPT :],
+    )
+    state = replace(drop_tables(state, (outdated.uuid,)), roles=state.roles)
+    state, (made,) = _create_mirrors(state, subscription, [wanted], avoided)
+    state = with_definitions(state, (replace(made, oid=outdated.oid),))
+    return state, state.tables[made.uuid].definition
 
 
 def _sync_partitions(

@@ -159,6 +159,8 @@ def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
     if table is None:
         raise RelationUnknown(f"Relation '{command.table_uuid}' unknown")
     definition = table.definition
+    if not command.is_guessed:
+        _check_not_being_rewritten(definition)
     columns = list(definition.columns)
     position = {column.name: index for index, column in enumerate(columns)}
     added: list[ColumnDefinition] = []
@@ -192,12 +194,12 @@ def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
         analyzers=(*definition.analyzers, *(a for a in command.analyzers if a.name not in known_analyzers)),
         checks=(*definition.checks, *checks),
     )
-    definition = _extend_ordinals(table.definition, definition)
+    definition = extend_ordinals(table.definition, definition)
     check_total_columns(definition)
     return _with_definition(state, definition)
 
 
-def _extend_ordinals(before: TableDefinition, after: TableDefinition) -> TableDefinition:
+def extend_ordinals(before: TableDefinition, after: TableDefinition) -> TableDefinition:
     """Return ``after`` with ordinals that put its new columns and sub-columns last.
 
     The ordinals are empty if that is the default order.
@@ -325,6 +327,7 @@ def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
     if known == replace(definition, version=known.version):
         # Already applied, by an earlier attempt of this command whose reply was lost, or by an equivalent command.
         return state
+    _check_not_being_rewritten(known)
     if known.version != definition.version:
         raise VersionConflict(f"Relation '{known.name}' was changed by another statement at the same time")
     refuse_broken_views(state, known, definition)
@@ -332,6 +335,12 @@ def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
         return _with_definition(state, definition)
     partitions = [replace(part, is_closed=definition.is_closed) for part in list_partitions(state, table)]
     return with_definitions(state, (definition, *partitions))
+
+
+def _check_not_being_rewritten(table: TableDefinition) -> None:
+    """Raise VersionConflict if the table is being rewritten. The statement then waits, and is compiled again."""
+    if table.rewrite is not None:
+        raise VersionConflict(f"Relation '{table.name}' is being rewritten by another statement")
 
 
 def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterState:

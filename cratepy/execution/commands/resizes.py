@@ -1,17 +1,23 @@
-"""Executes the statement that changes the number of shards of a table or partition."""
+"""Executes the statements that replace the shards of a table: a change of their number, and a rewrite of the rows."""
 
 from __future__ import annotations
 
+import contextlib
 import math
 
+import trio
+
+from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import RequestTimeout, ResizeFailed
+from cratepy.errors import CrateError, RequestTimeout, ResizeFailed, error_from_wire
 from cratepy.execution.commands.statements import run_command
-from cratepy.execution.results import Result
-from cratepy.model.cluster.commands import BeginResize
+from cratepy.execution.results import UNKNOWN_ROWS, Result
+from cratepy.execution.writes.rows.conversion import encode_conversion
+from cratepy.model.catalog.schema import Rewrite
+from cratepy.model.cluster.commands import AdvanceResize, BeginResize, BeginRewrite
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.plans import ResizePlan
+from cratepy.model.plan.plans import ResizePlan, RewritePlan, StatementContext
 
 
 async def run_resize(plan: ResizePlan, cluster: ClusterService, clock: Clock) -> Result:
@@ -48,3 +54,39 @@ async def run_resize(plan: ResizePlan, cluster: ClusterService, clock: Clock) ->
         why = (definition.resize and definition.resize.failure) or "another statement has asked for another number"
         raise ResizeFailed(f"'{definition.name}' keeps its {definition.shards} shards and all its rows: {why}")
     return Result(rowcount=0, warnings=warnings)
+
+
+async def run_rewrite(plan: RewritePlan, context: StatementContext, cluster: ClusterService, clock: Clock) -> Result:
+    """Rewrite a table's rows to another definition, and wait until the table has it.
+
+    The rewrite is abandoned if the statement is cancelled, and goes on if this node dies. Raise the error of a row that
+    does not fit, or ResizeFailed. The table is then unchanged.
+    """
+    rewrite = Rewrite(
+        target=plan.target,
+        conversion=encode_conversion(plan.conversion, context),
+        used_columns=plan.used_columns,
+        moves_rows=plan.moves_rows,
+    )
+    command = BeginRewrite(rewrite=rewrite, mirror_uuid=clock.new_id(), started_ms=clock.wall_ms())
+
+    def has_ended(state: ClusterState) -> bool:
+        mirror = state.tables.get(command.mirror_uuid)
+        return mirror is None or not mirror.definition.is_hidden
+
+    try:
+        await run_command(command, cluster)
+        state = await cluster.wait_for(has_ended, timeout_s=math.inf)
+    except trio.Cancelled:
+        with trio.move_on_after(limits.ALTER_UNDO_S, shield=True), contextlib.suppress(CrateError):
+            await cluster.submit(AdvanceResize(mirror_uuid=command.mirror_uuid, step=0, failure="it was cancelled"))
+        raise
+    if state.current(command.mirror_uuid) or state.find_rewritten(command.mirror_uuid):
+        return Result(rowcount=UNKNOWN_ROWS)
+    table = state.current(plan.target.uuid)
+    resize = None if table is None else table.definition.resize
+    if resize is None or resize.mirror_uuid != command.mirror_uuid:
+        raise ResizeFailed(f"'{plan.target.name}' was dropped or changed by another statement while it was rewritten")
+    if resize.error is not None:
+        raise error_from_wire(*resize.error)
+    raise ResizeFailed(f"'{plan.target.name}' keeps its definition and all its rows: {resize.failure}")

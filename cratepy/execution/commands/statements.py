@@ -8,6 +8,7 @@ does not have to.
 from __future__ import annotations
 
 import logging
+import math
 import re
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, assert_never
@@ -16,6 +17,7 @@ import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
+from cratepy.cluster.metadata.resizes import is_being_replaced
 from cratepy.errors import (
     PeerUnavailable,
     RequestTimeout,
@@ -44,6 +46,7 @@ from cratepy.model.cluster.commands import (
     BeginRefresh,
     BeginResize,
     BeginRestore,
+    BeginRewrite,
     BeginSnapshot,
     ChangePrivileges,
     ChangeTable,
@@ -118,6 +121,7 @@ from cratepy.model.plan.plans import (
     RefreshViewPlan,
     ResizePlan,
     RestoreSnapshotPlan,
+    RewritePlan,
     RolePlan,
     StatementContext,
     SubscribePlan,
@@ -148,12 +152,27 @@ async def run_command(command: Command, cluster: ClusterService) -> Result:
     try:
         after = await cluster.submit(command)
     except VersionConflict as conflict:
-        if isinstance(command, ChangeTable):
+        if isinstance(command, ChangeTable | AddColumns | BeginRewrite):
+            await _wait_for_rewrite(command, cluster)
             raise StaleRouting(conflict.message) from conflict
         raise
     if isinstance(command, CreateTable) and command.definition.uuid in after.tables:
         await _wait_started(command.definition.uuid, cluster)
     return Result(rowcount=command_rowcount(command, before, after), warnings=_warnings(command, after))
+
+
+async def _wait_for_rewrite(command: ChangeTable | AddColumns | BeginRewrite, cluster: ClusterService) -> None:
+    """Wait until the command's table is not being rewritten and, if the command begins a rewrite, not
+    resized either.
+    """
+
+    def is_free(state: ClusterState) -> bool:
+        if isinstance(command, BeginRewrite):
+            return not is_being_replaced(state, command.rewrite.target.uuid)
+        table = state.current(command.table_uuid if isinstance(command, AddColumns) else command.definition.uuid)
+        return table is None or table.definition.rewrite is None
+
+    await cluster.wait_for(is_free, timeout_s=math.inf)
 
 
 def _check_supported_by_all_nodes(command: Command, cluster: ClusterService) -> None:
@@ -318,6 +337,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | EndRefresh()
             | ExpireRows()
             | BeginResize()
+            | BeginRewrite()
             | AdvanceResize()
             | ReportMirrors()
         ):
@@ -435,6 +455,7 @@ def classify_plan(plan: Plan) -> str:
             | RefreshViewPlan()
             | RolePlan()
             | ResizePlan()
+            | RewritePlan()
             | SubscribePlan()
             | PutRepositoryPlan()
             | CreateSnapshotPlan()

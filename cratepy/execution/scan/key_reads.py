@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, RelationUnknown
+from cratepy.errors import CrateError, RelationUnknown, StaleRouting
 from cratepy.execution.column_values import all_exact, evaluate_constants
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.local_operators import run_operators
@@ -249,6 +249,8 @@ class KeyReads:
         assert leaf is not None, "not a read by key"
         table = self._cluster.state.current(leaf.table_uuid)
         if table is None:
+            if self._cluster.state.find_rewritten(leaf.table_uuid) is not None:
+                raise StaleRouting(f"Relation '{leaf.table}' has been rewritten")
             raise RelationUnknown(f"Relation '{leaf.table}' unknown")
         prepared = self._prepared[id(plan)] = _prepare_lookup(plan, leaf, table.definition)
         if len(self._prepared) > limits.PLAN_CACHE_ENTRIES_MAX:

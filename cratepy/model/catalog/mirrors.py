@@ -38,7 +38,8 @@ class HashRange(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     def covers(self, other: HashRange) -> bool:
         """Return True if every row of ``other`` is known to be in this range."""
-        return self.modulus == other.modulus and self.first <= other.first and other.end <= self.end
+        is_whole = self.end - self.first == self.modulus
+        return is_whole or (self.modulus == other.modulus and self.first <= other.first and other.end <= self.end)
 
 
 class LogPoint(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -75,10 +76,12 @@ class MirrorCheckpoint(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit
     #: The reason why copying makes no progress. ``lacks_space`` is set if it is a full disk.
     problem: str = ""
     lacks_space: bool = False
+    #: The class name and message of the error that ends a rewrite, such as a row that cannot be converted.
+    error: tuple[str, str] | None = None
 
 
 class Resize(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """A running or failed change of a table's number of shards.
+    """A running or failed replacement of a table's shards, for another number of them or for a rewrite of its rows.
 
     In even steps the mirror copies rows while the table is in use. In odd steps the table is sealed: writes and reads
     by key wait, so that the mirror can apply the last changes and replace the table.
@@ -89,6 +92,10 @@ class Resize(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=
     started_ms: int
     step: int = 0
     failure: str = ""
+    #: The class name and message of the error for the statement, if a row ended a rewrite. It may quote values.
+    error: tuple[str, str] | None = None
+    #: True from shortly before a rewritten table is sealed. New statements that write to it wait, and running ones end.
+    holds_writes: bool = False
 
     @property
     def is_sealed(self) -> bool:

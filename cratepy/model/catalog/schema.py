@@ -100,6 +100,19 @@ class RestoreSource(msgspec.Struct, frozen=True, gc=False):
     table_uuid: str
 
 
+class Rewrite(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """A change of the schema that the running resize of a table, and of all its partitions, applies to every row."""
+
+    #: The table's new definition, as of the start. See :func:`cratepy.model.catalog.rewrites.apply_rewrite`.
+    target: TableDefinition
+    #: The encoded :class:`cratepy.model.plan.row_conversions.RowConversion`.
+    conversion: bytes
+    #: The columns that the conversion reads or changes. The rewrite fails if a writer changes their definitions.
+    used_columns: tuple[ColumnDefinition, ...]
+    #: True if rows get other ids or routing values.
+    moves_rows: bool
+
+
 class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
     """The definition of a user table or of a partition.
 
@@ -152,6 +165,9 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     resize: Resize | None = None
     #: Its identities before resizes: the last ``limits.FORMER_IDENTITIES_KEPT``, with the newest at the end.
     formerly: tuple[FormerIdentity, ...] = ()
+    rewrite: Rewrite | None = None
+    #: Its uuids before rewrites. Unlike ``formerly``, they do not lead a running statement to this table.
+    rewritten_from: tuple[str, ...] = ()
     #: True if a publication includes the table.
     is_published: bool = False
     comment: str = ""
@@ -221,6 +237,8 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
             mirror_of=None,
             resize=None,
             formerly=(),
+            rewrite=None,
+            rewritten_from=(),
             is_published=False,
             restored_from=None,
             settings=settings,

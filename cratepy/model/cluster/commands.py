@@ -20,6 +20,7 @@ from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.schema import (
     CheckConstraint,
     ColumnDefinition,
+    Rewrite,
     SequenceOptions,
     SettingValue,
     TableDefinition,
@@ -460,6 +461,17 @@ class BeginResize(msgspec.Struct, frozen=True, tag_field="$", tag="begin_resize"
     started_ms: int
 
 
+class BeginRewrite(msgspec.Struct, frozen=True, tag_field="$", tag="begin_rewrite", kw_only=True):
+    """Starts rewriting the rows of a table to another definition. ``mirror_uuid`` becomes the table's uuid.
+
+    It fails with VersionConflict if the table's version is no longer that of the rewrite's target.
+    """
+
+    rewrite: Rewrite
+    mirror_uuid: str
+    started_ms: int
+
+
 class AdvanceResize(msgspec.Struct, frozen=True, tag_field="$", tag="advance_resize", kw_only=True):
     """Advances a resize that is still in ``step``: seals or unseals the table, or abandons the resize
     with ``failure``.
@@ -468,6 +480,8 @@ class AdvanceResize(msgspec.Struct, frozen=True, tag_field="$", tag="advance_res
     mirror_uuid: str
     step: int
     failure: str = ""
+    #: If given, the table is not sealed yet. Instead a rewrite starts to hold back new writes, or gives that up.
+    holds_writes: bool | None = None
 
 
 class MirrorReport(msgspec.Struct, frozen=True, array_like=True):
@@ -622,6 +636,7 @@ Command = (
     | BeginRestore
     | EndRestore
     | BeginResize
+    | BeginRewrite
     | AdvanceResize
     | ReportMirrors
     | PublicationCommand

@@ -22,6 +22,7 @@ import msgspec
 from cratepy import limits
 from cratepy.errors import PartitionUnknown
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.rewrites import build_mirror_schema
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
 from cratepy.model.cluster.routing import decode_document_id, shard_of, vint
@@ -145,7 +146,7 @@ def merge_definitions(table: TableDefinition, own: TableDefinition) -> TableDefi
     if known is not None and known[0] is table and known[1] is own:
         return known[2]
     full = replace(
-        table,
+        build_mirror_schema(table) if own.is_hidden else table,
         uuid=own.uuid,
         oid=own.oid,
         shards=own.shards,

@@ -238,6 +238,10 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
         """Return True if a running snapshot includes the table or one of its partitions."""
         return any(snapshot.is_running and table_uuid in snapshot.relations for snapshot in self.snapshots.values())
 
+    def find_rewritten(self, uuid: str) -> TableState | None:
+        """Return the table that had this uuid before a rewrite changed its schema, or None. This takes linear time."""
+        return next((table for table in self.tables.values() if uuid in table.definition.rewritten_from), None)
+
     def current_uuid(self, uuid: str) -> str:
         """Return the uuid that a table or partition has now, after any resizes.
 

@@ -75,6 +75,10 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             _require_on_tables(access, "DDL", state, plan.tables)
         case plans.ResizePlan():
             _require_on_tables(access, "DDL", state, (plan.table_uuid,))
+        case plans.RewritePlan():
+            _require(access, "DDL", plan.target.name)
+            _require(access, "DQL", plan.target.name)  # Its errors quote the values of rows.
+            _authorize_changed_table(plan.target, state, access)
         case plans.PutRepositoryPlan() | plans.DropSnapshotPlan():
             access.require("DDL")
         case plans.CreateSnapshotPlan():
@@ -186,6 +190,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.EndRefresh()
             | commands.ExpireRows()
             | commands.BeginResize()
+            | commands.BeginRewrite()
             | commands.AdvanceResize()
             | commands.ReportMirrors()
             | commands.CreateSubscription()

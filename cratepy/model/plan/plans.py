@@ -24,7 +24,7 @@ import msgspec
 
 from cratepy.model.catalog.catalog_facts import CatalogFacts
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.schema import ColumnDefinition, SettingValue
+from cratepy.model.catalog.schema import ColumnDefinition, SettingValue, TableDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.cluster.commands import AlterRole, Command, CreateRole, CreateTable
 from cratepy.model.cluster.repositories import Repository
@@ -32,6 +32,7 @@ from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item, KeyRead, Limit, OutputColumn, Project, Relation, RowCount, Sort
 from cratepy.model.plan.rollup_reads import RollupRead
+from cratepy.model.plan.row_conversions import RowConversion
 from cratepy.types.data_types import DataType, Field
 
 
@@ -357,6 +358,18 @@ class ResizePlan(msgspec.Struct, frozen=True, tag_field="$", tag="resize", kw_on
     timeout_ms: int | None = None
 
 
+class RewritePlan(msgspec.Struct, frozen=True, tag_field="$", tag="rewrite", kw_only=True):
+    """The plan for a change of a table's schema that rewrites its rows.
+
+    ``catalog.schema.Rewrite`` has the same fields.
+    """
+
+    target: TableDefinition
+    conversion: RowConversion
+    used_columns: tuple[ColumnDefinition, ...]
+    moves_rows: bool
+
+
 class SubscribePlan(msgspec.Struct, frozen=True, tag_field="$", tag="subscribe", kw_only=True):
     """The plan of CREATE SUBSCRIPTION, which first asks the publisher for its tables."""
 
@@ -600,7 +613,8 @@ class ScriptPlan(msgspec.Struct, frozen=True, tag_field="$", tag="script", kw_on
 class ConstraintPlan(msgspec.Struct, frozen=True, tag_field="$", tag="constraint", kw_only=True):
     """The plan for adding a CHECK or NOT NULL constraint to a table that may have rows.
 
-    ``condition`` must hold for the existing rows. ``undo`` is the ALTER TABLE clause that removes the constraint again.
+    ``condition`` must hold for the existing rows. ``undo`` is the ALTER TABLE clause that removes the constraint again,
+    or empty if the table has it already.
     """
 
     command: Command
@@ -660,6 +674,7 @@ Plan = (
     | KillPlan
     | RolePlan
     | ResizePlan
+    | RewritePlan
     | SubscribePlan
     | ReadPublicationPlan
     | PutRepositoryPlan

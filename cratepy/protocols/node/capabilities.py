@@ -30,6 +30,7 @@ class Capability(IntEnum):
     NEWEST_FUNCTIONS = 7  # Has the built-in functions that neither release 0.1.0 nor ``functions/level_6.txt`` has.
     POSTGRES_COMPATIBILITY = 7  # Has the setting ``compatibility``, and reads stored SQL that names it.
     MATERIALIZED_VIEWS = 7  # Knows the tables that store materialized views, and the commands that refresh them.
+    TABLE_REWRITES = 7  # Rewrites tables to another schema, and answers ``table/earlier_writes``.
 
 
 #: The protocol level of this node.

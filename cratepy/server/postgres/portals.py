@@ -51,6 +51,7 @@ from cratepy.types.data_types import (
     TypeKind,
     array_of,
     innermost,
+    is_undetermined,
     with_micros,
 )
 from cratepy.types.registry import type_oid
@@ -157,6 +158,8 @@ class PreparedStatement:
             self._decoders.clear()
         fresh = await session.compile(self.text, self.declared_types)
         if compiled is not None:
+            if (pinned := self._pin_described_types(fresh)) != self.declared_types:
+                fresh = await session.compile(self.text, pinned)
             if _get_client_visible_shape(fresh.columns) != _get_client_visible_shape(self._columns):
                 self.compiled = None
                 raise UnsupportedFeature("cached plan must not change result type")
@@ -171,6 +174,21 @@ class PreparedStatement:
         self._view_key = session.view_key
         self._is_used = False
         return fresh
+
+    def _pin_described_types(self, fresh: CompiledStatement) -> tuple[DataType | None, ...]:
+        """Return the declared types, plus the described type of each parameter that a new plan would read differently.
+
+        The client goes on sending the types that it was given, even if a column has changed its type since.
+        """
+        changed = {
+            index: described
+            for index, (described, new) in enumerate(zip(self._described_types, fresh.parameter_types, strict=False))
+            if type_oid(described) != type_oid(new) and not (is_widening(described, new) or is_undetermined(described))
+        }
+        if not changed:
+            return self.declared_types
+        types = dict(enumerate(self.declared_types)) | changed
+        return tuple(types.get(index) for index in range(len(self._described_types)))
 
     def mark_used(self) -> None:
         """Record that the plan has been executed, so that a non-cacheable plan is recompiled next time."""

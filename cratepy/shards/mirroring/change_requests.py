@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 import msgspec
+import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.errors import Condition, ShardUnavailable, StaleRouting
+from cratepy.errors import CircuitBreaking, Condition, CrateError, ShardUnavailable, StaleRouting, error_to_wire
 from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, Resize
+from cratepy.model.catalog.rewrites import apply_rewrite
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ShardCopy
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.primary.local_primary import primary_nowait
 from cratepy.shards.primary.write_requests import encode_rows
+from cratepy.storage.replica.change_feed import DOUBLE_SUBCOLUMNS, find_rows_in_range
 from cratepy.storage.translog.log_batches import HistoryTrimmed
 
 if TYPE_CHECKING:
@@ -22,6 +27,10 @@ if TYPE_CHECKING:
     from cratepy.storage.store import ShardStore
 
 CHANGES: Final = "shard/changes"
+_ALL_HASHES: Final = HashRange(1, 0, 1)
+
+#: Converts a page of a table's rows for its running rewrite (``execution.writes.rows.conversion.convert_rows``).
+ConvertRows = Callable[[TableDefinition, pa.RecordBatch], pa.RecordBatch]
 
 
 class ReadChanges(msgspec.Struct, frozen=True, tag_field="$", tag="changes", kw_only=True):
@@ -33,6 +42,9 @@ class ReadChanges(msgspec.Struct, frozen=True, tag_field="$", tag="changes", kw_
     shard: int
     cursor: ChangeCursor | None
     wanted: HashRange
+    #: For a rewrite, the mirror that asks. The rows are then converted, and ``wanted`` refers to their new routing.
+    mirror_uuid: str = ""
+    skips_rows: bool = False
 
 
 class ShardChanges(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,12 +59,15 @@ class ShardChanges(msgspec.Struct, frozen=True, kw_only=True):
     is_last: bool = False
     #: The resize in the source shard's definition, as of the moment up to which the last page is complete.
     resize: Resize | None = None
+    #: The class name and message of the error for a row that the rewrite cannot convert. The page is then empty.
+    error: tuple[str, str] | None = None
 
 
 class ChangeRequests:
     """The client and the request handler of the ``shard/changes`` transport action."""
 
-    def __init__(self, *, cluster: ClusterService, store: ShardStore) -> None:
+    def __init__(self, *, cluster: ClusterService, store: ShardStore, convert: ConvertRows) -> None:
+        self._convert = convert
         self._cluster = cluster
         self._store = store
         self._copies = SearchableCopies(cluster=cluster, store=store)
@@ -89,7 +104,7 @@ class ChangeRequests:
         try:
             if copy is not None:
                 await self._copies.wait_until_replicated((copy,))
-                page = await trio.to_thread.run_sync(_read_page, copy, request, limiter=self._threads)
+                page = await trio.to_thread.run_sync(_read_page, copy, request, self._convert, limiter=self._threads)
                 if copy.is_primary:
                     return page
         except StaleRouting as error:
@@ -97,16 +112,54 @@ class ChangeRequests:
         raise ShardUnavailable(f"shard {request.shard} of the source has moved")
 
 
-def _read_page(copy: Shard, request: ReadChanges) -> ShardChanges:
+def _read_page(copy: Shard, request: ReadChanges, convert: ConvertRows) -> ShardChanges:
     """Read one page from the shard's change feed and encode it. The page has no cursor if the history was trimmed."""
+    table = copy.definition
+    rewrite = table.rewrite if request.mirror_uuid else None
+    if request.mirror_uuid and (
+        rewrite is None or table.resize is None or table.resize.mirror_uuid != request.mirror_uuid
+    ):
+        raise StaleRouting(f"{copy} does not know of this rewrite")
+    moves_rows = rewrite is not None and rewrite.moves_rows
     try:
-        page = copy.changes.read(request.cursor, request.wanted)
+        page = copy.changes.read(
+            request.cursor,
+            _ALL_HASHES if moves_rows else request.wanted,
+            # The columns of a new key can be updated until the table has it. Those of an existing key cannot.
+            lists_updates=moves_rows and not table.primary_key,
+            skips_rows=request.skips_rows,
+        )
     except HistoryTrimmed:
         return ShardChanges(cursor=None)
+    rows = page.rows
+    if rewrite is not None and rows is not None:
+        # The rows have the columns that the table had when they were read, which may be more than it had before.
+        table = msgspec.structs.replace(copy.definition, rewrite=rewrite)
+        try:
+            rows = _convert_page(table, rows, request.wanted, convert)
+        except CircuitBreaking:
+            raise
+        except CrateError as error:
+            return ShardChanges(cursor=page.cursor, error=error_to_wire(error))
     return ShardChanges(
         cursor=page.cursor,
         deleted=page.deleted,
-        rows=None if page.rows is None else encode_rows(page.rows),
+        rows=None if rows is None or not rows.num_rows else encode_rows(rows),
         is_last=page.is_last,
         resize=page.definition.resize,
     )
+
+
+def _convert_page(
+    table: TableDefinition, rows: pa.RecordBatch, wanted: HashRange, convert: ConvertRows
+) -> pa.RecordBatch:
+    """Convert rows for the table's running rewrite, and return those that belong to the ``wanted`` new shard."""
+    assert table.rewrite is not None
+    converted = convert(table, rows)
+    if table.rewrite.moves_rows:
+        converted = converted.filter(pa.array(find_rows_in_range(apply_rewrite(table), converted, wanted)))
+    # The types of the columns that the rewrite uses cannot be widened while it runs.
+    used = {f"c{column.oid}" for column in table.rewrite.used_columns}
+    doubles = msgspec.json.decode((rows.schema.metadata or {}).get(DOUBLE_SUBCOLUMNS, b"[]"))
+    others = [source for source in doubles if source.partition("[")[0] not in used]
+    return converted.replace_schema_metadata({DOUBLE_SUBCOLUMNS: msgspec.json.encode(others)})

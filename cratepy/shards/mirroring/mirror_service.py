@@ -18,7 +18,7 @@ import trio
 from cratepy.clock import Clock
 from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.outbound.access_policy import ExternalAccessPolicy
-from cratepy.shards.mirroring.change_requests import ChangeRequests, ReadChanges, ShardChanges
+from cratepy.shards.mirroring.change_requests import ChangeRequests, ConvertRows, ReadChanges, ShardChanges
 from cratepy.shards.mirroring.local_mirrors import LocalMirrors
 from cratepy.shards.mirroring.publisher import Publisher
 from cratepy.shards.mirroring.resizing import Resizer
@@ -43,8 +43,9 @@ class MirrorService:
         clock: Clock,
         outside: ExternalAccessPolicy,
         wait_visible_on_replicas: Callable[[Shard], Awaitable[bool]],
+        convert_rows: ConvertRows,
     ) -> None:
-        self._changes = ChangeRequests(cluster=cluster, store=store)
+        self._changes = ChangeRequests(cluster=cluster, store=store, convert=convert_rows)
         self._mirrors = LocalMirrors(
             cluster=cluster,
             store=store,

@@ -84,7 +84,7 @@ def _list_published_tables(state: ClusterState, request: ListTables, user: str) 
             partitions = partitions_of(state, table.uuid).by_oid.values()
             tables += [table, *(state.tables[uuid].definition for uuid in partitions)]
         else:
-            withheld += table.uuids
+            withheld += (*table.uuids, *table.rewritten_from)
     return PublishedTables(
         cluster_uuid=state.coordination.cluster_uuid,
         version=state.version,

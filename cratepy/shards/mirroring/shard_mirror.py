@@ -5,11 +5,15 @@ The changes therefore reach the replicas like any write, and a former primary is
 resumes from the checkpoint in the cluster state. If there is no checkpoint, or the source cannot resume from it, all
 rows are copied again over the existing ones. Rows that this pass did not overwrite no longer exist at the source and
 are deleted. Readers see a complete table throughout.
+
+In a rewrite that gives rows other ids, deletes name rows by their ids in the source, and two rows may claim one id
+(:mod:`cratepy.shards.mirroring.moved_rows`).
 """
 
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from typing import Literal
 
@@ -18,12 +22,14 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.errors import BadRequest, CrateError, DiskFull, StaleRouting
-from cratepy.model.catalog.mirrors import HashRange, MirrorCheckpoint, MirrorSource
+from cratepy.errors import BadRequest, CrateError, DiskFull, ResizeFailed, StaleRouting, error_to_wire
+from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, MirrorCheckpoint, MirrorSource
+from cratepy.model.catalog.rewrites import ORIGIN
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import subcolumns_of
 from cratepy.records import dataclass
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
+from cratepy.shards.mirroring.moved_rows import duplicate_key_error, find_duplicate, find_ids_by_origin
 from cratepy.shards.primary.write_requests import decode_rows
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.operations import WriteBatch
@@ -31,6 +37,7 @@ from cratepy.storage.replica.change_feed import DOUBLE_SUBCOLUMNS
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.blocks import ID, VERSION
 from cratepy.storage.shard import Shard
+from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DOUBLE, innermost
 
@@ -49,6 +56,13 @@ class MirrorServices:
     #: Requests that changed checkpoints be reported to the master immediately.
     request_report: Callable[[], None]
     poll_s: Callable[[], float]
+
+
+class _RewriteFailed(Exception):
+    """Raised when a rewrite cannot succeed. ``error`` is the class name and message of the error for its statement."""
+
+    def __init__(self, error: tuple[str, str]) -> None:
+        self.error = error
 
 
 class ShardMirror:
@@ -78,10 +92,13 @@ class ShardMirror:
         self._woken = trio.Event()
         own = copy.definition
         self._range = HashRange.of_shard(copy.shard, shards=own.shards, routing_shards=own.routing_shards)
+        self._is_rewrite = own.rewrite is not None
+        self._moves_rows = own.rewrite is not None and own.rewrite.moves_rows
         self._source_shards = [
             shard
             for shard in range(source.shards)
-            if self._range.may_overlap(
+            if self._moves_rows
+            or self._range.may_overlap(
                 HashRange.of_shard(shard, shards=source.shards, routing_shards=source.routing_shards)
             )
         ]
@@ -125,6 +142,10 @@ class ShardMirror:
                 self._woken = trio.Event()
                 try:
                     has_more = await self._pull()
+                except _RewriteFailed as failed:
+                    self.checkpoint = replace(self.checkpoint, error=failed.error)
+                    self._services.request_report()
+                    pause_s = math.inf
                 except (CrateError, StaleRouting) as error:
                     pause_s = retry_s = min(2 * retry_s, limits.MIRROR_RETRY_MAX_S)
                     self._record_problem(error, is_lasting=retry_s == limits.MIRROR_RETRY_MAX_S)
@@ -183,23 +204,20 @@ class ShardMirror:
         After the last page, return the resize step that the source was in: 0 for a subscription, and -1 if the source
         does not know of this resize.
         """
-        cursor = self.checkpoint.cursors.get(shard)
-        request = ReadChanges(table_uuid=self.source.uuid, shard=shard, cursor=cursor, wanted=self._range)
-        page = await self._services.fetch(self.source, request)
+        if self._moves_rows:
+            await self._delete_stale_rows()  # Their ids may belong to other rows by now.
+        page = await self._fetch(shard)
         if page.cursor is None:
-            logger.warning("%s missed changes of its source and will copy all rows again", self.copy)
-            self.checkpoint = self._make_initial_checkpoint()
-            self._services.request_report()
             return None
-        if cursor is None:
-            # Save a cursor first: if the page is written and then fails, later deletes of its rows must still arrive.
-            cursors = {**self.checkpoint.cursors, shard: replace(page.cursor, rows=-1)}
-            self.checkpoint = replace(self.checkpoint, cursors=cursors)
-        if page.deleted:
-            await self._write(self._make_batch("delete", page.deleted))
+        await self._apply_deletes(shard, page.deleted, page.cursor)
         if page.rows is not None:
-            await self._write(await trio.to_thread.run_sync(self._decode_rows, page.rows))
-        cursors = {**self.checkpoint.cursors, shard: page.cursor}
+            rows = await trio.to_thread.run_sync(self._decode_rows, page.rows)
+            if self._moves_rows:
+                rows = await self._resolve_duplicates(rows)
+            if rows.num_rows:
+                ids, versions = IdArray(rows.column(ID)), rows.column(VERSION).to_numpy().tolist()
+                await self._write(self._make_batch("index", ids, rows.drop_columns([ID, VERSION]), versions))
+        cursors = {**self.checkpoint.cursors, shard: replace(self.checkpoint.cursors[shard], rows=page.cursor.rows)}
         done = sum((c.rows + 2) / (c.seen.seq_no + 2) for c in cursors.values()) / len(self._source_shards)
         self.checkpoint = replace(self.checkpoint, cursors=cursors, percent=round(100 * done, 1))
         if not page.is_last:
@@ -208,8 +226,68 @@ class ShardMirror:
             return 0
         return page.resize.step if page.resize is not None and page.resize.mirror_uuid == self.copy.table_uuid else -1
 
-    def _decode_rows(self, encoded: bytes) -> WriteBatch:
-        """Decode and validate the rows of a page, and return them as a write batch.
+    async def _fetch(self, shard: int, *, skips_rows: bool = False) -> ShardChanges:
+        """Fetch the next page of a source shard.
+
+        If it has no cursor, the checkpoint is reset to copy everything again.
+        """
+        request = ReadChanges(
+            table_uuid=self.source.uuid,
+            shard=shard,
+            cursor=self.checkpoint.cursors.get(shard),
+            wanted=self._range,
+            mirror_uuid=self.copy.table_uuid if self._is_rewrite else "",
+            skips_rows=skips_rows,
+        )
+        page = await self._services.fetch(self.source, request)
+        if page.error is not None:
+            raise _RewriteFailed(page.error)
+        if page.cursor is None:
+            if self._moves_rows and self.checkpoint.caught_up > 0:
+                # Starting over deletes the rows, and the master may be about to make this shard part of the table.
+                raise _RewriteFailed(error_to_wire(ResizeFailed("A shard of the table has lost changes; try again")))
+            logger.warning("%s missed changes of its source and will copy all rows again", self.copy)
+            self.checkpoint = self._make_initial_checkpoint()
+            self._services.request_report()
+        return page
+
+    async def _apply_deletes(self, shard: int, deleted: list[str], cursor: ChangeCursor) -> None:
+        """Delete the rows with these ids in the source, and advance the shard's cursor past the deletes only.
+
+        The cursor is saved before rows are written: if that fails halfway, later deletes of them must still arrive.
+        """
+        if deleted and self._moves_rows:
+            deleted = await trio.to_thread.run_sync(find_ids_by_origin, self.copy, deleted)
+        if deleted:
+            await self._write(self._make_batch("delete", deleted))
+        known = self.checkpoint.cursors.get(shard)
+        cursors = {**self.checkpoint.cursors, shard: replace(cursor, rows=-1 if known is None else known.rows)}
+        self.checkpoint = replace(self.checkpoint, cursors=cursors)
+
+    async def _resolve_duplicates(self, rows: pa.RecordBatch) -> pa.RecordBatch:
+        """Return the rows of a page to write, once none has the new id of another row. Raises _RewriteFailed.
+
+        The other row may have been deleted or updated since it was copied, so the deletes of all source shards are
+        applied first. If both rows remain, they had the same key when the page was read.
+        """
+        if await trio.to_thread.run_sync(find_duplicate, self.copy, rows) is None:
+            return rows
+        for shard in list(self.checkpoint.cursors):
+            is_last = False
+            while not is_last:
+                page = await self._fetch(shard, skips_rows=True)
+                if page.cursor is None:
+                    raise StaleRouting(f"{self.copy} starts over")
+                await self._apply_deletes(shard, page.deleted, page.cursor)
+                rows = rows.filter(pc.invert(pc.is_in(rows.column(ORIGIN), pa.array(page.deleted, pa.string()))))
+                is_last = page.is_last
+        position = await trio.to_thread.run_sync(find_duplicate, self.copy, rows) if rows.num_rows else None
+        if position is not None:
+            raise _RewriteFailed(error_to_wire(duplicate_key_error(self.copy.definition, rows.slice(position, 1))))
+        return rows
+
+    def _decode_rows(self, encoded: bytes) -> pa.RecordBatch:
+        """Decode and validate the rows of a page.
 
         Raises StaleRouting if the source has different columns, which means that one side has not applied a schema
         change yet.
@@ -231,7 +309,7 @@ class ShardMirror:
         lacks_doubles = doubles and not doubles <= _find_double_subcolumns(self.copy.definition)
         if lacks_doubles or any(types.get(field.name) != field.type for field in rows.schema):
             raise StaleRouting(f"the source has other columns than {self.copy.definition.name}")
-        return self._make_batch("index", IdArray(ids), rows.replace_schema_metadata(None), versions.to_numpy().tolist())
+        return page.replace_schema_metadata(None)
 
     def _make_batch(
         self,

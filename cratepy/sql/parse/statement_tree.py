@@ -146,8 +146,8 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
     """An ALTER TABLE statement with one action.
 
     ``action`` is add, set, reset, rename, rename_column, drop, drop_constraint, set_default, drop_default, open, close,
-    add_check, set_not_null, drop_not_null, set_type, owner, unenforced or reroute. For reroute, ``names`` holds the
-    command, and ``settings`` holds the shard, node, target and options.
+    add_check, add_primary_key, set_not_null, drop_not_null, set_type, owner, unenforced or reroute. For reroute,
+    ``names`` holds the command, and ``settings`` holds the shard, node, target and options.
     """
 
     name: tuple[str, ...]
@@ -166,6 +166,9 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
     #: For add_check, the name, the condition and its source text. For set_type, the type.
     check: tuple[str | None, Node, str] | None = None
     type: TypeName | None = None
+    using: Node | None = None
+    #: For add_primary_key, the columns. ``names`` has the constraint's name, if it has one.
+    key: tuple[Node, ...] = ()
     #: ALTER TABLE ONLY: existing partitions are not changed.
     is_only: bool = False
     #: The WITH (…) clause after SET or RESET.

@@ -10,6 +10,7 @@ A page holds the current state of its ids, not their history, so rereading from 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from operator import itemgetter
 from typing import Final
 
 import msgspec
@@ -68,11 +69,17 @@ class ChangeFeed:
         """Return True if this copy's history contains the operation. Thread-safe."""
         return self._core.history.snapshot().has(point.seq_no, point.primary_term)
 
-    def read(self, cursor: ChangeCursor | None, wanted: HashRange) -> ChangePage:
+    def read(
+        self, cursor: ChangeCursor | None, wanted: HashRange, *, lists_updates: bool = False, skips_rows: bool = False
+    ) -> ChangePage:
         """Return the next page: the changed rows whose routing hash is in ``wanted``, and all deletes.
 
         Without a cursor, start at the first row of the shard. Raises HistoryTrimmed if the reader must start over,
         StaleRouting if this copy does not keep tombstones yet, and any error of a refresh.
+
+        With ``lists_updates``, the ids of updated rows are among the deletes, and their new versions follow on the same
+        page or a later one. That is only for tables that never use an id twice. With ``skips_rows``, the page has only
+        deletes.
         """
         core = self._core
         with core.write_lock:
@@ -84,19 +91,29 @@ class ChangeFeed:
         with core.write_lock:
             segments, layout = core.state.segments, core.layout
             seen = LogPoint(core.visibility.seq_no, core.history.term_of(core.visibility.seq_no))
-        deleted = _page_of_deleted_ids(tombstones)
-        deletes_end = last if len(deleted) == len(tombstones) else tombstones[len(deleted) - 1][1]
+            if lists_updates:
+                # The reader must not get a row before the delete that stands for its update.
+                last = seen.seq_no
+                tombstones = [entry for entry in self._tombstones_after(cursor) if entry[1] <= last]
         own = HashRange.of_shard(core.shard, shards=definition.shards, routing_shards=definition.routing_shards)
+        after = -1 if cursor is None else cursor.rows
         try:
-            after = -1 if cursor is None else cursor.rows
-            rows, rows_end = _rows_after(segments, after, layout, None if wanted.covers(own) else wanted)
+            if lists_updates and cursor is not None:
+                tombstones = sorted([*tombstones, *_updates_after(segments, cursor.deletes)], key=itemgetter(1))
+            deleted = _page_of_deleted_ids(tombstones)
+            deletes_end = last if len(deleted) == len(tombstones) else tombstones[len(deleted) - 1][1]
+            rows, rows_end = (
+                (None, after)
+                if skips_rows or (lists_updates and deletes_end < last)
+                else _rows_after(segments, after, layout, None if wanted.covers(own) else wanted)
+            )
         except SegmentDamaged as error:
             raise core.health.fail_with(error) from error
         return ChangePage(
             deleted=deleted,
             rows=rows,
             cursor=ChangeCursor(seen.seq_no if rows_end is None else rows_end, deletes_end, seen),
-            is_last=rows_end is None and deletes_end == last,
+            is_last=(rows_end is None or skips_rows) and deletes_end == last,
             definition=definition,
         )
 
@@ -144,6 +161,20 @@ def _page_of_deleted_ids(tombstones: Sequence[tuple[str, int]]) -> list[str]:
     return ids
 
 
+def _updates_after(segments: Sequence[LiveSegment], after: int) -> list[tuple[str, int]]:
+    """Return the (id, seq_no) of the first rows that were updated after a seq_no: all, or more than fit in a page."""
+    found: list[tuple[str, int]] = []
+    for block, positions, seq_nos in _blocks_after(segments, after):
+        ids, versions = block.column(ID), block.column(VERSION)
+        assert ids is not None
+        assert versions is not None
+        is_updated = versions.to_numpy()[positions] > 1
+        found += zip(ids.take(pa.array(positions[is_updated])).to_pylist(), seq_nos[is_updated].tolist(), strict=True)
+        if len(found) > limits.CHANGE_PAGE_ROWS:
+            break
+    return found
+
+
 def _blocks_after(segments: Sequence[LiveSegment], after: int) -> Iterator[tuple[StoredBlock, np.ndarray, np.ndarray]]:
     """Yield each block that has live rows with a seq_no above ``after``, with the positions and seq_nos
     of those rows.
@@ -185,9 +216,7 @@ def _rows_after(
         batch = block.batch_of(pa.schema([block.schema.field(name) for name in names if block.has(name)]))
         batch = conform_to_schema(batch, schema).replace_schema_metadata(schema.metadata)
         if wanted is not None:
-            texts = routing_texts(layout.definition, batch.column(ID), batch).take(pa.array(positions))
-            hashes: np.ndarray = routing_hashes(texts) % wanted.modulus
-            is_wanted = (wanted.first <= hashes) & (hashes < wanted.end)
+            is_wanted = find_rows_in_range(layout.definition, batch, wanted)[positions]
             positions, seq_nos = positions[is_wanted], seq_nos[is_wanted]
         if len(positions):
             batches.append(_take_page(batch, positions))
@@ -195,6 +224,13 @@ def _rows_after(
             if batches[-1].num_rows < len(positions):
                 return _concat_batches(batches), int(seq_nos[batches[-1].num_rows - 1])
     return _concat_batches(batches), None
+
+
+def find_rows_in_range(definition: TableDefinition, rows: pa.RecordBatch, wanted: HashRange) -> np.ndarray:
+    """Return a mask of the rows, which must have the column ``_id``, whose routing hash is in the range."""
+    hashes: np.ndarray = routing_hashes(routing_texts(definition, rows.column(ID), rows)) % wanted.modulus
+    is_wanted: np.ndarray = (wanted.first <= hashes) & (hashes < wanted.end)
+    return is_wanted
 
 
 def _take_page(batch: pa.RecordBatch, positions: np.ndarray) -> pa.RecordBatch:

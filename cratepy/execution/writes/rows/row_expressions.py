@@ -78,12 +78,12 @@ def evaluate(
     columns: Mapping[int, pa.Array],
     count: int,
     context: StatementContext,
-    errors: dict[int, CrateError],
+    errors: dict[int, CrateError] | None,
 ) -> list[pa.Array]:
     """Evaluate each item over ``count`` rows, and return one array per item in the execution representation.
 
-    Rows that fail are NULL and are added to ``errors``. ``columns`` maps ids to arrays in either representation, and a
-    missing column is all NULL.
+    Rows that fail are NULL and are added to ``errors``; without it, the error is raised. ``columns`` maps ids to arrays
+    in either representation, and a missing column is all NULL.
     """
     if not items:
         return []
@@ -113,7 +113,7 @@ def _evaluate_bisecting(
     items: tuple[Item, ...],
     batch: pa.RecordBatch,
     context: StatementContext,
-    errors: dict[int, CrateError],
+    errors: dict[int, CrateError] | None,
     offset: int,
 ) -> Iterator[pa.RecordBatch]:
     """Yield the evaluated items for a batch, bisecting it on errors.
@@ -131,6 +131,8 @@ def _evaluate_bisecting(
         if batch.num_rows <= 1 or batch.num_rows > PYTHON_ROWS_MAX:
             raise
     except CrateError as error:
+        if errors is None:
+            raise
         if batch.num_rows <= 1:
             errors.setdefault(offset, error)
             yield pa.RecordBatch.from_arrays(

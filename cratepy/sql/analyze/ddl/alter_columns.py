@@ -16,7 +16,6 @@ from collections.abc import Callable
 import msgspec
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
-from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import (
@@ -31,10 +30,9 @@ from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.commands import ChangeTable, Command
 from cratepy.model.plan.plans import ConstraintPlan
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql
+from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, column_at, with_column
 from cratepy.sql.analyze.ddl.sequences import with_identity
 from cratepy.sql.analyze.ddl.table_definitions import analyze_check_constraints, check_new_column_name
-from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.analyze.expression.partition_clause import is_partitioned_by
 from cratepy.sql.analyze.expression.stored_expressions import (
     format_stored_sql,
@@ -43,7 +41,7 @@ from cratepy.sql.analyze.expression.stored_expressions import (
 )
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import statement_tree
-from cratepy.types.data_types import DataType, TypeKind, with_millis
+from cratepy.types.data_types import DataType
 
 replace = msgspec.structs.replace
 
@@ -51,7 +49,7 @@ replace = msgspec.structs.replace
 def change_table(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> Command:
     """Return the ChangeTable command for an ALTER TABLE that replaces the table's whole definition.
 
-    That covers dropping or renaming a column, dropping a constraint or NOT NULL, changing a type or default, OPEN and
+    That covers dropping or renaming a column, dropping a constraint or NOT NULL, changing a default, OPEN and
     CLOSE.
     """
     match node.action:
@@ -67,10 +65,6 @@ def change_table(context: Context, node: statement_tree.AlterTableNode, table: T
             if column.name in table.primary_key:
                 raise SQLParseError(f'column "{column.name}" is in a primary key')
             changed = with_column(table, replace(column, is_nullable=True))
-        case "set_type":
-            assert node.type is not None
-            column = column_at(table, node.paths[0])
-            changed = with_column(table, _widen_column(context, column, resolve_type_name(context, node.type)))
         case "add_identity":
             changed = with_column(table, with_identity(context, table, column_at(table, node.paths[0]), *node.columns))
         case "drop_identity":
@@ -264,37 +258,6 @@ def _with_default(context: Context, node: statement_tree.AlterTableNode, table: 
     if column.identity is not None and sql == shown_default(table, column):
         return table
     return with_column(table, replace(column, default_sql=sql, identity=None))
-
-
-def column_at(table: TableDefinition, path: tuple[str, ...]) -> ColumnDefinition:
-    """Return the top-level column at the path. Raise ColumnUnknown, or UnsupportedFeature for a sub-column."""
-    column = table.column(path[0])
-    if column is None:
-        raise unknown_column(path[0], (column.name for column in table.columns))
-    if len(path) > 1:
-        raise UnsupportedFeature(f"Changing a part of an object column is not supported: {subcolumn_path(*path)}")
-    return column
-
-
-def with_column(table: TableDefinition, changed: ColumnDefinition) -> TableDefinition:
-    """Return the definition with ``changed`` in place of the column that has the same oid."""
-    return replace(table, columns=tuple(changed if known.oid == changed.oid else known for known in table.columns))
-
-
-def _widen_column(context: Context, column: ColumnDefinition, new: DataType) -> ColumnDefinition:
-    """Return the column with the new type. Raise UnsupportedFeature for any change but a longer varchar."""
-    old = column.type
-    if old != new and old == with_millis(new):
-        # Migration tools restate the types that earlier versions accepted, in which TIMESTAMP(6) had milliseconds.
-        context.notices.append(WarningText(f"Column {column.name} stays in milliseconds. Add a column and UPDATE it"))
-        return column
-    is_longer = new.length is None or (old.length is not None and old.length <= new.length)
-    if old != new and not (old.kind == new.kind == TypeKind.TEXT and is_longer):
-        raise UnsupportedFeature(
-            f"Column {column.name} cannot change from {old.name} to {new.name}: only a varchar can be made longer. "
-            "Add a column and UPDATE it"
-        )
-    return replace(column, type=new)
 
 
 def add_constraint(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> ConstraintPlan:

@@ -1,6 +1,7 @@
 """Analyzes ALTER TABLE into a command for the master.
 
-This module handles settings, renaming, rerouting and new columns. Changes to existing columns are in ``alter_columns``.
+This module handles settings, renaming, rerouting and new columns. Changes to existing columns are in ``alter_columns``,
+and those that rewrite all rows are in ``rewrites``.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from cratepy.model.cluster.commands import (
     RerouteShard,
     SwapTables,
 )
-from cratepy.model.plan.plans import ConstraintPlan, NoOperationPlan, ResizePlan
+from cratepy.model.plan.plans import ConstraintPlan, NoOperationPlan, ResizePlan, RewritePlan
 from cratepy.sql.analyze.admin.settings import (
     check_changeable,
     check_table_setting_name,
@@ -41,7 +42,7 @@ from cratepy.sql.analyze.admin.settings import (
 )
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl import alter_columns, table_definitions
+from cratepy.sql.analyze.ddl import alter_columns, rewrites, table_definitions
 from cratepy.sql.analyze.ddl.column_definitions import resolve_column_type
 from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
 from cratepy.sql.analyze.ddl.indexes import custom_analyzers, nested_indexes, subcolumn_indexes
@@ -55,7 +56,7 @@ from cratepy.types.data_types import DataType, Field, TypeKind, array_of, object
 
 def alter_table(
     context: Context, node: statement_tree.AlterTableNode
-) -> Command | ResizePlan | ConstraintPlan | NoOperationPlan:
+) -> Command | ResizePlan | RewritePlan | ConstraintPlan | NoOperationPlan:
     """Return the command for an ALTER TABLE, or a plan if it has to copy rows, check rows or do nothing."""
     if node.if_table_exists and context.catalog.find(node.name) is None:
         return NoOperationPlan(notice=f'relation "{node.name[-1]}" does not exist, skipping')
@@ -86,6 +87,10 @@ def alter_table(
             return alter_columns.add_constraint(context, node, table)
         case "ignored":
             return NoOperationPlan(notice=f"{node.names[0]} has no effect")
+        case "add_primary_key":
+            return rewrites.add_primary_key(context, node, table)
+        case "set_type":
+            return rewrites.change_type(context, node, table)
         case "set" | "reset":
             return _change_settings(context, node, table, partition)
         case "reroute":

@@ -1,14 +1,18 @@
-"""Analyzes the type and the DEFAULT of a column or sub-column."""
+"""Analyzes the type and the DEFAULT of a column or sub-column, and finds and replaces columns in a definition."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+
+from msgspec.structs import replace
 
 from cratepy.errors import (
     ColumnUnknown,
     SQLParseError,
     UnsupportedFeature,
 )
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
@@ -18,6 +22,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.expression.stored_expressions import as_written, to_stored_sql
 from cratepy.sql.analyze.query.scope import Scope
+from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import NUMERIC, DataType, Field, TypeKind, innermost, object_of
 
@@ -82,3 +87,18 @@ def analyze_default_sql(context: Context, name: str, default: tuple[tree.Node, s
         ) from error
     cast_to(context, expression, kind)
     return to_stored_sql(context, text)
+
+
+def column_at(table: TableDefinition, path: tuple[str, ...]) -> ColumnDefinition:
+    """Return the top-level column at the path. Raise ColumnUnknown, or UnsupportedFeature for a sub-column."""
+    column = table.column(path[0])
+    if column is None:
+        raise unknown_column(path[0], (column.name for column in table.columns))
+    if len(path) > 1:
+        raise UnsupportedFeature(f"Changing a part of an object column is not supported: {subcolumn_path(*path)}")
+    return column
+
+
+def with_column(table: TableDefinition, changed: ColumnDefinition) -> TableDefinition:
+    """Return the definition with ``changed`` in place of the column that has the same oid."""
+    return replace(table, columns=tuple(changed if known.oid == changed.oid else known for known in table.columns))

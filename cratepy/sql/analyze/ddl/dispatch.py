@@ -42,15 +42,16 @@ from cratepy.model.plan.plans import (
     Plan,
     RefreshPlan,
     ResizePlan,
+    RewritePlan,
 )
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.sql.analyze.admin.settings import optimize_option
 from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl import materialized_views, table_definitions, text_analyzers
-from cratepy.sql.analyze.ddl.alter_columns import column_at, with_column
 from cratepy.sql.analyze.ddl.alter_tables import alter_table, swap_tables
 from cratepy.sql.analyze.ddl.blob_tables import create_blob_table
+from cratepy.sql.analyze.ddl.column_definitions import column_at, with_column
 from cratepy.sql.analyze.ddl.foreign import analyze_foreign_ddl
 from cratepy.sql.analyze.ddl.sequences import analyze_sequence_ddl, drop_sequences
 from cratepy.sql.analyze.ddl.user_functions import analyze_function_ddl
@@ -116,7 +117,7 @@ def analyze_ddl(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
             altered = alter_table(context, node)
             return (
                 wrap_plan(altered, "ALTER")
-                if isinstance(altered, ResizePlan | ConstraintPlan | NoOperationPlan)
+                if isinstance(altered, ResizePlan | RewritePlan | ConstraintPlan | NoOperationPlan)
                 else _wrap_command(altered, "ALTER")
             )
         case statement_tree.FunctionNode():

@@ -290,21 +290,32 @@ def _primary_key(
     written_keys = list(_inline_primary_keys(node.columns))
     key = [name for name, _ in written_keys]
     names = [column.primary_key_name for _, column in written_keys if column.primary_key_name]
-    if node.primary_key is not None:
-        for written in node.primary_key:
-            name = _column_path(written)
-            if name in key:
-                raise SQLParseError(f"Columns `{name}` appears twice in primary key constraint")
-            key.append(name)
-        if node.primary_key_name:
-            names.append(node.primary_key_name)
+    if node.primary_key is not None and node.primary_key_name:
+        names.append(node.primary_key_name)
+    return analyze_key_columns(definition, node.primary_key or (), inline=key), names[0] if names else None
+
+
+def analyze_key_columns(
+    definition: TableDefinition, listed: Iterable[tree.Node], *, inline: Iterable[str] = ()
+) -> tuple[str, ...]:
+    """Validate and return the columns of a primary key: those declared ``inline``, then the ``listed`` ones."""
+    key = list(inline)
+    for name in map(_column_path, listed):
+        if name in key:
+            raise SQLParseError(f"Columns `{name}` appears twice in primary key constraint")
+        key.append(name)
     for name in key:
-        kind = _key_type(definition, name)
-        if kind.kind == TypeKind.ARRAY:
-            raise UnsupportedFeature(f'Cannot use column "{name}" with type "{kind.name}" as primary key')
-        if kind.kind in _INVALID_KEY_KINDS:
-            raise UnsupportedFeature(f'Cannot use columns of type "{kind.kind}" as primary key')
-    return tuple(key), names[0] if names else None
+        check_key_column(definition, name)
+    return tuple(key)
+
+
+def check_key_column(definition: TableDefinition, name: str) -> None:
+    """Raise an error if a column or sub-column is unknown or has a type that cannot be in a primary key."""
+    kind = _key_type(definition, name)
+    if kind.kind == TypeKind.ARRAY:
+        raise UnsupportedFeature(f'Cannot use column "{name}" with type "{kind.name}" as primary key')
+    if kind.kind in _INVALID_KEY_KINDS:
+        raise UnsupportedFeature(f'Cannot use columns of type "{kind.kind}" as primary key')
 
 
 def _clustered_by(

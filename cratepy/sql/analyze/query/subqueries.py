@@ -88,7 +88,7 @@ def _compare_row_with_subquery(
 
 def _analyze_inner_query(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, tuple[OutputColumn, ...]]:
     """Analyze a subquery that may use the enclosing scope, and return its relation and columns."""
-    if a.clause in ("DEFAULT", "CHECK", "a generated column", "RETURNING", "LIMIT", "EXECUTE"):
+    if a.clause in ("DEFAULT", "CHECK", "a generated column", "RETURNING", "LIMIT", "EXECUTE", "USING"):
         raise UnsupportedFeature("Subquery not supported in this statement")
     from cratepy.sql.analyze.query.queries import analyze_query  # avoids an import cycle
 

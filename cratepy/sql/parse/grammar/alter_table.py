@@ -7,8 +7,7 @@ from typing import Final
 import msgspec
 
 from cratepy.errors import UnsupportedFeature
-from cratepy.sql.parse import tree
-from cratepy.sql.parse.grammar.expressions import parse_expression
+from cratepy.sql.parse.grammar.expressions import parse_expression, parse_list
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.sequences import parse_identity_options
 from cratepy.sql.parse.grammar.table_elements import (
@@ -160,7 +159,7 @@ def _is_constraint(cursor: Cursor, ahead: int) -> bool:
 
 
 def _parse_add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
-    """Parse the constraint after ALTER TABLE … ADD. Any but CHECK is recorded as unenforced."""
+    """Parse the constraint after ALTER TABLE … ADD. Any but CHECK and PRIMARY KEY is recorded as unenforced."""
     constraint = cursor.name() if cursor.take("constraint") else None
     if cursor.take_words("check", "("):
         check = (constraint, *parse_with_text(cursor))
@@ -168,13 +167,12 @@ def _parse_add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNo
         cursor.take_words("no", "inherit")
         cursor.take_words("not", "valid")  # The rows are checked all the same.
         return AlterTableNode(name=name, action="add_check", check=check)
-    if cursor.take_words("primary", "key"):
-        columns = ", ".join(parse_column_list(cursor))
-        cursor.unenforced.append(
-            f"PRIMARY KEY ({columns}) is not enforced: the key determines the shard of each row, "
-            "so only CREATE TABLE can set it"
-        )
-    elif cursor.take("unique"):
+    if cursor.take_words("primary", "key", "("):
+        key = parse_list(cursor)
+        cursor.expect(")")
+        take_deferral(cursor)
+        return AlterTableNode(name=name, action="add_primary_key", key=key, names=(constraint,) if constraint else ())
+    if cursor.take("unique"):
         record_unenforced_unique(cursor, f"({', '.join(parse_column_list(cursor))})")
     elif not take_reference(cursor):
         raise cursor.error("expecting {'CHECK', 'UNIQUE', 'FOREIGN', 'PRIMARY'}")
@@ -222,13 +220,8 @@ def _parse_alter_column(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode
             return AlterTableNode(name=name, action=f"{verb}_not_null", paths=(path,))
     if cursor.take("type") or cursor.take_words("set", "data", "type"):
         written = parse_type(cursor)
-        if cursor.take("using"):
-            match parse_expression(cursor):
-                case tree.CastNode(tree.Name(parts), target) if (parts, target) == (path, written):
-                    pass
-                case _:
-                    raise UnsupportedFeature("ALTER COLUMN TYPE cannot compute new values; add a column and UPDATE it")
-        return AlterTableNode(name=name, action="set_type", paths=(path,), type=written)
+        using = parse_expression(cursor) if cursor.take("using") else None
+        return AlterTableNode(name=name, action="set_type", paths=(path,), type=written, using=using)
     if cursor.take("set"):
         cursor.expect("default")
         return AlterTableNode(name=name, action="set_default", paths=(path,), default=parse_with_text(cursor))

@@ -1,0 +1,157 @@
+"""Converts the stored rows of a table to the definition that the table has after a rewrite.
+
+This runs on the primaries of the old shards, for each page of their changes. The first row that does not fit raises an
+error, which ends the rewrite. The messages follow PostgreSQL's.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy.errors import CheckViolation, ColumnValidation, NotNullViolation
+from cratepy.execution.column_values import to_storage_array
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.writes.rows.coercion import coerce_column
+from cratepy.execution.writes.rows.identity import key_column, set_ids
+from cratepy.execution.writes.rows.layout import make_layout
+from cratepy.execution.writes.rows.row_block import RowBlock, encode_json, make_string_array
+from cratepy.execution.writes.rows.row_expressions import evaluate
+from cratepy.execution.writes.rows.steps import check_columns
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.rewrites import ORIGIN_COLUMN, build_mirror_schema
+from cratepy.model.catalog.schema import Keys, TableDefinition
+from cratepy.model.plan.expressions import Expression
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Item
+from cratepy.model.plan.row_conversions import UNCAST_VALUE_ID, KeyChange, RowConversion, TypeChange
+from cratepy.storage.rows.ids import IdArray
+from cratepy.storage.segment.blocks import ID, VERSION
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import from_arrow
+from cratepy.types.casts import format_for_message
+from cratepy.types.data_types import DataType
+
+_decode_conversion: Final = msgspec.msgpack.Decoder(tuple[RowConversion, StatementContext]).decode
+_decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_decode_array: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
+
+
+def encode_conversion(conversion: RowConversion, context: StatementContext) -> bytes:
+    """Encode a conversion for the cluster state, with the parts of its statement's context that
+    expressions can read.
+    """
+    return msgspec.msgpack.encode((conversion, msgspec.structs.replace(context, text="", secrets=(), drawn=None)))
+
+
+def convert_rows(engine: Engine, table: TableDefinition, rows: pa.RecordBatch) -> pa.RecordBatch:
+    """Return a page of a table's change feed as the mirrors of its running rewrite store it. Call on a worker thread.
+
+    Both pages have the table's columns in storage representation, followed by ``_id`` and ``_version``. Raises a
+    CrateError if a row cannot be converted or violates a constraint.
+    """
+    assert table.rewrite is not None
+    conversion, context = _decode_conversion(table.rewrite.conversion)
+    layout, ids = make_layout(build_mirror_schema(table)), rows.column(ID)
+    names = set(rows.schema.names)
+    columns = {column.oid: rows.column(f"c{column.oid}") for column in table.columns if f"c{column.oid}" in names}
+    block = RowBlock(layout, rows.num_rows, columns)
+    if conversion.type_change is not None:
+        _change_type(block, conversion.type_change, engine, context)
+    for change in conversion.key_changes:
+        _change_key(block, change)
+    _check_not_null(block, table)
+    holding = evaluate(engine, conversion.checks, block.columns, block.count, context, None)
+    for check, holds in zip(conversion.checks, holding, strict=True):
+        if holds.type == pa.bool_() and holds.false_count:
+            raise CheckViolation(f'check constraint "{check.name}" of relation "{table.name}" is violated by some row')
+    if table.rewrite.moves_rows:
+        block.columns[ORIGIN_COLUMN.oid] = ids
+        if layout.key:
+            set_ids(block, lambda _count: [])
+            ids = IdArray.of(block.ids).array
+    return block.batch().append_column(ID, ids).append_column(VERSION, rows.column(VERSION))
+
+
+def _change_type(block: RowBlock, change: TypeChange, engine: Engine, context: StatementContext) -> None:
+    """Replace a column of the block with its values in the new type. Raises a CrateError if one does not fit."""
+
+    def compute(expression: Expression, columns: dict[int, pa.Array]) -> pa.Array:
+        return evaluate(engine, (Item(0, column.name, expression),), columns, block.count, context, None)[0]
+
+    column = block.layout.by_oid[change.oid]
+    given = {UNCAST_VALUE_ID: compute(change.value, block.columns)}
+    values = to_storage_array(compute(change.cast, given), column.type)
+    if change.is_altered is not None:
+        altered = pc.indices_nonzero(compute(change.is_altered, {**given, column.oid: values}))
+        if len(altered):
+            row = altered[0].as_py()
+            (before,) = from_arrow(given[UNCAST_VALUE_ID].slice(row, 1), change.value.type)
+            (after,) = from_arrow(values.slice(row, 1), column.type)
+            raise ColumnValidation(
+                f'The value {format_for_message(before)} of column "{column.name}" would change to '
+                f"{format_for_message(after)} in type {column.type.name}. To allow that, write a cast in USING"
+            )
+    # Only this column is checked, because the others keep the values that they were allowed to have.
+    new = RowBlock(replace(block.layout, required=()), block.count, {})
+    grown: dict[str, DataType] = {}
+    coerce_column(new, column.name, values, None, grown, is_raw=False)
+    if grown:
+        raise ColumnValidation(
+            f'The objects of column "{column.name}" have keys that its new type lacks. Declare them, or use '
+            "OBJECT(IGNORED)"
+        )
+    check_columns(new)
+    if new.errors:
+        raise new.errors[min(new.errors)]
+    block.columns[column.oid] = new.columns[column.oid]
+
+
+def _change_key(block: RowBlock, change: KeyChange) -> None:
+    """Remove or rename a key in the objects of one of the block's columns."""
+    column = block.layout.by_oid[change.oid]
+
+    def edit(text: bytes, keys: Keys) -> bytes:
+        # Other values stay raw JSON, so that they keep every digit.
+        if text.startswith(b"["):
+            return encode_json([msgspec.Raw(edit(bytes(item), keys)) for item in _decode_array(text)])
+        if not text.startswith(b"{") or keys[0] not in (parts := _decode_object(text)):
+            return text
+        if len(keys) > 1:
+            parts[keys[0]] = msgspec.Raw(edit(bytes(parts[keys[0]]), keys[1:]))
+        elif change.new_name is None:
+            del parts[keys[0]]
+        elif change.new_name in parts:
+            taken = subcolumn_path(column.name, *change.keys[:-1], change.new_name)
+            raise ColumnValidation(f"Cannot rename a key to {taken}: some object has that key already")
+        else:
+            parts = {change.new_name if key == keys[0] else key: value for key, value in parts.items()}
+        return encode_json(parts)
+
+    def edit_all(array: pa.Array) -> pa.Array:
+        if not pa.types.is_list(array.type):
+            texts = array.cast(pa.binary()).to_pylist()
+            return make_string_array([None if text is None else edit(text.lstrip(), change.keys) for text in texts])
+        lengths = pc.fill_null(pc.list_value_length(array), 0).to_numpy()
+        offsets = pa.array(np.concatenate(([0], np.cumsum(lengths))), pa.int32())
+        return pa.ListArray.from_arrays(offsets, edit_all(array.flatten()), type=array.type, mask=array.is_null())
+
+    block.columns[column.oid] = edit_all(block.columns[column.oid])
+
+
+def _check_not_null(block: RowBlock, table: TableDefinition) -> None:
+    """Raise NotNullViolation for a NULL in the new key, or in a NOT NULL column that the rewrite of ``table`` uses."""
+    assert table.rewrite is not None
+    layout, used = block.layout, {column.oid for column in table.rewrite.used_columns}
+    required = [
+        *zip(layout.definition.primary_key, layout.key, layout.key_leaves, strict=True),
+        *((column.name, column.oid, None) for column in layout.required if column.oid in used),
+    ]
+    for name, oid, leaf in required:
+        values = key_column(block, oid, leaf)
+        if values is None or values.null_count:
+            raise NotNullViolation(f'column "{name}" of relation "{table.name}" contains null values')

@@ -1,0 +1,56 @@
+"""Waits until no node runs a statement that began to write to a table under an earlier cluster state.
+
+A change of a table's schema uses this to make sure that no statement goes on writing by the old one.
+:mod:`cratepy.execution.writes.admission` answers the requests.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+import trio
+
+from cratepy import limits
+from cratepy.errors import PeerUnavailable, RequestTimeout
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+EARLIER_WRITES: Final = "table/earlier_writes"
+
+
+class EarlierWrites(msgspec.Struct, frozen=True, kw_only=True):
+    """Asks a node whether it has applied a cluster state, and has ended the writes to a table that began before it."""
+
+    table_uuid: str
+    state_version: int
+
+
+class WritesEnded(msgspec.Struct, frozen=True):
+    """The reply to :class:`EarlierWrites`."""
+
+    have_ended: bool
+
+
+async def wait_for_earlier_writes(cluster: ClusterService, table_uuid: str) -> None:
+    """Wait until every node has this node's cluster state, and has ended the writes to the table that began before it.
+
+    This has no time limit. A node that does not answer is asked until it leaves the cluster.
+    """
+    request = EarlierWrites(table_uuid=table_uuid, state_version=cluster.state.version)
+
+    async def ask(node_id: str) -> None:
+        while node_id in cluster.state.nodes:
+            try:
+                reply = await cluster.transport.request(node_id, EARLIER_WRITES, request, reply_type=WritesEnded)
+            except (PeerUnavailable, RequestTimeout):
+                pass
+            else:
+                if reply.have_ended:
+                    return
+            await trio.sleep(limits.EARLIER_WRITES_POLL_S)
+
+    async with trio.open_nursery() as nursery:
+        for node_id in sorted(cluster.state.nodes):
+            nursery.start_soon(ask, node_id)

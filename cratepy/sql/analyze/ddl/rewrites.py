@@ -1,0 +1,276 @@
+"""Analyzes the forms of ALTER TABLE that change a column's type or add a primary key. They rewrite all rows.
+
+The rules and messages follow PostgreSQL's, with one exception: a cast that the statement does not write itself must not
+round or cut a value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from cratepy.errors import CrateError, InvalidTableDefinition, SQLParseError, TypeMismatch, UnsupportedFeature
+from cratepy.functions import registry
+from cratepy.functions.volatility import is_volatile
+from cratepy.model.catalog.cut_keys import WarningText
+from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.schema import ColumnDefinition, Identity, TableDefinition
+from cratepy.model.catalog.subcolumns import split_path
+from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.cluster.commands import ChangeTable
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
+from cratepy.model.plan.plans import NoOperationPlan, RewritePlan
+from cratepy.model.plan.row_conversions import UNCAST_VALUE_ID, RowConversion, TypeChange
+from cratepy.model.plan.walk import column_ids
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl.column_definitions import column_at, with_column
+from cratepy.sql.analyze.ddl.table_definitions import analyze_key_columns, check_key_column
+from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.session_zone import build_cast
+from cratepy.sql.analyze.expression.storable import check_storable
+from cratepy.sql.analyze.expression.stored_expressions import (
+    analyze_checks,
+    analyze_generated,
+    default_expression,
+    has_sequence_default,
+    referenced_column_names,
+    table_scope,
+)
+from cratepy.sql.parse import statement_tree, tree
+from cratepy.types.data_types import (
+    BOOLEAN,
+    CHARACTER_KINDS,
+    DATETIME_KINDS,
+    JSON_TEXT_KINDS,
+    NUMERIC_KINDS,
+    TEXT,
+    DataType,
+    TypeKind,
+    innermost,
+    with_millis,
+)
+from cratepy.types.values import INTEGER_RANGES
+
+#: The kinds within which values are converted without USING, provided that they stay the same.
+_FAMILIES: Final = (NUMERIC_KINDS, DATETIME_KINDS, JSON_TEXT_KINDS)
+
+
+def plan_rewrite(
+    context: Context,
+    table: TableDefinition,
+    target: TableDefinition,
+    conversion: RowConversion,
+    *,
+    used: Iterable[int],
+    moves_rows: bool = False,
+) -> RewritePlan:
+    """Return the plan that rewrites a table to the definition ``target``.
+
+    ``used`` has the oids of the columns that the conversion reads or changes.
+    """
+    context.require(Capability.TABLE_REWRITES, "A change of the schema that rewrites the table")
+    check_blocks(table, "READ")
+    oids = set(used)
+    return RewritePlan(
+        target=target,
+        conversion=conversion,
+        used_columns=tuple(column for column in table.columns if column.oid in oids),
+        moves_rows=moves_rows,
+    )
+
+
+# --- ADD PRIMARY KEY -------------------------------------------------------------------------------------------------
+
+
+def add_primary_key(
+    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition
+) -> RewritePlan | NoOperationPlan:
+    """Analyze ADD PRIMARY KEY. It does nothing if the table has exactly this key."""
+    key, name = analyze_key_columns(table, node.key), next(iter(node.names), None)
+    if table.primary_key == key:
+        return NoOperationPlan(notice=f'table "{table.name}" already has this primary key, skipping')
+    if table.primary_key:
+        raise InvalidTableDefinition(f'multiple primary keys for table "{table.name}" are not allowed')
+    if any(check.name == name for check in table.checks):
+        raise SQLParseError(f"a check constraint of the same name is already declared [{name}]")
+    if context.accepts_unenforced and not context.all_nodes_have(Capability.TABLE_REWRITES):
+        return NoOperationPlan(notice=f"PRIMARY KEY ({', '.join(key)}) is not added: some nodes are not upgraded")
+    return plan_new_key(context, table, replace(table, primary_key_name=name), key)
+
+
+def plan_new_key(
+    context: Context, table: TableDefinition, target: TableDefinition, key: tuple[str, ...]
+) -> RewritePlan:
+    """Return the plan that rewrites a table to the definition ``target`` with this primary key."""
+    clustered_by = None if table.primary_key == (table.clustered_by,) else table.clustered_by
+    for clause, names in (("PARTITIONED BY", table.partitioned_by), ("CLUSTERED BY", (clustered_by,))):
+        for name in names:
+            if name is not None and name not in key:
+                raise UnsupportedFeature(f'The primary key of "{table.name}" must include its {clause} column {name}')
+    if len(key) == 1 and not table.partitioned_by:
+        clustered_by = key[0]
+    columns = tuple(replace(column, is_nullable=False) if column.name in key else column for column in target.columns)
+    target = replace(target, columns=columns, primary_key=key, clustered_by=clustered_by)
+    used = (column.oid for column in columns if column.name in key)
+    return plan_rewrite(context, table, target, RowConversion(), used=used, moves_rows=True)
+
+
+# --- ALTER COLUMN TYPE -----------------------------------------------------------------------------------------------
+
+
+def change_type(
+    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition
+) -> RewritePlan | ChangeTable:
+    """Analyze ALTER COLUMN … TYPE. If every stored value stays valid as it is, only the definition changes."""
+    assert node.type is not None
+    column, new = column_at(table, node.paths[0]), resolve_type_name(context, node.type)
+    check_storable(new)
+    old, itself = column.type, tree.Name((column.name,))
+    is_plain = node.using is None or _is_cast_of(node.using, column.name, node.type)
+    is_longer = new.length is None or (old.length is not None and old.length <= new.length)
+    if is_plain and (old == new or (old.kind == new.kind == TypeKind.TEXT and is_longer)):
+        return ChangeTable(definition=with_column(table, replace(column, type=new)))
+    obstacle = _find_obstacle(table, column, new)
+    if is_plain and old == with_millis(new) and (obstacle or not context.all_nodes_have(Capability.TABLE_REWRITES)):
+        # Migration tools restate the types that earlier versions accepted, in which TIMESTAMP(6) had milliseconds.
+        context.notices.append(WarningText(f"Column {column.name} stays in milliseconds. Add a column and UPDATE it"))
+        return ChangeTable(definition=table)
+    if obstacle:
+        raise UnsupportedFeature(f'cannot alter type of column "{column.name}": {obstacle}')
+    if not is_plain:
+        context.catalog.access.require("DML", table.name.schema, table.name.name)
+    value = _analyze_using(context, table, node.using or itself)
+    if isinstance(value, Literal) and value.type.kind in (TypeKind.TEXT, TypeKind.UNDEFINED):
+        value = cast_to(context, value, new)
+    if not _is_assignable(value.type, new):
+        subject = "column" if node.using is None else "result of USING clause for column"
+        hint = f"specify USING {quoted_name(column.name)}::{new.name}" if node.using is None else "add a cast"
+        raise TypeMismatch(
+            f'{subject} "{column.name}" cannot be cast automatically to type {new.name}. You might need to {hint}'
+        )
+    target = with_column(table, _with_type(context, column, new))
+    analyze_generated(context, target)
+    checks = tuple(check for check in analyze_checks(context, target) if column.oid in column_ids(check.expression))
+    conversion = RowConversion(type_change=_build_type_change(context, column.oid, value, new), checks=checks)
+    used = {column.oid}.union(column_ids(value), *(column_ids(check.expression) for check in checks))
+    moves_rows = _moves_rows(target, column, value)
+    return plan_rewrite(context, table, target, conversion, used=used, moves_rows=moves_rows)
+
+
+def _is_cast_of(using: tree.Node, name: str, written: tree.TypeName) -> bool:
+    """Return True if a USING expression only casts the column to the written type."""
+    match using:
+        case tree.CastNode(tree.Name(parts), target):
+            return (parts, target) == ((name,), written)
+        case _:
+            return False
+
+
+def _find_obstacle(table: TableDefinition, column: ColumnDefinition, new: DataType) -> str:
+    """Return the reason why a column cannot be rewritten to a type, or an empty string if it can."""
+    name, element = column.name, innermost(new)
+    if any(split_path(path)[0] == name for path in table.partitioned_by):
+        return "it is part of the partition key"
+    for other in table.columns:
+        if other.generated_sql is not None and name in referenced_column_names(other.generated_sql):
+            return f'it is used by generated column "{other.name}"'
+    indexed = [path for index in table.indexes for path in index.columns]
+    if (column.index == "fulltext" and element != TEXT) or (name in indexed and element.kind != TypeKind.TEXT):
+        return "it has a full-text index, which needs the type text"
+    paths = (*table.primary_key, table.clustered_by or "", *indexed, *table.required_parts)
+    for path in (*paths, *(part.path for part in table.part_defaults)):
+        if path != name and split_path(path)[0] == name:
+            return f"{path} is in a key, index, default or constraint"
+    if column.identity is not None and not new.is_integer:
+        return "it has a sequence, which needs an integer type"
+    return ""
+
+
+def _analyze_using(context: Context, table: TableDefinition, using: tree.Node) -> Expression:
+    """Analyze the USING expression. Raise UnsupportedFeature if it needs more than the columns of one row."""
+    scope, _ = table_scope(context, table)
+    value = ExpressionAnalyzer(context, scope, clause="USING").analyze(using)
+    if context.parameter_types or context.reads_catalog or column_ids(value) - {c.oid for c in table.columns}:
+        raise UnsupportedFeature("USING cannot have parameters, system columns or lookups in the catalog")
+    return value
+
+
+def _is_assignable(source: DataType, target: DataType) -> bool:
+    """Return True if values may be converted to a column's type without a written cast."""
+    if source.element is not None and target.element is not None:
+        return _is_assignable(source.element, target.element)
+    is_related = source.kind == target.kind or any(source.kind in kinds and target.kind in kinds for kinds in _FAMILIES)
+    return (is_related or target.kind in CHARACTER_KINDS) and registry.can_cast(source, target, explicit=True)
+
+
+def _with_type(context: Context, column: ColumnDefinition, new: DataType) -> ColumnDefinition:
+    """Return the column with a declared type. Raise TypeMismatch if its default does not fit that type."""
+    mismatch = TypeMismatch(f'default for column "{column.name}" cannot be cast automatically to type {new.name}')
+    if has_sequence_default(column):
+        if not (new.is_numeric or new.kind == TypeKind.TEXT):
+            raise mismatch
+    elif column.default_sql is not None:
+        try:
+            default_expression(context, column.default_sql, new)
+        except CrateError as error:
+            raise mismatch from error
+    keeps_index = column.index == "fulltext" or (column.index == "off" and new.kind != TypeKind.OBJECT)
+    return replace(
+        column,
+        type=new,
+        identity=None if column.identity is None else _retype_identity(column.identity, new),
+        index=column.index if keeps_index else "plain",
+        index_options=(),
+        is_guessed=False,
+        guessed_keys=(),
+        large_integers=(),
+    )
+
+
+def _retype_identity(identity: Identity, new: DataType) -> Identity:
+    """Return a column's sequence with another integer type. A bound that was the old type's becomes the new type's."""
+    options = identity.options
+    (old_low, old_high), (low, high) = INTEGER_RANGES[options.type.kind], INTEGER_RANGES[new.kind]
+    minimum = low if options.minimum == old_low else options.minimum
+    maximum = high if options.maximum == old_high else options.maximum
+    if not low <= minimum <= options.start <= maximum <= high:
+        raise SQLParseError(f"The range of the column's sequence does not fit {new.name}")
+    return replace(identity, options=replace(options, type=new, minimum=minimum, maximum=maximum))
+
+
+def _build_type_change(context: Context, oid: int, value: Expression, new: DataType) -> TypeChange:
+    """Return the steps that cast a value to a column's new type and find out whether that has altered it."""
+    given = Column(UNCAST_VALUE_ID, "value", value.type)
+    if value.type == new:
+        return TypeChange(oid=oid, value=value, cast=given, is_altered=None)
+    if new.kind in CHARACTER_KINDS:
+        # The length is checked as in an INSERT, whereas a cast would cut the string.
+        return TypeChange(oid=oid, value=value, cast=build_cast(context, given, TEXT), is_altered=None)
+    is_altered = None
+    if innermost(new).kind not in JSON_TEXT_KINDS and registry.can_cast(new, value.type, explicit=True):
+        back = build_cast(context, Column(oid, "value", new), value.type, is_try=True)
+        is_altered = Call("op_is_distinct_from", (back, given), BOOLEAN)
+    return TypeChange(oid=oid, value=value, cast=build_cast(context, given, new), is_altered=is_altered)
+
+
+def _moves_rows(target: TableDefinition, column: ColumnDefinition, value: Expression) -> bool:
+    """Return True if the new values of a column can change the ids or the shards of rows.
+
+    Each new shard computes these for itself, and they must not change with an UPDATE. Raise UnsupportedFeature if the
+    USING expression does not guarantee that.
+    """
+    key = {*target.primary_key, target.clustered_by}
+    if column.name not in key:
+        return False
+    check_key_column(target, column.name)
+    if is_volatile(value) or column_ids(value) - {known.oid for known in target.columns if known.name in key}:
+        raise UnsupportedFeature(
+            f'The new value of the key column "{column.name}" must depend only on the columns of the key'
+        )
+    source = value.argument if isinstance(value, Cast) and value.type.is_integer else value
+    is_itself = isinstance(source, Column) and source.id == column.oid
+    return not (is_itself and column.type.is_integer and column_at(target, (column.name,)).type.is_integer)
