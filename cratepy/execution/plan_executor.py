@@ -9,6 +9,7 @@ import msgspec
 import trio
 
 from cratepy.clock import Clock
+from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import UnsupportedFeature
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.passwords import run_role_command
@@ -75,7 +76,9 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.plan.relations import RowCount
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.mirroring.mirror_service import MirrorService
+from cratepy.shards.primary.write_barrier import wait_for_earlier_writes
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
 
 if TYPE_CHECKING:
@@ -170,7 +173,10 @@ class PlanExecutor:
                 table_uuid = table_required_empty(plan.command)
                 if table_uuid is not None:
                     await self._check_empty(table_uuid, context)
-                return await run_command(plan.command, self._cluster)
+                result = await run_command(plan.command, self._cluster)
+                if plan.awaits_writes_to and lowest_protocol_level(self._cluster) >= Capability.TABLE_REWRITES:
+                    await wait_for_earlier_writes(self._cluster, plan.awaits_writes_to)
+                return result
             case CreateTableAsPlan():
                 return await self._create_table_as(plan, context)
             case CreateMaterializedViewPlan():

@@ -92,6 +92,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "REFRESH TABLE [own.decoy,] vault.wages",
     ),
     "DQL vault.shifts": (
+        "ALTER TABLE vault.shifts [ADD PRIMARY KEY (id, day)|ALTER id TYPE bigint]",
         f"{_RESTORE} TABLE vault.shifts [PARTITION (day = 2)] WITH ({WAIT}, schema_rename_replacement = 'own')",
     ),
     "DQL vault.recap": ("SELECT * FROM vault.recap",),
@@ -115,7 +116,11 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "SELECT [nextval('vault.wages_id_seq')|setval('vault.wages_id_seq', 9)]",
         "ALTER CLUSTER SWAP TABLE vault.wages TO own.decoy",
     ),
-    "DML vault.shifts": ("DELETE FROM vault.shifts WHERE day = 1", "INSERT INTO vault.shifts (day) VALUES (3)"),
+    "DML vault.shifts": (
+        "DELETE FROM vault.shifts WHERE day = 1",
+        "INSERT INTO vault.shifts (day) VALUES (3)",
+        "ALTER TABLE vault.shifts ALTER id TYPE bigint USING id + 1",
+    ),
     "DML vault.tickets": (
         "SELECT [nextval('vault.tickets')|setval('vault.tickets', 9)]",
         "INSERT INTO own.decoy (id) VALUES (2), (nextval('vault.tickets'))",
@@ -132,6 +137,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "ALTER TABLE vault.wages DROP CONSTRAINT IF EXISTS wages_check",
         "ALTER TABLE vault.wages ALTER wages_spare [SET DEFAULT 2|DROP DEFAULT|DROP NOT NULL]",
         "ALTER TABLE vault.wages ALTER wages_text TYPE varchar(30)",
+        "ALTER TABLE vault.wages ALTER wages_spare TYPE bigint [USING wages_spare + 1]",
         "ALTER TABLE vault.wages [ALTER wages_text SET NOT NULL|ADD CHECK (id < 9)|RENAME wages_spare TO other]",
         "ALTER TABLE vault.wages REROUTE CANCEL SHARD 0 ON 'n1' WITH (allow_primary = true)",
         "ALTER CLUSTER SWAP TABLE own.decoy TO vault.wages WITH (drop_source = true)",

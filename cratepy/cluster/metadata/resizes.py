@@ -229,7 +229,10 @@ def record_mirror_checkpoints(state: ClusterState, reports: Iterable[MirrorRepor
         if (error := next(filter(None, errors), None)) is None:
             state = _finish_if_due(state, uuid)
         elif (source := _source_of(state, uuid)) is not None:
-            state = _abandon(state, find_leader(state, source), "a row does not fit the new definition", error)
+            leader = find_leader(state, source)
+            # After a change of a column that the conversion uses, the error is not the row's fault.
+            cause = _find_rewrite_failure(state, leader)
+            state = _abandon(state, leader, cause or "a row does not fit the new definition", None if cause else error)
     return state
 
 

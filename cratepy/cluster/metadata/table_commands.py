@@ -155,12 +155,12 @@ def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
     """Merge the command's columns, sub-columns, indexes and constraints into the table's definition, and return the new
     state.
     """
+    if not command.is_guessed:
+        _check_not_rewritten(state, command.table_uuid)
     table = state.current(command.table_uuid)
     if table is None:
         raise RelationUnknown(f"Relation '{command.table_uuid}' unknown")
     definition = table.definition
-    if not command.is_guessed:
-        _check_not_being_rewritten(definition)
     columns = list(definition.columns)
     position = {column.name: index for index, column in enumerate(columns)}
     added: list[ColumnDefinition] = []
@@ -320,6 +320,7 @@ def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
     definition.
     """
     definition = command.definition
+    _check_not_rewritten(state, definition.uuid)
     table = state.current(definition.uuid)
     if table is None:
         raise RelationUnknown(f"Relation '{definition.name}' unknown")
@@ -327,7 +328,6 @@ def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
     if known == replace(definition, version=known.version):
         # Already applied, by an earlier attempt of this command whose reply was lost, or by an equivalent command.
         return state
-    _check_not_being_rewritten(known)
     if known.version != definition.version:
         raise VersionConflict(f"Relation '{known.name}' was changed by another statement at the same time")
     refuse_broken_views(state, known, definition)
@@ -337,10 +337,14 @@ def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
     return with_definitions(state, (definition, *partitions))
 
 
-def _check_not_being_rewritten(table: TableDefinition) -> None:
-    """Raise VersionConflict if the table is being rewritten. The statement then waits, and is compiled again."""
-    if table.rewrite is not None:
-        raise VersionConflict(f"Relation '{table.name}' is being rewritten by another statement")
+def _check_not_rewritten(state: ClusterState, uuid: str) -> None:
+    """Raise VersionConflict if the table is being rewritten, or was since it had this uuid.
+
+    The statement then waits for the end of the rewrite, and is compiled again.
+    """
+    table = state.current(uuid) or state.find_rewritten(uuid)
+    if table is not None and (table.definition.rewrite is not None or uuid in table.definition.rewritten_from):
+        raise VersionConflict(f"Relation '{table.definition.name}' was rewritten by another statement at the same time")
 
 
 def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterState:

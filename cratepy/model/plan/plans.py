@@ -26,7 +26,7 @@ from cratepy.model.catalog.catalog_facts import CatalogFacts
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, SettingValue, TableDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
-from cratepy.model.cluster.commands import AlterRole, Command, CreateRole, CreateTable
+from cratepy.model.cluster.commands import AlterRole, ChangeTable, Command, CreateRole, CreateTable
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.model.plan.expressions import Expression, Literal
@@ -333,6 +333,8 @@ class CommandPlan(msgspec.Struct, frozen=True, tag_field="$", tag="command", kw_
     """The plan of a DDL statement that sends one command to the master."""
 
     command: Command
+    #: The uuid of a table whose running writes have to end before the statement does. They may not know of the change.
+    awaits_writes_to: str = ""
 
 
 class RolePlan(msgspec.Struct, frozen=True, tag_field="$", tag="role", kw_only=True):
@@ -617,7 +619,7 @@ class ConstraintPlan(msgspec.Struct, frozen=True, tag_field="$", tag="constraint
     or empty if the table has it already.
     """
 
-    command: Command
+    command: ChangeTable
     table: RelationName
     condition: str
     undo: str

@@ -4,9 +4,11 @@ b``, and adding a constraint to existing rows.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+import trio
 from msgspec.structs import replace
 
 from cratepy import limits
@@ -128,8 +130,8 @@ async def run_script(session: Session, compiled: CompiledStatement, _parameters:
 async def add_constraint(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
     """Add a constraint to a table if all existing rows satisfy it, and raise a violation error otherwise.
 
-    The rows are checked before and again afterwards, to cover those written in between. A late violation removes the
-    constraint again.
+    The rows are checked before, and again once every statement that began without the constraint has ended. If the
+    second check fails or is cancelled, the constraint is removed again.
     """
     plan = compiled.plan
     assert isinstance(plan, ConstraintPlan)
@@ -141,10 +143,23 @@ async def add_constraint(session: Session, compiled: CompiledStatement, _paramet
             await collect_rows(await run_text(session, f"SELECT 1 FROM {table} WHERE NOT ({plan.condition}\n) LIMIT 1"))
         )
 
+    async def add(current: ConstraintPlan) -> Result | None:
+        step = CommandPlan(command=current.command, awaits_writes_to=current.command.definition.uuid)
+        is_verified = False
+        try:
+            result = await session.execute(replace(compiled, plan=step, may_recompile=False))
+            is_verified = not await is_violated()
+        finally:
+            if not is_verified and current.undo:
+                with trio.move_on_after(limits.ALTER_UNDO_S, shield=True), contextlib.suppress(SQLParseError):
+                    await run_text(session, f"ALTER TABLE {table} {current.undo}")
+        return result if is_verified else None
+
     if not await is_violated():
-        result = await session.execute(replace(compiled, plan=CommandPlan(command=plan.command), may_recompile=False))
-        if not await is_violated():
+        # Writers may have added columns during the check.
+        current = (await session.compile(compiled.text)).plan
+        assert isinstance(current, ConstraintPlan)
+        if (result := await add(current)) is not None:
             return result
-        await run_text(session, f"ALTER TABLE {table} {plan.undo}")
     error = NotNullViolation if plan.is_not_null else CheckViolation
     raise error(f"Some rows of {plan.table} do not satisfy {plan.condition}")

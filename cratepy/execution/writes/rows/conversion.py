@@ -13,7 +13,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.errors import CheckViolation, ColumnValidation, NotNullViolation
+from cratepy.errors import CheckViolation, ColumnValidation, NotNullViolation, UnsupportedFeature
 from cratepy.execution.column_values import to_storage_array
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.rows.coercion import coerce_column
@@ -153,5 +153,7 @@ def _check_not_null(block: RowBlock, table: TableDefinition) -> None:
     ]
     for name, oid, leaf in required:
         values = key_column(block, oid, leaf)
-        if values is None or values.null_count:
+        if values is None:
+            raise UnsupportedFeature("Cannot add a primary key column to a table that isn't empty")
+        if values.null_count:
             raise NotNullViolation(f'column "{name}" of relation "{table.name}" contains null values')

@@ -5,8 +5,8 @@ dropped column therefore disappears immediately and its values go with the next 
 values, and a column that is added under an old name starts empty. Expressions in the schema are stored as SQL text with
 column names, so a rename rewrites them.
 
-Sub-columns are stored by name inside the object values, so they cannot be dropped or renamed yet. Error messages follow
-CrateDB's ``AlterTableDropColumnAnalyzer`` and ``AlterTableRenameColumnAnalyzer``.
+Keys of objects are stored by name, so dropping or renaming one rewrites the rows (``object_keys``). Error messages
+follow CrateDB's ``AlterTableDropColumnAnalyzer`` and ``AlterTableRenameColumnAnalyzer``.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
-from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.names import check_column_name, quoted_name
 from cratepy.model.catalog.schema import (
     SYSTEM_COLUMNS,
     ColumnDefinition,
@@ -28,9 +28,10 @@ from cratepy.model.catalog.schema import (
 from cratepy.model.catalog.sequences import shown_default
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.commands import ChangeTable, Command
-from cratepy.model.plan.plans import ConstraintPlan
+from cratepy.model.plan.plans import ConstraintPlan, RewritePlan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, column_at, with_column
+from cratepy.sql.analyze.ddl.object_keys import drop_keys, rename_key
 from cratepy.sql.analyze.ddl.sequences import with_identity
 from cratepy.sql.analyze.ddl.table_definitions import analyze_check_constraints, check_new_column_name
 from cratepy.sql.analyze.expression.partition_clause import is_partitioned_by
@@ -46,8 +47,11 @@ from cratepy.types.data_types import DataType
 replace = msgspec.structs.replace
 
 
-def change_table(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> Command:
-    """Return the ChangeTable command for an ALTER TABLE that replaces the table's whole definition.
+def change_table(
+    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition
+) -> Command | RewritePlan:
+    """Return the ChangeTable command for an ALTER TABLE that replaces the table's whole definition, or
+    the plan of a rewrite if it drops or renames keys of objects.
 
     That covers dropping or renaming a column, dropping a constraint or NOT NULL, changing a default, OPEN and
     CLOSE.
@@ -55,8 +59,14 @@ def change_table(context: Context, node: statement_tree.AlterTableNode, table: T
     match node.action:
         case "drop":
             changed = _drop_columns(node, table)
+            if keys := [path for path in node.paths if len(path) > 1 and _path_exists(table, path)]:
+                return drop_keys(context, table, changed, keys)
         case "rename_column":
-            changed = _analyze_rename_column(table, *node.paths)
+            old, new = node.paths
+            _check_rename(table, old, new)
+            if len(old) > 1:
+                return rename_key(context, table, old, new[-1])
+            changed = _rename_column(table, old[0], new[0])
         case "drop_constraint":
             # Unenforced constraints are not stored, so a session that accepts them may drop a name that does not exist.
             changed = _without_constraint(replace(node, if_exists=node.if_exists or context.accepts_unenforced), table)
@@ -85,7 +95,7 @@ def change_table(context: Context, node: statement_tree.AlterTableNode, table: T
 
 
 def _drop_columns(node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
-    """Return the definition without the dropped columns and their checks and sub-column metadata."""
+    """Return the definition without the dropped top-level columns and their checks and sub-column metadata."""
     names: list[str] = []
     for path in node.paths:
         shown = subcolumn_path(path[0], *path[1:])
@@ -96,7 +106,7 @@ def _drop_columns(node: statement_tree.AlterTableNode, table: TableDefinition) -
                 continue
             raise unknown_column(path[0], (column.name for column in table.columns), shown=shown)
         if len(path) > 1:
-            raise UnsupportedFeature(f"Dropping a part of an object column is not supported: {shown}")
+            continue
         if path[0] in names:
             raise SQLParseError(f'Column "{path[0]}" specified more than once')
         names.append(path[0])
@@ -165,8 +175,8 @@ def _path_exists(table: TableDefinition, path: tuple[str, ...]) -> bool:
 # --- RENAME COLUMN ---------------------------------------------------------------------------------------------------
 
 
-def _analyze_rename_column(table: TableDefinition, old: tuple[str, ...], new: tuple[str, ...]) -> TableDefinition:
-    """Validate RENAME COLUMN and return the changed definition. Only top-level columns can be renamed."""
+def _check_rename(table: TableDefinition, old: tuple[str, ...], new: tuple[str, ...]) -> None:
+    """Raise an error unless the column or key at the path ``old`` may get the path ``new``."""
     shown_old, shown_new = subcolumn_path(old[0], *old[1:]), subcolumn_path(new[0], *new[1:])
     if old[0] in SYSTEM_COLUMNS:
         raise SQLParseError("Renaming a system column is not allowed")
@@ -179,11 +189,11 @@ def _analyze_rename_column(table: TableDefinition, old: tuple[str, ...], new: tu
     if _path_exists(table, new):
         raise SQLParseError("Cannot rename column to a name that is in use")
     if len(old) > 1:
-        raise UnsupportedFeature(f"Renaming a part of an object column is not supported: {shown_old}")
+        check_column_name(new[-1])
+        return
     check_new_column_name(new[0])
     if any(index.name == new[0] for index in table.indexes):
         raise SQLParseError("Cannot rename column to a name that is in use")
-    return _rename_column(table, old[0], new[0])
 
 
 def _rename_column(table: TableDefinition, old: str, new: str) -> TableDefinition:
@@ -267,7 +277,7 @@ def add_constraint(context: Context, node: statement_tree.AlterTableNode, table:
     if node.check is None:
         column = column_at(table, node.paths[0])
         changed, name = with_column(table, replace(column, is_nullable=False)), quoted_name(column.name)
-        condition, undo = f"{name} IS NOT NULL", f"ALTER COLUMN {name} DROP NOT NULL"
+        condition, undo = f"{name} IS NOT NULL", f"ALTER COLUMN {name} DROP NOT NULL" if column.is_nullable else ""
     else:
         (check,) = analyze_check_constraints(context, table, [(None, *node.check)])
         if any(known.name == check.name for known in table.checks):

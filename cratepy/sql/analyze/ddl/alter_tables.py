@@ -80,7 +80,10 @@ def alter_table(
                 for c in node.columns
                 if c.path or (c.name,) not in node.optional_paths or table.column(c.name) is None
             )
-            return _add_columns(context, msgspec.structs.replace(node, columns=tuple(new)), table)
+            node = msgspec.structs.replace(node, columns=tuple(new))
+            command = _add_columns(context, node, table)
+            key = tuple(written.name for written in node.columns if written.is_primary_key)
+            return rewrites.add_key_columns(context, table, command, key) if key else command
         case "unenforced":
             return NoOperationPlan()
         case "add_check" | "set_not_null":
@@ -218,14 +221,14 @@ def swap_tables(context: Context, node: statement_tree.SwapTablesNode) -> SwapTa
     return SwapTables(source=source.name, target=target.name, drops_source=drops_source, active_shards=active)
 
 
-def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> Command:
+def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> AddColumns:
     """Analyze ALTER TABLE … ADD COLUMN, for top-level columns and sub-columns."""
     columns: list[ColumnDefinition] = []
     changed: dict[str, ColumnDefinition] = {}
     indexes: list[IndexDefinition] = []
     for written in node.columns:
-        if written.is_primary_key:
-            raise UnsupportedFeature("Cannot add a primary key column to a table that isn't empty")
+        if written.is_primary_key and written.path:
+            raise UnsupportedFeature("A part of an object column cannot be added to the primary key")
         refuse_subcolumn_constraints(written.type, written.name)
         if written.path:
             name = written.name

@@ -16,22 +16,21 @@ from cratepy.functions import registry
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.names import quoted_name
-from cratepy.model.catalog.schema import ColumnDefinition, Identity, TableDefinition
+from cratepy.model.catalog.schema import ColumnDefinition, Identity, TableDefinition, check_total_columns
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.catalog.table_blocks import check_blocks
-from cratepy.model.cluster.commands import ChangeTable
+from cratepy.model.cluster.commands import AddColumns, ChangeTable
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import NoOperationPlan, RewritePlan
 from cratepy.model.plan.row_conversions import UNCAST_VALUE_ID, RowConversion, TypeChange
 from cratepy.model.plan.walk import column_ids
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.column_definitions import column_at, with_column
+from cratepy.sql.analyze.ddl.column_definitions import column_at, resolve_column_type, with_column
 from cratepy.sql.analyze.ddl.table_definitions import analyze_key_columns, check_key_column
-from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name
+from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.session_zone import build_cast
-from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.expression.stored_expressions import (
     analyze_checks,
     analyze_generated,
@@ -99,10 +98,27 @@ def add_primary_key(
         raise SQLParseError(f"a check constraint of the same name is already declared [{name}]")
     if context.accepts_unenforced and not context.all_nodes_have(Capability.TABLE_REWRITES):
         return NoOperationPlan(notice=f"PRIMARY KEY ({', '.join(key)}) is not added: some nodes are not upgraded")
-    return plan_new_key(context, table, replace(table, primary_key_name=name), key)
+    return _plan_new_key(context, table, replace(table, primary_key_name=name), key)
 
 
-def plan_new_key(
+def add_key_columns(context: Context, table: TableDefinition, added: AddColumns, key: tuple[str, ...]) -> RewritePlan:
+    """Analyze ADD COLUMN … PRIMARY KEY, which extends the primary key of an empty table by the new columns ``key``."""
+    if added.object_fields or added.indexes or added.analyzers:
+        raise UnsupportedFeature("Add the primary key column in a statement without parts of objects and indexes")
+    numbered = tuple(replace(column, oid=oid) for oid, column in enumerate(added.columns, table.next_column_oid))
+    target = replace(
+        table,
+        columns=(*table.columns, *numbered),
+        checks=(*table.checks, *added.checks),
+        next_column_oid=table.next_column_oid + len(numbered),
+    )
+    check_total_columns(target)
+    for name in key:
+        check_key_column(target, name)
+    return _plan_new_key(context, table, target, (*table.primary_key, *key))
+
+
+def _plan_new_key(
     context: Context, table: TableDefinition, target: TableDefinition, key: tuple[str, ...]
 ) -> RewritePlan:
     """Return the plan that rewrites a table to the definition ``target`` with this primary key."""
@@ -127,8 +143,8 @@ def change_type(
 ) -> RewritePlan | ChangeTable:
     """Analyze ALTER COLUMN … TYPE. If every stored value stays valid as it is, only the definition changes."""
     assert node.type is not None
-    column, new = column_at(table, node.paths[0]), resolve_type_name(context, node.type)
-    check_storable(new)
+    column = column_at(table, node.paths[0])
+    new = resolve_column_type(context, statement_tree.ColumnDef(name=column.name, type=node.type))
     old, itself = column.type, tree.Name((column.name,))
     is_plain = node.using is None or _is_cast_of(node.using, column.name, node.type)
     is_longer = new.length is None or (old.length is not None and old.length <= new.length)

@@ -120,6 +120,22 @@ def referenced_column_names(text: str) -> frozenset[str]:
     return frozenset(name.parts[-1] for name in column_references(_parse_expression(text)))
 
 
+def referenced_paths(text: str) -> list[tuple[str, ...]]:
+    """Return each column that a stored expression refers to, followed by the constant keys that are applied to it."""
+    found = []
+    stack: list[tuple[Any, tuple[str, ...]]] = [(_parse_expression(text), ())]
+    while stack:
+        current, keys = stack.pop()
+        if isinstance(current, tree.Name):
+            found.append((current.parts[-1], *keys))
+        elif isinstance(current, tree.Subscript) and isinstance(current.index, tree.StringLiteral):
+            stack.append((current.base, (current.index.value, *keys)))
+        elif isinstance(current, msgspec.Struct | tuple):
+            parts = current if isinstance(current, tuple) else msgspec.structs.astuple(current)
+            stack.extend((part, ()) for part in parts)
+    return found
+
+
 def format_stored_sql(text: str) -> str:
     """Format a stored expression in the style of output column names."""
     return format_syntax_node(_parse_expression(text))

@@ -106,8 +106,10 @@ def test_drop_column_if_exists_of_a_missing_column_changes_nothing() -> None:
         "both is not allowed]")),
         ("drop column f", "UnsupportedFeatureException[Dropping column: f which is part of INDEX: ix is not allowed]"),
         ("drop column b, drop b", 'SQLParseException[Column "b" specified more than once]'),
-        ("drop column o['x']", ("UnsupportedFeatureException[Dropping a part of an object column is not supported: "
-        "o['x']]")),
+        ("drop column o['x']", ("UnsupportedFeatureException[Dropping column: o['x'] which is used in generated "
+        "column `g` is not allowed]")),
+        ("drop column o['t']", "UnsupportedFeatureException[Dropping column: o['t'] which is part of INDEX: ix is not"),
+        ("rename o['x'] to o['y']", "UnsupportedFeatureException[Renaming column: o['x'] which is used in generated"),
         ("rename column nosuch to x", "ColumnUnknownException[Column nosuch unknown]"),
         ("rename column a to b", "SQLParseException[Cannot rename column to a name that is in use]"),
         ("rename column a to ix", "SQLParseException[Cannot rename column to a name that is in use]"),
@@ -121,7 +123,14 @@ def test_drop_column_if_exists_of_a_missing_column_changes_nothing() -> None:
         ("alter column nosuch set default 1", "ColumnUnknownException[Column nosuch unknown]"),
         ("alter column a set default 'x'", "SQLParseException[Cannot cast `'x'` of type `text` to type `integer`]"),
         ("alter column g set default 1", "UnsupportedFeatureException[Generated column `g` cannot have a DEFAULT]"),
-        ("alter column a type bigint", "UnsupportedFeatureException[Column a cannot change from integer to bigint"),
+        ("alter column a type bigint", "UnsupportedFeatureException[cannot alter type of column \"a\": it is used by"),
+        ("alter column f type int using 1", "UnsupportedFeatureException[cannot alter type of column \"f\": it has a"),
+        ("alter b type int using 1", 'SQLParseException[default for column "b" cannot be cast automatically'),
+        ("alter b type text using _id", "UnsupportedFeatureException[USING cannot have parameters, system columns"),
+        ("alter b type text using (select 'a')", "UnsupportedFeatureException[Subquery not supported"),
+        ("alter id type int using a", 'UnsupportedFeatureException[The new value of the key column "id" must depend'),
+        ("alter id type int using random()::int", "UnsupportedFeatureException[The new value of the key column"),
+        ("alter id type int[] using [id]", 'UnsupportedFeatureException[Cannot use column "id" with type'),
         ("add column n int check (a > 0)", ("UnsupportedFeatureException[CHECK constraint on column `n` cannot "
         "refer to "
         "column `a`.")),
