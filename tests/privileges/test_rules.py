@@ -165,3 +165,16 @@ async def test_uploads_and_blob_requests_need_privileges(node: LocalNode) -> Non
     assert (node.read_state(), await node.read_data()) == (state, data)
     assert await ask_blob("crate", "GET") == b"200"
     assert (await upload(node.open_session("ann"), request("POST", "/_upload/own.decoy"))).rowcount == 1
+
+
+@with_node("GRANT DDL", "GRANT ALL ON SCHEMA own", "GRANT DQL ON VIEW vault.digest", "GRANT DQL ON SCHEMA sys")
+async def test_a_materialized_view_lends_its_owners_privileges_only_to_its_own_rows(node: LocalNode) -> None:
+    await node.run("DENY DQL ON TABLE own.feed TO ann")
+    assert await node.run("REFRESH MATERIALIZED VIEW vault.digest; SELECT id FROM vault.digest", "ann") == [(1,)]
+    await node.run(f"{RESTORE} TABLE vault.digest WITH ({WAIT}, schema_rename_replacement = 'own')", "ann")
+    with pytest.raises(MissingPrivilege):
+        await node.run("REFRESH MATERIALIZED VIEW own.digest", "ann")
+    await node.run("CREATE USER bob; GRANT DQL TO bob")
+    errors = "SELECT owner, last_error FROM sys.materialized_views WHERE table_schema = 'own'"
+    assert await node.run(errors, "ann") == [("ann", "Missing 'DQL' privilege for user 'ann'")]
+    assert "DQL" not in await node.attempt(errors, "bob")

@@ -1,4 +1,6 @@
-"""A dbt project with a seed, a view, a table, incremental models, a snapshot and tests, built twice."""
+"""A dbt project with a seed, a view, a table, a materialized view, incremental models, a snapshot and tests, built
+twice.
+"""
 
 import os
 import tempfile
@@ -30,6 +32,9 @@ models: {+persist_docs: {relation: true, columns: true}}
         "{{ config(materialized='table') }} SELECT count(*) AS n FROM {{ ref('merged') }} "
         "JOIN {{ ref('replaced') }} USING (id)"
     ),
+    "models/days.sql": (
+        "{{ config(materialized='materialized_view') }} SELECT count(DISTINCT day) AS n FROM {{ ref('merged') }}"
+    ),
     "models/merged.sql": INCREMENTAL % "merge",
     "models/replaced.sql": INCREMENTAL % "delete+insert",
     "models/schema.yml": (
@@ -47,9 +52,11 @@ with tempfile.TemporaryDirectory() as directory:
     for name, text in FILES.items():
         Path(name).parent.mkdir(exist_ok=True)
         Path(name).write_text(text)
-    for command in ("build", "build", "docs generate"):
+    for command in ("build", "build", "run --full-refresh --select days", "docs generate"):
         assert dbtRunner().invoke([*command.split(), "--quiet"]).success
         Path("seeds/readings.csv").write_text(FILES["seeds/readings.csv"].replace("1.5", "25.5"))
 cursor = psycopg2.connect(os.environ["DSN"]).cursor()
 cursor.execute("SELECT n, (SELECT count(*) FROM dbt.history) FROM dbt.totals")
 assert cursor.fetchall() == [(2, 3)]
+cursor.execute("SELECT n FROM dbt.days")
+assert cursor.fetchall() == [(2,)]

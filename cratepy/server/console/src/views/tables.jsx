@@ -1,7 +1,7 @@
 // The Tables view: the list of tables, and a page for each.
 import { SYSTEM_SCHEMAS, useRows } from "../api.js";
 import { ErrorMessage, numeric, Section, Table } from "../components.jsx";
-import { formatBytes, formatNumber, formatValue, quoteName, TIMESTAMPTZ } from "../format.js";
+import { formatBytes, formatNumber, formatTime, formatValue, quoteName, TIMESTAMPTZ } from "../format.js";
 
 export const tableLink = (schema, name) => `#tables?${new URLSearchParams({ schema, name })}`;
 
@@ -94,8 +94,30 @@ function TablePage({ user, name }) {
           ]}
         />
       )}
-      {table?.table_type == "BASE TABLE" && <Definition name={name} />}
+      {["BASE TABLE", "MATERIALIZED VIEW"].includes(table?.table_type) && <Definition name={name} />}
     </>
+  );
+}
+
+/** Shows the refreshes of the materialized views, if there are any and the user may read their system table. */
+function Refreshes({ user }) {
+  const { rows } = useRows(
+    user.reads.materialized_views &&
+      "SELECT table_schema, table_name, last_refresh, lag_ms, last_error FROM sys.materialized_views ORDER BY 1, 2",
+  );
+  return (
+    rows?.length > 0 && (
+      <Section
+        name="Materialized views"
+        rows={rows}
+        columns={{
+          View: (row) => `${row.table_schema}.${row.table_name}`,
+          "Last refresh": (row) => (row.last_refresh == null ? "no data" : formatTime(row.last_refresh)),
+          Lag: numeric((row) => (row.lag_ms == null ? "" : `${formatNumber(row.lag_ms / 1000)} s`)),
+          "Last error": (row) => row.last_error,
+        }}
+      />
+    )
   );
 }
 
@@ -128,5 +150,8 @@ export const Tables = ({ user, query }) =>
   query.has("name") ? (
     <TablePage user={user} name={[query.get("schema") ?? "doc", query.get("name")]} />
   ) : (
-    <TableList user={user} />
+    <>
+      <TableList user={user} />
+      <Refreshes user={user} />
+    </>
   );
