@@ -69,7 +69,7 @@ def main() -> None:
         server.settle("bench_keys")
         for name in given.loads or LOADS:
             print(f"— {name}")
-            _print(_samples(server, LOADS[name]), by_function=given.functions)
+            print_shares(_samples(server, LOADS[name]), by_function=given.functions)
 
 
 def _samples(server: Server, load: Callable[[Server], Turn]) -> list[str]:
@@ -84,7 +84,8 @@ def _samples(server: Server, load: Callable[[Server], Turn]) -> list[str]:
         return path.read_text(errors="replace").splitlines()
 
 
-def _print(samples: list[str], *, by_function: bool) -> None:
+def print_shares(samples: list[str], *, by_function: bool) -> None:
+    """Print the modules or functions that have the most of these samples of py-spy."""
     shares, total = Counter[str](), 0
     for line in samples:
         stack, _, count = line.rpartition(" ")
