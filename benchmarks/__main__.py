@@ -6,6 +6,7 @@ import argparse
 import sys
 
 from benchmarks import (
+    agents,
     aggregates,
     analytics,
     bulk_insert,
@@ -40,6 +41,7 @@ from benchmarks.scale import report as scale
 
 BENCHMARKS = {
     "machine_data": machine_data.run,
+    "agents": agents.run,
     "point_read": point_read.run,
     "single_insert": single_insert.run,
     "unnest_insert": unnest_insert.run,

@@ -29,7 +29,7 @@ from benchmarks.profiles import print_shares
 from cratepy.protocols.ingest.batches import series_id
 from harness.processes import Node
 
-ROWS: Final = 600_000
+ROWS: Final = 300_000
 CONNECTIONS: Final = 4
 TURNS: Final = 3
 #: The batch size that InfluxDB recommends, and that of a data frame.
@@ -108,7 +108,9 @@ def compare(names: list[str], rows: int, *, turns: int, is_profiled: bool = Fals
         for name in names:
             load = LOADS[name]
             bodies = [load.encode(first, load.request_rows) for first in range(1000, 1000 + rows, load.request_rows)]
-            found = sorted((_measure(node, load, bodies, is_profiled) for _ in range(turns)), key=lambda one: one.wall_s)
+            found = sorted(
+                (_measure(node, load, bodies, is_profiled) for _ in range(turns)), key=lambda one: one.wall_s
+            )
             costs[name] = cost = found[turns // 2]
             print(f"  {name:<12} {cost.per_second:>10,.0f} rows/s {cost.cpu_us:6.1f} µs of CPU a row", flush=True)
     return [
