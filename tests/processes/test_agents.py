@@ -11,6 +11,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
@@ -19,6 +20,7 @@ import pytest
 from cratepy import limits
 from cratepy.model.catalog.names import quoted_name
 from harness.processes import Cluster, Node, SqlError
+from tests.processes.guides import blocks, run_shell, sql_blocks
 from tests.processes.web import request
 
 T0 = 1_767_225_600_000  # 2026-01-01, in milliseconds.
@@ -211,6 +213,9 @@ def test_a_stream_creates_its_table_and_is_read_back(node: Node) -> None:
         "f32": (pa.float32(), 0.5, 0.5),
         "nan": (pa.float64(), float("nan"), "NaN"),
         "view": (pa.string_view(), "ü" * 20, "ü" * 20),
+        "views": (pa.struct({"v": pa.string_view()}), {"v": "x"}, {"v": "x"}),
+        "listed": (pa.list_(pa.string_view(), 1), ["x"], ["x"]),
+        "category": (pa.dictionary(pa.uint32(), pa.string()), "c", "c"),
         "large": (pa.large_string(), "007", "007"),
         "coded": (pa.dictionary(pa.int8(), pa.string()), "a", "a"),
         "bytes": (pa.binary(), b"\0\xff", "\\x00ff"),
@@ -258,6 +263,30 @@ def test_on_conflict_decides_about_existing_keys(node: Node) -> None:
     status, reply = upload(node, "keyed", {"id": [2, 1]})
     assert (status, reply["error"]["code"], "row 2: " in reply["error"]["message"]) == (409, 4091, True)
     assert upload(node, "keyed?on_conflict=skip", {"id": [1, 3], "a": ["b", "b"]})[1]["rowcount"] == 1
-    assert upload(node, "keyed?on_conflict=merge&refresh", {"id": [1, 2, 2], "a": [None, "c", "d"]})[1]["rowcount"] == 3
+    assert (
+        upload(
+            node,
+            "keyed?on_conflict=merge&refresh",
+            {"id": [1, 2, 2], "a": pa.array([None, "c", "d"], pa.string_view())},
+        )[1]["rowcount"]
+        == 3
+    )
     rows = node.sql("SELECT * FROM agents.keyed ORDER BY id")["rows"]
     assert rows == [[1, "a", {"n": 1}], [2, "d", None], [3, "b", None]]
+
+
+# --- the manual ------------------------------------------------------------------------------------------------------
+
+
+def test_the_examples_of_the_manual_run(node: Node, tmp_path: Path) -> None:
+    create_user, queries, declare, settings = sql_blocks("ingest.md")
+    try:
+        for statement in (*create_user, *declare):
+            node.sql(statement)
+        assert run_shell(blocks("ingest.md", "sh")[0], node, tmp_path) == ""
+        assert [len(query(node, statement)) for statement in queries] == [2, 2, 2]
+        node.sql(*settings)
+    finally:
+        node.sql("RESET GLOBAL ingest")
+        for statement in ("DROP TABLE IF EXISTS telegraf.cpu, telegraf.weather", "DROP USER telegraf"):
+            node.sql(statement)

@@ -14,15 +14,17 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
+from cratepy.protocols.ingest.row_sizes import measure_rows
 
 #: The slots of fields in the FlatBuffers tables Message, DictionaryBatch and RecordBatch.
 _HEADER: Final = 2
 _DICTIONARY_DATA, _IS_DELTA = 1, 2
 _NODES, _BUFFERS, _COMPRESSION = 1, 2, 3
+_PLAIN_TYPES: Final = {pa.string_view(): pa.string(), pa.binary_view(): pa.binary()}
 
 
 def read_stream(body: bytes, *, bytes_max: int) -> pa.RecordBatch:
-    """Return all rows of a stream as one valid batch. Raises BadRequest or BodyTooLarge."""
+    """Return all rows of a stream as one valid batch without views. Raises CrateError."""
     try:
         _check_sizes(body, bytes_max)
         reader = pa.ipc.open_stream(body, options=pa.ipc.IpcReadOptions(use_threads=False))
@@ -36,6 +38,9 @@ def read_stream(body: bytes, *, bytes_max: int) -> pa.RecordBatch:
             batches = [pa.record_batch([pa.nulls(0, field.type) for field in schema], schema=schema)]
         rows = batches[0] if len(batches) == 1 else pa.concat_batches(batches)
         str(schema)  # This decodes the names of nested fields.
+        if measure_rows(rows).sum() > limits.INGEST_EXPANDED_BYTES_MAX:
+            raise _too_large(f"{limits.INGEST_EXPANDED_BYTES_MAX:,} bytes of values")
+        rows = pa.record_batch([array.cast(_without_views(array.type)) for array in rows.columns], names=names)
     except (pa.ArrowException, OSError, ValueError, struct.error) as error:
         raise BadRequest(f"The body is not an Arrow IPC stream: {error}") from None
     if not names or len(set(names)) < len(names):
@@ -51,6 +56,22 @@ def find_nanoseconds(rows: pa.RecordBatch) -> list[str]:
         if pa.types.is_timestamp(field.type) and field.type.unit == "ns"
         if (array.view(pa.int64()).drop_null().to_numpy() % 1000).any()
     ]
+
+
+def _without_views(kind: pa.DataType) -> pa.DataType:
+    """Return the type with plain strings in place of the views that Polars sends, from which Arrow cannot take rows."""
+    if isinstance(kind, pa.JsonType):
+        return pa.json_(_without_views(kind.storage_type))
+    if pa.types.is_dictionary(kind):
+        return pa.dictionary(kind.index_type, _without_views(kind.value_type))
+    if pa.types.is_struct(kind):
+        return pa.struct([part.with_type(_without_views(part.type)) for part in kind])
+    if pa.types.is_map(kind):
+        return pa.map_(_without_views(kind.key_type), _without_views(kind.item_type))
+    if pa.types.is_list(kind) or pa.types.is_large_list(kind) or pa.types.is_fixed_size_list(kind):
+        element = _without_views(kind.value_type)
+        return kind if element == kind.value_type else pa.large_list(element)
+    return _PLAIN_TYPES.get(kind, kind)
 
 
 def _check_sizes(body: bytes, bytes_max: int) -> None:

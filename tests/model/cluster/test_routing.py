@@ -14,6 +14,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.routing import (
     IdGenerator,
     composite_id,
+    composite_ids,
     document_id,
     document_ids,
     key_text,
@@ -140,3 +141,10 @@ def test_generated_ids_have_twenty_characters_and_never_repeat() -> None:
     assert {len(text) for text in ids} == {20}
     other = IdGenerator(FakeClock(seed=2))
     assert not set(ids) & set(other.take(1000))
+
+
+@pytest.mark.parametrize("position", [None, 2])
+def test_the_composite_ids_of_arrays_are_those_of_single_rows(position: int | None) -> None:
+    rows = [("x" * (n % 5), "ü" * (n * 7 % 150), "y" * (20_000 if n == 9 else n % 3)) for n in range(60)]
+    columns = [pa.array(column).slice(1) for column in zip(*rows, strict=True)]
+    assert composite_ids(columns, position).to_pylist() == [composite_id(row, position) for row in rows[1:]]

@@ -1,0 +1,66 @@
+"""Tests how the frame of the agents' endpoints answers overload and errors."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+import trio.testing
+
+from cratepy import errors, limits
+from cratepy.protocols.http.requests import Request
+from cratepy.server.ingest.endpoint import Call, Endpoint, IngestLoad, Reply, serve
+from cratepy.server.session.session import Session
+from tests.server.fakes import Fakes
+
+REQUEST = Request(method="POST", path="/", query="", headers={}, body=b"12", is_kept_alive=True, is_http_1_0=False)
+
+
+async def answer(endpoint: Endpoint, load: IngestLoad) -> bytes:
+    session = Session(Fakes().services(), user="crate", aborts_transactions=False, protocol="http")
+    return (await serve(endpoint, REQUEST, session, load, 100)).encode(REQUEST, "")
+
+
+@pytest.mark.parametrize("limit", ["INGEST_REQUESTS_MAX", "INGEST_HELD_BYTES_MAX"])
+def test_an_overloaded_node_answers_429_until_a_request_has_ended(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, limit, 1)
+
+    async def main() -> None:
+        load, may_end = IngestLoad(), trio.Event()
+
+        async def handle(_call: Call) -> Reply:
+            await may_end.wait()
+            return Reply(204)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(answer, Endpoint(handle=handle), load)
+            await trio.testing.wait_all_tasks_blocked()
+            refused = await answer(Endpoint(handle=handle), load)
+            may_end.set()
+        assert refused.startswith(b"HTTP/1.1 429")
+        assert b"retry-after: 1\r\n" in refused
+        assert (await answer(Endpoint(handle=handle), load)).startswith(b"HTTP/1.1 204")
+
+    trio.run(main)
+
+
+@pytest.mark.parametrize(
+    ("error", "status"),
+    [
+        (errors.CheckViolation, 400),
+        (errors.RowDivisionByZero, 400),
+        (errors.PartitionBlocked, 400),
+        (errors.SchemaUnknown, 403),
+        (errors.OutcomeUnknown, 503),
+        (errors.ShardUnavailable, 503),
+        (errors.DiskFull, 503),
+        (errors.CircuitBreaking, 503),
+        (errors.VersionConflict, 503),
+        (errors.InternalError, 500),
+        (KeyError, 500),
+    ],
+)
+def test_only_errors_of_the_data_tell_the_sender_to_drop_it(error: type[Exception], status: int) -> None:
+    async def handle(_call: Call) -> Reply:
+        raise error("reason")
+
+    assert trio.run(answer, Endpoint(handle=handle), IngestLoad()).startswith(b"HTTP/1.1 %d" % status)
