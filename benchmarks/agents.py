@@ -1,6 +1,7 @@
 """Compares what agents send with HTTP bulk inserts of the same rows into a table of the same layout.
 
-The rows are the metrics of ``benchmarks.machine_data``: ten tags and ten fields. Bodies are encoded beforehand.
+The rows are the metrics of ``benchmarks.machine_data``: ten tags and ten fields. Prometheus' remote write and OTLP
+are reported with the records of ``benchmarks.telemetry``, and have no aim. Bodies are encoded beforehand.
 ``python -m benchmarks.agents --share 0.1`` runs a part of the rows, and ``--profile`` shows where the node's time goes.
 """
 
@@ -21,6 +22,7 @@ from typing import Final
 import orjson
 import pyarrow as pa
 
+from benchmarks import telemetry
 from benchmarks.common import Claim, cratepy_node, print_claims
 from benchmarks.machine_data.ingest import bulk_body
 from benchmarks.machine_data.servers import Cost, measure
@@ -65,7 +67,7 @@ def _stream(first: int, count: int) -> bytes:
 
 @dataclass(frozen=True)
 class Load:
-    """A way of sending the rows to the table ``written``."""
+    """A way of sending rows to a table."""
 
     target: str
     #: Returns the body for ``count`` rows, beginning with row number ``first``.
@@ -74,11 +76,15 @@ class Load:
     content_type: str = "application/json"
     #: True for the table that line protocol creates, with its primary key. Otherwise it is declared, without one.
     is_keyed: bool = False
+    encoding: str = "identity"
+    #: Any other table than ``written`` is created by its protocol.
+    table: str = "written"
 
 
 _BULK: Final = partial(bulk_body, METRICS, "written")
 _ARROW: Final = partial(Load, "/_upload/written", _stream, content_type="application/vnd.apache.arrow.stream")
 _LINES: Final = partial(Load, "/write?db=doc", _lines, content_type="text/plain")
+_PROTOBUF: Final = partial(Load, content_type="application/x-protobuf", encoding="gzip")
 LOADS: Final = {
     "bulk": Load("/_sql", _BULK),
     "keyed_bulk": Load("/_sql", _keyed_bulk, is_keyed=True),
@@ -86,6 +92,10 @@ LOADS: Final = {
     "keyed_lines": _LINES(is_keyed=True),
     "arrow": _ARROW(),
     "frames": _ARROW(FRAME_ROWS),
+    "remote_write": _PROTOBUF("/api/v1/write", telemetry.encode_samples, encoding="snappy", table="prometheus.samples"),
+    "otlp_metrics": _PROTOBUF("/v1/metrics", telemetry.encode_points, table="otel.metrics"),
+    "otlp_logs": _PROTOBUF("/v1/logs", telemetry.encode_logs, table="otel.logs"),
+    "otlp_spans": _PROTOBUF("/v1/traces", telemetry.encode_spans, table="otel.spans"),
 }
 #: The name of each claim, its load, the load that it is compared with, and the aim.
 CLAIMS: Final = (
@@ -122,24 +132,26 @@ def compare(names: list[str], rows: int, *, turns: int, is_profiled: bool = Fals
 
 def _measure(node: Node, load: Load, bodies: list[bytes], is_profiled: bool) -> Cost:
     """Send the bodies to a new table. The processor time includes the refresh that makes the last rows visible."""
-    node.sql("DROP TABLE IF EXISTS written")
+    node.sql(f"DROP TABLE IF EXISTS {load.table}")
     if load.is_keyed:
         _send(node, LOADS["keyed_lines"], [_lines(0, 500)])
-    else:
+    elif load.table == "written":
         node.sql(METRICS.create.format("written"))
     _send(node, load, [load.encode(500, 500)])
-    node.sql("REFRESH TABLE written")
+    refresh = f"REFRESH TABLE {load.table}"
+    node.sql(refresh)
     with _profile(node) if is_profiled else contextlib.nullcontext():
         sent = measure([node], [partial(_send, node, load, bodies[turn::CONNECTIONS]) for turn in range(CONNECTIONS)])
-        refreshed = measure([node], [lambda: node.sql("REFRESH TABLE written", timeout_s=600)["rowcount"]])
-    assert node.sql("SELECT count(*) FROM written")["rows"] == [[sent.count + 500 + 500 * load.is_keyed]]
+        refreshed = measure([node], [lambda: node.sql(refresh, timeout_s=600)["rowcount"]])
+    assert node.sql(f"SELECT count(*) FROM {load.table}")["rows"] == [[sent.count + 500 + 500 * load.is_keyed]]
     return Cost(sent.count, sent.wall_s, sent.cpu_s + refreshed.cpu_s)
 
 
 def _send(node: Node, load: Load, bodies: list[bytes]) -> int:
+    headers = {"Content-Type": load.content_type, "Content-Encoding": load.encoding}
     with contextlib.closing(http.client.HTTPConnection(node.host, node.http_port, timeout=600)) as connection:
         for body in bodies:
-            connection.request("POST", load.target, body, {"Content-Type": load.content_type})
+            connection.request("POST", load.target, body, headers)
             reply = connection.getresponse()
             text = reply.read()
             assert reply.status < 300, text
