@@ -1104,6 +1104,14 @@ SNAPSHOT_PIN_S: Final = 30.0
 PINNED_SNAPSHOTS_MAX: Final = 64
 #: The answers about its changes that a snapshot keeps.
 SNAPSHOT_ANSWERS_MAX: Final = 16
+#: The rows that a refresh of a rollup has replaced stay this long for queries that are being planned, unless those of
+#: this many refreshes are waiting.
+ROLLUP_REPLACED_KEPT_MS: Final = 2_000
+ROLLUP_REPLACED_GENERATIONS_MAX: Final = 8
+#: The expired partitions that a rollup remembers, so that their rows are not brought back and counted twice.
+ROLLUP_EXPIRED_PARTITIONS_KEPT: Final = 4_096
+#: How often one refresh of a rollup starts writing, each time under a new generation, if shards move meanwhile.
+ROLLUP_WRITE_ATTEMPTS_MAX: Final = 5
 #: The runs of failed refreshes of a rollup whose rows readers go on ignoring, in case more of them arrive.
 ROLLUP_ABORTED_RUNS_KEPT: Final = 8
 #: How many bucket boundaries are tried to find one that no change of a time zone's clocks is near.

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from cratepy import limits
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, Spans
 
 #: The names of the columns of a rollup's table that statements do not see begin with this.
@@ -22,14 +23,8 @@ BUCKET_COLUMN: Final = f"{HIDDEN_PREFIX}bucket"
 GENERATION_COLUMN: Final = f"{HIDDEN_PREFIX}generation"
 #: True if the row aggregates rows that retention has removed. Such a row is added to its group and is never replaced.
 EXPIRED_COLUMN: Final = f"{HIDDEN_PREFIX}expired"
-#: The rows that a refresh has replaced stay this long for queries that are being planned, unless those of this many
-#: refreshes are waiting.
-_REPLACED_KEPT_MS: Final = 2_000
-_REPLACED_GENERATIONS_MAX: Final = 8
-#: The expired partitions that a view remembers, so that their rows are not brought back and counted twice.
-_EXPIRED_PARTITIONS_KEPT: Final = 4_096
 #: More generations than a view can start while a snapshot of it is being taken.
-_GENERATIONS_PER_SNAPSHOT_MAX: Final = 2**24
+_GENERATIONS_PER_SNAPSHOT_MAX: Final = 2**26
 
 
 class ShardMark(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -57,7 +52,7 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
 
     #: Identifies the analyzed query that the rows were computed with. If it differs, no stored bucket is current.
     fingerprint: str = ""
-    #: The generation of the last refresh that was completed, and of the last that was started.
+    #: The generation of the last refresh that was completed, and the last that a refresh may have used.
     generation: int = 0
     started: int = 0
     #: Rows that count in generations before this one may have been deleted.
@@ -79,12 +74,18 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
     expired_partitions: tuple[tuple[str | None, ...], ...] = ()
 
     def start_generation(self, now_ms: int) -> RollupProgress:
-        """Return the progress with the generation of a new refresh, which may delete the rows that no longer count."""
-        is_recent = 0 <= now_ms - self.replaced_ms < _REPLACED_KEPT_MS
-        keeps_rows = is_recent and len(self.replaced) < _REPLACED_GENERATIONS_MAX
+        """Return the progress with the generations of a new refresh, which may delete the rows that no longer count."""
+        is_recent = 0 <= now_ms - self.replaced_ms < limits.ROLLUP_REPLACED_KEPT_MS
+        keeps_rows = is_recent and len(self.replaced) < limits.ROLLUP_REPLACED_GENERATIONS_MAX
         return replace(
-            self, started=self.started + 1, readable_from=self.readable_from if keeps_rows else self.generation
+            self,
+            started=self.started + limits.ROLLUP_WRITE_ATTEMPTS_MAX,
+            readable_from=self.readable_from if keeps_rows else self.generation,
         )
+
+    def for_attempt(self, attempt: int) -> RollupProgress:
+        """Return the progress for the running refresh's attempt with this number, which is counted from 1."""
+        return replace(self, started=self.started - limits.ROLLUP_WRITE_ATTEMPTS_MAX + attempt)
 
     @property
     def failed_generations(self) -> tuple[tuple[int, int], ...]:
@@ -99,7 +100,7 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
     def with_expired_partitions(self, values: Iterable[tuple[str | None, ...]]) -> RollupProgress:
         """Return the progress that also remembers the partitions with these values as expired."""
         known = tuple(dict.fromkeys((*self.expired_partitions, *values)))
-        return replace(self, expired_partitions=known[-_EXPIRED_PARTITIONS_KEPT:])
+        return replace(self, expired_partitions=known[-limits.ROLLUP_EXPIRED_PARTITIONS_KEPT :])
 
     def list_obsolete_rows(self, failed: tuple[tuple[int, int], ...]) -> list[ObsoleteRows]:
         """Return the rows that were replaced, were removed by retention, or are of the ``failed`` generations."""

@@ -89,6 +89,7 @@ from cratepy.model.settings.session_settings import (
     TIME_ZONE,
     TIMESTAMP_PRECISION,
     UNENFORCED,
+    VIEW_READS,
 )
 from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
@@ -141,6 +142,7 @@ _PLANNING_SETTINGS: Final = frozenset(
         "insert_select_fail_fast",
         CLOSED_PATHS,
         UNENFORCED,
+        VIEW_READS,
         DUMP_MODE,
         CATALOG_TYPES,
         COMPATIBILITY,

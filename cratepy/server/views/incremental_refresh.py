@@ -7,15 +7,15 @@ refresh can stop at any point.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Collection
 from typing import Any
 
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.errors import StaleRouting, VersionConflict
+from cratepy.errors import NodeUnavailable, ShardUnavailable, StaleRouting
 from cratepy.execution.distributed.rollup_reads import Changes, bind_plan, list_bucketings, to_buckets
+from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.engine.constants import fold
 from cratepy.model.catalog.materialized_views import RECOMPUTED
 from cratepy.model.catalog.names import quoted_name
@@ -36,6 +36,7 @@ from cratepy.model.plan.scanned_tables import find_scanned_tables
 from cratepy.records import dataclass
 from cratepy.server.session.session import SessionServices
 from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
+from cratepy.shards.primary.primary_routing import wait_until_opened
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, END, NULL_TIME, Spans, intersect, subtract, unite
 
@@ -81,14 +82,32 @@ class IncrementalRefresh:
         assert view.rollup is not None
         self._services, self._cluster, self._session = services, services.cluster, session
         self._view, self._progress, self._reads = view, view.rollup, services.execution.rollup_reads
+        #: The version of the cluster state that the last insert was planned with.
+        self._planned_version = 0
 
     async def is_needed(self) -> bool:
-        """Return True if a bucket has changed or rows wait to be deleted. This needs no claim."""
+        """Return True if a bucket has changed or rows wait to be deleted. This needs no claim. Raises StaleRouting."""
         prepared = await self._prepare(is_expired=False)
         return bool(self._progress.replaced or prepared.changes.buckets[prepared.slot])
 
     async def write(self, expiring: ExpiringRows) -> Generation:
-        """Write the generation, which also keeps the aggregates of the ``expiring`` rows for good."""
+        """Write a generation, which also keeps the aggregates of the ``expiring`` rows for good.
+
+        If a shard moves or is lost meanwhile, the work starts again under another generation.
+        """
+        claimed, attempt = self._progress, 1
+        while True:
+            self._progress = claimed.for_attempt(attempt)
+            try:
+                return await self._write_once(expiring)
+            except StaleRouting as stale:
+                if attempt == limits.ROLLUP_WRITE_ATTEMPTS_MAX or not await wait_until_opened(
+                    self._cluster, self._planned_version, (), timeout_s=limits.ROUTING_WAIT_S
+                ):
+                    raise unroutable_error(stale) from stale
+                attempt += 1
+
+    async def _write_once(self, expiring: ExpiringRows) -> Generation:
         progress = self._progress
         aborted, replaced = progress.failed_generations, progress.replaced
         if progress.readable_from == progress.generation and await self._delete_obsolete_rows():
@@ -128,7 +147,10 @@ class IncrementalRefresh:
 
     async def find_marks(self, partitions: Collection[str]) -> dict[str, ShardMark]:
         """Return the current contents of the shards of these partitions of the base table."""
-        prepared = await self._prepare(is_expired=True, reads=partitions.__contains__)
+        try:
+            prepared = await self._prepare(is_expired=True, reads=partitions.__contains__)
+        except StaleRouting as stale:
+            raise unroutable_error(stale) from stale
         return prepared.changes.marks[prepared.slot]
 
     async def _prepare(self, *, is_expired: bool, reads: Callable[[str], bool] = lambda _uuid: True) -> _PreparedInsert:
@@ -147,20 +169,21 @@ class IncrementalRefresh:
         phases = (replace(p, shards=tuple(one for one in p.shards if reads(one.table_uuid))) for p in query.phases)
         query = replace(query, phases=tuple(phases))
         await self._session.refresh_tables(sorted({uuid for _, uuid in find_scanned_tables(query)}))
-        with _starting_again_if_stale():
-            changes = await self._reads.find_changes(query, compiled.state_version)
-        return _PreparedInsert(compiled, query, changes)
+        self._planned_version = compiled.state_version
+        return _PreparedInsert(compiled, query, await self._reads.find_changes(query, compiled.state_version))
 
     async def _insert(self, prepared: _PreparedInsert, times: Spans) -> int:
         """Insert the groups of the source's rows at these times, and return their number."""
         if not times:
             return 0
         compiled = prepared.compiled
-        with _starting_again_if_stale():
-            query = self._reads.prune(bind_plan(prepared.query, prepared.changes, NO_STATEMENT, {prepared.slot: times}))
+        query = self._reads.prune(bind_plan(prepared.query, prepared.changes, NO_STATEMENT, {prepared.slot: times}))
         # A new plan would find other changes than those that the progress is going to record.
         bound = replace(compiled, plan=replace(compiled.plan, query=query), may_recompile=False)
-        rows = (await self._session.execute(bound)).rowcount
+        try:
+            rows = (await self._session.execute(bound)).rowcount
+        except (NodeUnavailable, ShardUnavailable) as error:
+            raise Unroutable(error) from error
         if rows:
             await self._session.refresh_tables((self._view.uuid,))
         return rows
@@ -195,15 +218,6 @@ class IncrementalRefresh:
         partitions = list(tables_with_shards(self._cluster.state, view.uuid)) if view.partitioned_by else []
         if empty := [uuid for uuid in partitions if not await count_rows(uuid, view.name)]:
             await self._cluster.submit(DropPartitions(table_uuid=view.uuid, partitions=tuple(empty)))
-
-
-@contextmanager
-def _starting_again_if_stale() -> Iterator[None]:
-    """Turn StaleRouting into VersionConflict, after which the whole refresh is tried again."""
-    try:
-        yield
-    except StaleRouting as stale:
-        raise VersionConflict(f"The shards that the view reads have moved: {stale}") from stale
 
 
 def _describe_rows(rows: ObsoleteRows, parameters: list[Any]) -> str:

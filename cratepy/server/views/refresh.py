@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, RelationUnknown, RequestTimeout, VersionConflict
+from cratepy.errors import CrateError, RelationUnknown, RequestTimeout, StaleRouting, VersionConflict
 from cratepy.execution.commands.statements import run_command
 from cratepy.execution.engine.constants import fold
 from cratepy.execution.results import Result
@@ -114,7 +114,7 @@ class ViewRefresher:
         lag_ms = record.compute_lag_ms(self._clock.wall_ms())
         if record.rollup is None or record.error or lag_ms is None or lag_ms >= ROLLUP_REFRESH_MS:
             return False
-        with suppress(CrateError):  # The refresh records the error.
+        with suppress(CrateError, StaleRouting):  # The refresh records the error.
             async with aclosing(MaintenanceSession(self._services, view, view.uuid)) as session:
                 return not await IncrementalRefresh(self._services, session, view).is_needed()
         return False

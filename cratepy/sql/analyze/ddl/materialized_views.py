@@ -106,7 +106,7 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
         context.notices.append(
             f"{source.name} has no partitions, so the rows that its retention deletes leave the view"
         )
-    view = replace(table.materialized, rollup=RollupProgress(started=1))
+    view = replace(table.materialized, rollup=RollupProgress().start_generation(0))
     return replace(table, columns=complete_columns(rollup), materialized=view)
 
 
