@@ -79,12 +79,14 @@ class Load:
     encoding: str = "identity"
     #: Any other table than ``written`` is created by its protocol.
     table: str = "written"
+    #: The share of the rows that is sent.
+    share: float = 1.0
 
 
 _BULK: Final = partial(bulk_body, METRICS, "written")
 _ARROW: Final = partial(Load, "/_upload/written", _stream, content_type="application/vnd.apache.arrow.stream")
 _LINES: Final = partial(Load, "/write?db=doc", _lines, content_type="text/plain")
-_PROTOBUF: Final = partial(Load, content_type="application/x-protobuf", encoding="gzip")
+_PROTOBUF: Final = partial(Load, content_type="application/x-protobuf", encoding="gzip", share=0.25)
 LOADS: Final = {
     "bulk": Load("/_sql", _BULK),
     "keyed_bulk": Load("/_sql", _keyed_bulk, is_keyed=True),
@@ -117,7 +119,8 @@ def compare(names: list[str], rows: int, *, turns: int, is_profiled: bool = Fals
         node.sql("SET GLOBAL ingest.number_of_shards = 4, ingest.partition_interval = 'day'")
         for name in names:
             load = LOADS[name]
-            bodies = [load.encode(first, load.request_rows) for first in range(1000, 1000 + rows, load.request_rows)]
+            firsts = range(1000, 1000 + int(rows * load.share), load.request_rows)
+            bodies = [load.encode(first, load.request_rows) for first in firsts]
             found = sorted(
                 (_measure(node, load, bodies, is_profiled) for _ in range(turns)), key=lambda one: one.wall_s
             )
