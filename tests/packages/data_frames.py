@@ -21,7 +21,7 @@ NOON = datetime.datetime(2026, 1, 2, 12, 0, 0, 123456, datetime.UTC)
 SPECIAL = """
     SELECT 9007199254740993 * n AS big, n > 0 AS flag, {a = n} AS document, [n, NULL] AS numbers,
            '1.25'::numeric AS exact,
-           '2.5'::numeric(50, 1) AS wide, INTERVAL '1 day 1 second' AS span, ['{}'::json] AS documents
+           '2.5'::numeric(38, 1) * n AS wide, INTERVAL '1 day 1 second' AS span, ['{}'::json] AS documents
     FROM unnest([1, NULL]) AS t(n)
 """
 

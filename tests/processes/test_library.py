@@ -125,15 +125,15 @@ def test_every_type_is_read_from_a_table(db):
 
 def test_inserts_take_tables_of_every_shape_in_several_requests(db, monkeypatch):
     monkeypatch.setattr(limits, "LIBRARY_INSERT_BYTES", 4000)
-    db.sql('CREATE TABLE "My/T?" (id BIGINT PRIMARY KEY, name TEXT)')
+    db.sql('CREATE TABLE "Mä+T" (id BIGINT PRIMARY KEY, name TEXT)')
     names = pa.array([f"name number {number:08}" for number in range(300)], pa.string_view())
-    assert db.insert('"My/T?"', pa.table({"name": names, "id": range(300)})).rowcount == 300
-    assert db.insert('"My/T?"', [{"id": 300}, {"id": 301, "name": "last"}]).rowcount == 2
+    assert db.insert('"Mä+T"', pa.table({"name": names, "id": range(300)})).rowcount == 300
+    assert db.insert('"Mä+T"', [{"id": 300}, {"id": 301, "name": "last"}]).rowcount == 2
     with pytest.raises(cratepy.SqlError) as refused:
-        db.insert('"My/T?"', {"id": range(1000, 0, -1)})
+        db.insert('"Mä+T"', {"id": range(1000, 0, -1)})
     assert refused.value.__notes__ == ["Earlier requests of this insert have written 500 rows."]
-    db.insert('"My/T?"', {"id": [1], "name": pa.array(["new"]).dictionary_encode()}, on_conflict="merge")
-    rows = db.sql('SELECT id, name, {n = id} AS o FROM "My/T?" WHERE id IN (1, 299, 301) ORDER BY id')
+    db.insert('"Mä+T"', {"id": [1], "name": pa.array(["new"]).dictionary_encode()}, on_conflict="merge")
+    rows = db.sql('SELECT id, name, {n = id} AS o FROM "Mä+T" WHERE id IN (1, 299, 301) ORDER BY id')
     assert [row[1] for row in rows.rows()] == ["new", "name number 00000299", "last"]
     db.insert("copied", rows)
     assert db.sql("SELECT * FROM copied ORDER BY o['n']").rows() == rows.rows()
