@@ -155,6 +155,8 @@ CONNECTION_CLOSE_TIMEOUT_S: Final = 5.0
 #: Rows of one batch that are encoded on the event loop; more go to a worker thread, in slices of ENCODE_SLICE_ROWS.
 ENCODE_INLINE_ROWS: Final = 256
 ENCODE_SLICE_ROWS: Final = 8_192
+#: The slices of a result that is sent as Arrow. Encoding fewer rows would cost less than the change of threads.
+ENCODE_ARROW_ROWS: Final = 32_768
 #: Parameter bytes of the Bind/Execute pairs that are combined into one bulk write.
 PG_BATCH_BYTES_MAX: Final = 16 * MIB
 #: How long a client may take to finish its start-up; CrateDB's ``auth.timeout``.

@@ -59,7 +59,7 @@ def stream_head(*, content_type: str, extra: str, is_chunked: bool) -> bytes:
 
 def chunk(data: bytes) -> bytes:
     """Frame data as one chunk of the chunked transfer encoding."""
-    return f"{len(data):x}\r\n".encode() + data + b"\r\n"
+    return b"".join((b"%x\r\n" % len(data), data, b"\r\n"))
 
 
 LAST_CHUNK: Final = b"0\r\n\r\n"

@@ -167,9 +167,10 @@ class SqlReply:
         """Encode and write the batches of a result. Return False if the connection has to close to end the response."""
         self._encoder = encoder
         parts = [encoder.encode_head()]
+        rows_max = limits.ENCODE_ARROW_ROWS if isinstance(encoder, ArrowEncoder) else limits.ENCODE_SLICE_ROWS
         count = size = 0
         while (batch := await result.receive()) is not None:
-            step = rows_per_slice(batch, limits.TRANSPORT_FRAME_BYTES_MAX)
+            step = rows_per_slice(batch, limits.TRANSPORT_FRAME_BYTES_MAX, rows_max=rows_max)
             for start in range(0, batch.num_rows, step):
                 parts.append(await _encode(encoder, batch.slice(start, step)))
                 size += len(parts[-1])

@@ -13,10 +13,10 @@ from cratepy.execution.batches import batch_bytes
 from cratepy.types.memory_checks import row_bytes_max
 
 
-def rows_per_slice(batch: pa.RecordBatch, size_bytes: int) -> int:
+def rows_per_slice(batch: pa.RecordBatch, size_bytes: int, *, rows_max: int = limits.ENCODE_SLICE_ROWS) -> int:
     """Return how many rows of a non-empty batch to encode at a time: about ``size_bytes``, but at least one.
 
-    The limits on the rows of a slice and on memory can make it fewer. Raises CircuitBreaking if the average row is too
+    ``rows_max`` and the limit on memory can make it fewer. Raises CircuitBreaking if the average row is too
     large to send.
     """
     row_bytes = max(1, batch_bytes(batch) // batch.num_rows)
@@ -24,4 +24,4 @@ def rows_per_slice(batch: pa.RecordBatch, size_bytes: int) -> int:
         raise CircuitBreaking(
             f"a row of the result has {row_bytes} bytes, more than the limit of {row_bytes_max()} bytes"
         )
-    return max(1, min(limits.ENCODE_SLICE_ROWS, min(size_bytes, row_bytes_max() // limits.RESULT_COPIES) // row_bytes))
+    return max(1, min(rows_max, min(size_bytes, row_bytes_max() // limits.RESULT_COPIES) // row_bytes))
