@@ -412,6 +412,9 @@ TEXT_COPY_BYTES: Final = 4 * MIB
 TEXT_VIEWS_MAX: Final = 256
 #: Tokens in one MATCH. More are refused.
 MATCH_TOKENS_MAX: Final = 1_024
+#: The characters of a text that ``highlight`` looks at, and the analyzed queries that it remembers.
+HIGHLIGHT_CHARS_MAX: Final = 1_000_000
+HIGHLIGHT_QUERIES_MAX: Final = 16
 #: How often the handler node of a long query polls the other nodes for their status.
 RUN_WATCH_S: Final = 1.0
 #: The timeout for reporting a failure or a cancellation to another node.

@@ -5,8 +5,8 @@ their input. All steps inside :func:`bounded_analysis` therefore share one budge
 raised when it runs out. Outside of it, each step has a budget of its own.
 
 ``patience`` multiplies the time limit. Writes and queries use 1. A segment's index is built long after its rows were
-acknowledged and uses more, so that it does not time out where the write did not (:mod:`cratepy.storage.text.analyzers`
-says what happens if it does).
+acknowledged and uses more, so that it does not time out where the write did not
+(:mod:`cratepy.functions.analysis.index_analyzers` says what happens if it does).
 """
 
 from __future__ import annotations

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from cratepy.errors import BadRequest
+from cratepy.functions.analysis.tokenizers import TOKEN_CHARS_MAX
 from cratepy.records import dataclass
 
 KINDS: Final = ("best_fields", "most_fields", "cross_fields", "phrase", "phrase_prefix")
@@ -67,6 +68,8 @@ class MatchOptions:
 
     def edits(self, word: str) -> int:
         """Return the edit distance that is allowed for a word of the query."""
+        if len(word) > TOKEN_CHARS_MAX or len(word) < self.prefix_length:
+            return 0
         match self.fuzziness:
             case None:
                 return 0
@@ -74,6 +77,12 @@ class MatchOptions:
                 return edits
             case low, high:
                 return 0 if len(word) < low else 1 if len(word) < high else 2
+
+    def is_similar(self, word: str, term: str) -> bool:
+        """Return True if a word of the query finds this term, with the edits that are allowed for it."""
+        return term.startswith(word[: self.prefix_length]) and _is_within_edit_distance(
+            word, term, self.edits(word), has_transpositions=self.has_transpositions
+        )
 
 
 def match_options(kind: str | None, options: Sequence[tuple[str, str]]) -> MatchOptions:
@@ -207,3 +216,23 @@ def minimum_count(specification: str, clauses: int) -> int:
         number = int(chosen)
         wanted = clauses + number if number < 0 else number
     return max(0, min(wanted, clauses))
+
+
+def _is_within_edit_distance(one: str, other: str, edits: int, *, has_transpositions: bool) -> bool:
+    """Return True if the edit distance between two strings is at most ``edits``, optionally counting a swap of
+    neighbours as one edit.
+    """
+    if abs(len(one) - len(other)) > edits:
+        return False
+    before: list[int] = []
+    row = list(range(len(other) + 1))
+    for i, char in enumerate(one, 1):
+        before, last, row = row, before, [i]
+        for j, against in enumerate(other, 1):
+            cost = min(before[j] + 1, row[j - 1] + 1, before[j - 1] + (char != against))
+            if has_transpositions and i > 1 and j > 1 and char == other[j - 2] and one[i - 2] == against:
+                cost = min(cost, last[j - 2] + 1)
+            row.append(cost)
+        if min(row) > edits:
+            return False
+    return row[-1] <= edits

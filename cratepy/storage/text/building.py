@@ -19,12 +19,12 @@ from typing import Any, Final
 import tantivy
 
 from cratepy import limits
+from cratepy.functions.analysis.index_analyzers import Value, get_analyzer
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import FileEntry
 from cratepy.storage.segment.segment import Segment, segment_name
 from cratepy.storage.segment.segment_writing import write_file
-from cratepy.storage.text.analyzers import Value, get_analyzer
 from cratepy.storage.text.failures import TextIndexFailed, translating_errors
 from cratepy.storage.text.fields import TextField, field_values, text_fields
 from cratepy.storage.text.formats import (

@@ -16,10 +16,10 @@ import pyarrow as pa
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.analyzers import find_analyzer, may_be_costly
 from cratepy.functions.analysis.budget import AnalysisTooCostly
+from cratepy.functions.analysis.index_analyzers import Analyzer, Value, get_analyzer
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.records import dataclass
-from cratepy.storage.text.analyzers import Analyzer, Value, get_analyzer
 
 _PATH_PART: Final = re.compile(r"\['((?:[^']|'')*)'\]")
 #: The maximum nesting depth of arrays that are searched for strings; deeper than any realistic document.

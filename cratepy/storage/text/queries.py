@@ -26,8 +26,9 @@ import tantivy
 from cratepy import limits
 from cratepy.errors import BadRequest, StaleRouting
 from cratepy.functions.analysis.analyzers import find_analyzer
+from cratepy.functions.analysis.index_analyzers import TERM_BYTES_MAX, Analyzer, get_analyzer
 from cratepy.functions.analysis.match_options import BOOST_MAX, MatchOptions, match_options, minimum_count
-from cratepy.functions.analysis.tokenizers import TOKEN_CHARS_MAX, Token
+from cratepy.functions.analysis.tokenizers import Token
 from cratepy.model.catalog.full_text import (
     AnalyzerDefinition,
     IndexedSource,
@@ -37,7 +38,6 @@ from cratepy.model.catalog.full_text import (
     TextQuery,
 )
 from cratepy.records import dataclass
-from cratepy.storage.text.analyzers import TERM_BYTES_MAX, Analyzer, get_analyzer
 
 _MUST: Final = tantivy.Occur.Must
 _SHOULD: Final = tantivy.Occur.Should
@@ -236,7 +236,7 @@ class QueryBuilder:
         if source not in self.indexed:
             return NOTHING
         match options.kind:
-            case "phrase":
+            case "phrase" if tokens[0].position != tokens[-1].position:
                 return self._phrase(source, tokens, options.slop)
             case "phrase_prefix":
                 return self._phrase_prefix(source, tokens, options)
@@ -283,18 +283,13 @@ class QueryBuilder:
     def _word(self, source: str, text: str, options: MatchOptions) -> Any:
         """Build the query for one word: a term query, or a fuzzy query if the options allow edits."""
         edits = options.edits(text)
-        if edits == 0 or len(text) > TOKEN_CHARS_MAX or len(text) < options.prefix_length:
+        if edits == 0:
             return self._term(source, text)
         if options.prefix_length:
             candidates = self.searcher.terms_with_prefix(
                 source, text[: options.prefix_length], None, _FUZZY_CANDIDATES_MAX
             )
-            near = [
-                (term, count)
-                for term, count in candidates
-                if term != text
-                and is_within_edit_distance(text, term, edits, has_transpositions=options.has_transpositions)
-            ]
+            near = [(term, count) for term, count in candidates if term != text and options.is_similar(text, term)]
             near.sort(key=lambda found: -found[1])
             words = [term for term, _ in near[: options.max_expansions - 1]]
             if not words:
@@ -305,12 +300,10 @@ class QueryBuilder:
         return tantivy.Query.boolean_query([(_MUST, fuzzy), (_SHOULD, self._term(source, text))])
 
     def _phrase(self, source: str, tokens: Sequence[Token], slop: int) -> Any:
-        """Return a phrase query for the tokens, treating those at the same position as alternatives."""
+        """Return a phrase query for tokens at several positions. Those at the same position are alternatives."""
         choices = [[token.text for token in same] for same in _group_by_position(tokens)]
         positions = sorted({token.position for token in tokens})
         first = positions[0]
-        if len(choices) == 1:
-            return _any([self._term(source, text) for text in choices[0]])
         ways = itertools.islice(itertools.product(*choices), _PHRASES_MAX)
         return _any(
             [
@@ -385,23 +378,3 @@ def _apply_boost(built: BuiltQuery, boost: float) -> BuiltQuery:
     if isinstance(built, Always) or boost == 1.0:
         return built
     return tantivy.Query.boost_query(built, boost)
-
-
-def is_within_edit_distance(one: str, other: str, edits: int, *, has_transpositions: bool) -> bool:
-    """Return True if the edit distance between two strings is at most ``edits``, optionally counting a swap of
-    neighbours as one edit.
-    """
-    if abs(len(one) - len(other)) > edits:
-        return False
-    before: list[int] = []
-    row = list(range(len(other) + 1))
-    for i, char in enumerate(one, 1):
-        before, last, row = row, before, [i]
-        for j, against in enumerate(other, 1):
-            cost = min(before[j] + 1, row[j - 1] + 1, before[j - 1] + (char != against))
-            if has_transpositions and i > 1 and j > 1 and char == other[j - 2] and one[i - 2] == against:
-                cost = min(cost, last[j - 2] + 1)
-            row.append(cost)
-        if min(row) > edits:
-            return False
-    return row[-1] <= edits

@@ -26,11 +26,11 @@ from typing import Any, Final
 import google_crc32c
 import tantivy
 
+from cratepy.functions.analysis.index_analyzers import get_analyzer
 from cratepy.records import dataclass
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.segment.segment import LiveSegment, segment_name
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
-from cratepy.storage.text.analyzers import get_analyzer
 from cratepy.storage.text.failures import TextIndexFailed, translating_errors
 from cratepy.storage.text.formats import (
     EXTENSIONS,

@@ -12,6 +12,7 @@ import msgspec
 from cratepy.errors import FunctionUnknown, GroupingError, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.functions.aggregate.aggregates import ORDERED_SETS, REGRESSIONS
+from cratepy.functions.analysis.snippets import HIGHLIGHT
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
@@ -32,6 +33,7 @@ from cratepy.sql.analyze.expression.casts import boolean_to_integer
 from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to, default_to_any_json, resolve_overload
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_call
+from cratepy.sql.analyze.expression.matching import analyze_highlight
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_pattern_arguments, numerics_to_doubles
 from cratepy.sql.analyze.expression.shared_operands import share_operands
@@ -130,6 +132,8 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
     plain = node.name[-1]
     if name.removeprefix("pg_catalog.") in BUCKET_CALLS:
         return analyze_bucket_call(a, plain, node)
+    if name.removeprefix("pg_catalog.") == HIGHLIGHT:
+        return analyze_highlight(a, node)
     if plain in SIZE_FUNCTIONS:
         return a.analyze(rewrite_size_call(node))
     if plain in SESSION_CALLS:

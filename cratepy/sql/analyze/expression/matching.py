@@ -1,4 +1,4 @@
-"""Analyzes MATCH and ``knn_match`` predicates into boolean columns of a scan.
+"""Analyzes MATCH and ``knn_match`` predicates into boolean columns of a scan, and ``highlight`` of their words.
 
 A MATCH over columns of one table becomes a virtual column of that table's scan (``model.plan.relations.TextMatch``).
 Every rule that moves predicates therefore treats it like any other boolean, under OR and NOT, in joins and in
@@ -11,11 +11,15 @@ messages follow CrateDB's ``ExpressionAnalyzer``, ``MatchPredicate`` and ``Optio
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
+import msgspec
+
 from cratepy.errors import BadRequest, ColumnUnknown, SQLParseError, UnsupportedFeature
-from cratepy.functions.analysis.analyzers import find_analyzer
+from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, find_analyzer
 from cratepy.functions.analysis.match_options import check_option_names, match_options
+from cratepy.functions.analysis.snippets import DEFAULT_LENGTH, HIGHLIGHT, Search, Searches
 from cratepy.model.catalog.full_text import IndexedSource, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, OuterColumn
@@ -197,6 +201,73 @@ def _add_match_column(a: ExpressionAnalyzer, target: _Target, wanted: TextMatch)
     for _ in range(target.depth):
         column = as_outer(column)
     return column
+
+
+# --- highlight -------------------------------------------------------------------------------------------------------
+
+
+def analyze_highlight(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
+    """Analyze ``highlight(column [, length])`` into a call that also has the MATCH predicates on the column.
+
+    Raise SQLParseError if there is none. The module ``functions.analysis.snippets`` describes the arguments.
+    """
+    arguments = [a.analyze(argument) for argument in node.arguments]
+    call = a.call(HIGHLIGHT, arguments, node)
+    assert isinstance(call, Call)
+    definition, path, matches = _find_scan_matches(a, node.arguments[0]) or (None, "", ())
+    analyzers = {} if definition is None else _find_index_analyzers(definition, path)
+    found = [(one, analyzers[index.source]) for one in matches for index in one.columns if index.source in analyzers]
+    if definition is None or not found:
+        raise SQLParseError(
+            f"highlight needs a column that a MATCH searches through a fulltext index, "
+            f"and {format_syntax_node(node.arguments[0])} is not one"
+        )
+    values = [value for one, _ in found for value in (one.text, *(late for _, late in one.late_options))]
+    if any(isinstance(part, Column | OuterColumn) for value in values for part in subexpressions(value)):
+        raise UnsupportedFeature("highlight cannot be used with a MATCH whose query term is a subquery")
+    searches = Searches(
+        tuple(
+            Search(name, one.kind, one.options, tuple(option for option, _ in one.late_options)) for one, name in found
+        ),
+        definition.analyzers,
+    )
+    text, length = (*call.arguments, Literal(DEFAULT_LENGTH, INTEGER))[:2]
+    return Call(HIGHLIGHT, (text, length, Literal(msgspec.json.encode(searches).decode(), TEXT), *values), TEXT)
+
+
+def _find_scan_matches(
+    a: ExpressionAnalyzer, node: tree.Node
+) -> tuple[TableDefinition, str, Sequence[TextMatch]] | None:
+    """Return the table of a column or sub-column, its path there, and the matches of its scan. None if it has none."""
+    base = node
+    while isinstance(base, tree.Subscript) and isinstance(base.index, tree.StringLiteral):
+        base = base.base
+    if not isinstance(base, tree.Name) or not isinstance(column := a.analyze(base), Column):
+        return None
+    keys = _split_subscripts(node)[1]
+    for source in a.scope.sources:
+        if isinstance(source, TableSource):
+            name = next((name for name, used in source.used.items() if used.id == column.id), None)
+            if name is not None and isinstance(source.definition, TableDefinition):
+                return source.definition, subcolumn_path(name, *keys), [one for one, _ in source.matches]
+        elif (scanned := _trace_to_scan(source.built, column.id)) is not None:
+            scan, physical = scanned
+            definition = a.context.catalog.state.tables[scan.table_uuid].definition
+            name = next((one.name for one in definition.columns if f"c{one.oid}" == physical), physical)
+            return definition, subcolumn_path(name, *keys), scan.matches
+    return None
+
+
+def _find_index_analyzers(definition: TableDefinition, path: str) -> dict[str, str]:
+    """Return the name of the analyzer of each text index that covers a column or sub-column, by its physical name."""
+    analyzers = {
+        f"c{index.oid}": index.analyzer or ("keyword" if index.method == "plain" else DEFAULT_ANALYZER)
+        for index in definition.indexes
+        if path in index.columns
+    }
+    if (column := definition.column(path)) is not None and column.index == "fulltext":
+        analyzers[f"c{column.oid}"] = column.analyzer or DEFAULT_ANALYZER
+    return analyzers
 
 
 # --- searched columns and indexes -------------------------------------------------------------------------------------

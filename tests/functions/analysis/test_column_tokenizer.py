@@ -6,8 +6,8 @@ import pyarrow as pa
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from cratepy.functions.analysis.column_tokenizer import separate_column_words
 from cratepy.functions.analysis.tokenizers import split_standard
-from cratepy.storage.text.standard_tokenizer import separate_column_words
 
 _PIECES = st.sampled_from(
     [

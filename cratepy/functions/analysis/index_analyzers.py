@@ -30,6 +30,7 @@ import tantivy
 from cratepy import limits
 from cratepy.functions.analysis.analyzers import build_tokenizer, may_be_costly, tokenizer_kind
 from cratepy.functions.analysis.budget import AnalysisTooCostly, bounded_analysis
+from cratepy.functions.analysis.column_tokenizer import separate_column_words
 from cratepy.functions.analysis.filters import (
     CharFilter,
     NativeFilter,
@@ -40,7 +41,6 @@ from cratepy.functions.analysis.filters import (
 )
 from cratepy.functions.analysis.tokenizers import Token
 from cratepy.model.catalog.full_text import AnalyzerDefinition
-from cratepy.storage.text.standard_tokenizer import separate_column_words
 
 #: Elasticsearch's ``position_increment_gap``.
 _POSITION_GAP: Final = 100
@@ -78,8 +78,8 @@ class Analyzer:
     """Analyzes texts for indexing and for queries according to one analyzer definition. Thread-safe."""
 
     def __init__(self, definition: AnalyzerDefinition) -> None:
-        self._split = build_tokenizer(definition)
-        self._char_filters: list[CharFilter] = [build_char_filter(n, dict(s)) for n, s in definition.char_filters]
+        self.split = build_tokenizer(definition)
+        self.char_filters: list[CharFilter] = [build_char_filter(n, dict(s)) for n, s in definition.char_filters]
         filters = [build_token_filter(name, dict(settings)) for name, settings in definition.token_filters]
         kind = tokenizer_kind(definition)
         #: Per-word changes (elision) that run before tantivy's filters.
@@ -96,7 +96,7 @@ class Analyzer:
         self._is_plain_standard = (
             self.mode == "words"
             and kind in ("standard", "classic", "thai")
-            and not self._char_filters
+            and not self.char_filters
             and not self._changes
             and "max_token_length" not in dict(definition.tokenizer_settings)
         )
@@ -168,26 +168,32 @@ class Analyzer:
 
     def _tokens(self, text: str) -> list[Token]:
         """Run the whole analyzer on the text, and return its tokens with their positions."""
+        return self.filter_words(self.split(self._apply_char_filters(text)))
+
+    def filter_words(self, words: list[str]) -> list[Token]:
+        """Apply the token filters to the tokenizer's words. A token's position is the index of its first word."""
+        words = self._change_words(words)
         if self.mode != "tokens":
-            value = self._value(text)
-            assert isinstance(value, str)
+            value = " ".join(words) if self.mode == "words" else _as_term("".join(words))
             if not value:
                 return []
             return [Token(token.text, token.position) for token in self.native.pre_tokenize(value).tokens]
-        tokens = [Token(word, position) for position, word in enumerate(self._words(text))]
+        tokens = [Token(word, position) for position, word in enumerate(words)]
         for step in self._steps:
             tokens = step(tokens)
         return tokens
 
     def _words(self, text: str) -> list[str]:
         """Apply the char filters and the tokenizer, then the filters that change one word at a time."""
-        words = self._split(self._apply_char_filters(text))
+        return self._change_words(self.split(self._apply_char_filters(text)))
+
+    def _change_words(self, words: list[str]) -> list[str]:
         for change in self._changes:
             words = [change(word) for word in words]
         return words
 
     def _apply_char_filters(self, text: str) -> str:
-        for change in self._char_filters:
+        for change in self.char_filters:
             text = change(text)
         return text
 
@@ -251,5 +257,4 @@ def _word_by_word(native: tantivy.TextAnalyzer) -> Callable[[str], str | None]:
 
 def _to_pre_tokenized(tokens: Sequence[Token]) -> tantivy.PreTokenizedString:
     """Wrap tokens in a value that tantivy indexes without analyzing it. All character offsets are 0."""
-    # Offsets are only needed for highlighting, which is not supported.
     return tantivy.PreTokenizedString("", [tantivy.Token(token.text, token.position, 0, 0) for token in tokens])

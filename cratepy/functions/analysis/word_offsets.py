@@ -1,0 +1,109 @@
+"""Finds where in a text its tokens come from.
+
+Tokens have only positions, and a position is the number of the tokenizer's word from which the filters made the token.
+The words are therefore searched for in the text, one after the other. Character filters are applied to each run of
+non-blank characters separately, and a word in a run whose length they change is located as that whole run.
+"""
+
+from __future__ import annotations
+
+import bisect
+import itertools
+import re
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from cratepy.functions.analysis.analyzers import tokenizer_kind
+from cratepy.functions.analysis.budget import bounded_analysis
+from cratepy.functions.analysis.filters import CharFilter
+from cratepy.functions.analysis.html_strip import strip_html
+from cratepy.functions.analysis.index_analyzers import get_analyzer
+from cratepy.model.catalog.full_text import AnalyzerDefinition
+
+_RUNS: Final = re.compile(r"\s+|\S+")
+#: The tokenizers whose next word can be a longer one with the same start.
+_GROWING_TOKENIZERS: Final = frozenset({"ngram", "edge_ngram", "path_hierarchy"})
+#: The token filters that join neighbouring words.
+_JOINING_FILTERS: Final = frozenset({"shingle", "cjk_bigram"})
+
+
+class LocatedToken(NamedTuple):
+    """A token, and the range of characters in the text that it was made from."""
+
+    text: str
+    position: int
+    start: int
+    end: int
+
+
+def strip_markup(text: str, definition: AnalyzerDefinition) -> str:
+    """Return the text without its HTML if the analyzer ignores HTML, and otherwise unchanged."""
+    return strip_html(text).strip() if strip_html in get_analyzer(definition).char_filters else text
+
+
+def locate_tokens(text: str, definition: AnalyzerDefinition) -> list[LocatedToken]:
+    """Analyze a text that :func:`strip_markup` has returned. Raises AnalysisTooCostly."""
+    analyzer, kind = get_analyzer(definition), tokenizer_kind(definition)
+    changes: list[CharFilter] = [one for one in analyzer.char_filters if one is not strip_html]
+    if kind == "lowercase":
+        changes.append(str.lower)
+    with bounded_analysis():
+        runs = filtered = _RUNS.findall(text) if changes else [text]
+        for change in changes:
+            filtered = list(map(change, filtered))
+        joined = "".join(filtered)
+        words = analyzer.split(joined)
+        tokens = analyzer.filter_words(words)
+    spans = _find_words(joined, words, kind)
+    if changes:
+        spans = _translate_spans(spans, runs, filtered)
+    is_joining = any(
+        dict(settings).get("type", name) in _JOINING_FILTERS for name, settings in definition.token_filters
+    )
+    return [
+        LocatedToken(term, at, spans[at][0], spans[_find_last_word(term, words, at) if is_joining else at][1])
+        for term, at in tokens
+        if at < len(spans)
+    ]
+
+
+def _find_words(text: str, words: Sequence[str], kind: str) -> list[tuple[int, int]]:
+    """Return the start and end of each word that a tokenizer of this kind has made of the text.
+
+    If the tokenizer has changed a word, that word and all later ones stand for the rest of the text.
+    """
+    spans: list[tuple[int, int]] = []
+    start = end = 0
+    for word in words:
+        if not (kind in _GROWING_TOKENIZERS and len(word) > end - start and text.startswith(word, start)):
+            found = text.find(word, start + 1 if kind in ("ngram", "path_hierarchy") else end)
+            if found < 0:
+                return spans + [(start, len(text))] * (len(words) - len(spans))
+            start = found
+        end = start + len(word)
+        spans.append((start, end))
+    return spans
+
+
+def _translate_spans(
+    spans: Sequence[tuple[int, int]], runs: Sequence[str], filtered: Sequence[str]
+) -> list[tuple[int, int]]:
+    """Translate ranges in the concatenation of the filtered runs into ranges in that of the original runs."""
+    starts = [0, *itertools.accumulate(map(len, runs))]
+    filtered_starts = [0, *itertools.accumulate(map(len, filtered))]
+
+    def translate(offset: int, *, is_last: bool) -> int:
+        run = bisect.bisect_right(filtered_starts, offset, hi=len(runs)) - 1
+        if len(runs[run]) == len(filtered[run]):
+            return starts[run] + offset - filtered_starts[run]
+        return starts[run + 1] - 1 if is_last else starts[run]
+
+    return [(translate(start, is_last=False), translate(end - 1, is_last=True) + 1) for start, end in spans]
+
+
+def _find_last_word(term: str, words: Sequence[str], first: int) -> int:
+    """Return the number of the last word that a token consists of, given the first."""
+    last, rest = first, term.lower().removeprefix(words[first].lower())
+    while rest and last + 1 < len(words) and (following := words[last + 1].lower()) in rest:
+        last, rest = last + 1, rest.partition(following)[2]
+    return last if len(rest) < len(term) else first
