@@ -563,6 +563,8 @@ REMOTE_READ_VALUES_MAX: Final = 200_000
 REMOTE_READ_SAMPLES_MAX: Final = 5_000_000
 REMOTE_READ_SERIES_MAX: Final = 200_000
 REMOTE_READ_LABEL_BYTES_MAX: Final = 64 * MIB
+#: The responses that a node builds at the same time. Further requests wait.
+REMOTE_READS_MAX: Final = 4
 
 # --- storage ---------------------------------------------------------------------------------------------------------
 #: Bytes of rows not yet in a segment, over all shards of a node; writers wait above it.

@@ -50,6 +50,7 @@ class IngestLoad:
 
     def __init__(self) -> None:
         self.threads = trio.CapacityLimiter(limits.INGEST_DECODE_THREADS_MAX)
+        self.reads = trio.CapacityLimiter(limits.REMOTE_READS_MAX)
         self.held_bytes = 0
         self._requests = 0
         self._last_arrival_us = 0
@@ -94,11 +95,11 @@ class Call:
         self.body_bytes_max = body_bytes_max
         self.arrival_us = load.next_arrival_us(session.services.clock.wall_ms())
         self.held_bytes = 0
-        self._load = load
+        self.load = load
 
     async def decode(self, decoder: Callable[[bytes], _T]) -> _T:
         """Decompress the body and pass it to the decoder, both on a worker thread, and return the decoder's result."""
-        request, load = self.request, self._load
+        request, load = self.request, self.load
 
         def work() -> tuple[int, _T]:
             body = decompress(request.body, request.headers.get("content-encoding", ""), bytes_max=self.body_bytes_max)

@@ -54,7 +54,8 @@ async def _read(call: Call) -> Reply:
         return RemoteRead(body, session=call.session, schema=call.query.get("schema") or _DEFAULT_SCHEMA)
 
     read = await call.decode(decode)
-    return Reply(200, await read.run(), _PROTOBUF, "content-encoding: snappy\r\n")
+    async with call.load.reads:
+        return Reply(200, await read.run(), _PROTOBUF, "content-encoding: snappy\r\n")
 
 
 def _describe_error(request: Request, status: int, error: CrateError) -> Reply:
