@@ -365,6 +365,7 @@ class ExecutionService:
         async def write(current: CompiledStatement) -> BatchResult:
             assert isinstance(current.plan, InsertPlan)
             with job.scope():
+                await self._admission.admit(job, current)
                 return await inserter.insert(current.plan, context, batch)
 
         result = await self._run_write(job, compiled, context, write)

@@ -126,6 +126,14 @@ def test_a_declared_table_is_used_as_it_is(node: Node) -> None:
     assert query(node, "SELECT * FROM agents.declared ORDER BY host") == [[T0, "a", 7, 1, "C"], [T0, "b", None, 3, "F"]]
 
 
+def test_a_key_inside_the_tags_merges_and_a_generated_column_refuses_only_its_line(node: Node) -> None:
+    columns = "time TIMESTAMPTZ PRIMARY KEY, tags OBJECT AS (host TEXT PRIMARY KEY), v INT, twice AS v * 2"
+    node.sql(f"CREATE TABLE agents.nested ({columns}) CLUSTERED INTO 1 SHARDS")
+    status, body = write(node, "nested,host=a v=1 1\nnested,host=a v=2 1\nnested,host=b twice=3 1")
+    assert (status, "1 of 3 lines" in body, "line 3: " in body) == (400, True, True), body
+    assert query(node, "SELECT * FROM agents.nested") == [[1, {"host": "a"}, 2, 4]]
+
+
 def test_nodes_that_create_and_extend_a_table_at_once_lose_no_field(cluster: Cluster, node: Node) -> None:
     def send(number: int) -> int:
         lines = f"racing f{number}={number}i,all={number}{'i' if number % 2 else '.5'} {T0}"

@@ -145,8 +145,12 @@ def _separate_types(points: Points, groups: np.ndarray, series_ids: np.ndarray, 
 
     The table then decides which types it takes. A point's lines keep their order. Return the lines without a group.
     """
+    keys, some_kind = points.keys.indices.to_numpy(), np.empty(len(points.keys.dictionary), np.uint8)
+    some_kind[keys] = points.kinds
+    if np.array_equal(some_kind[keys], points.kinds):
+        return np.arange(0)
     fields = np.flatnonzero(is_good[points.field_lines])
-    lines, keys, kinds = points.field_lines[fields], points.keys.indices.to_numpy()[fields], points.kinds[fields]
+    lines, keys, kinds = points.field_lines[fields], keys[fields], points.kinds[fields]
     columns = groups[lines] * len(points.keys.dictionary) + keys
     typed_columns = np.sort(pa.array(columns * len(FieldKind) + kinds).unique().to_numpy()) // len(FieldKind)
     mixed = typed_columns[1:][np.diff(typed_columns) == 0]
@@ -182,17 +186,16 @@ def _gather_columns(
     for lines in members.values():
         rows[lines] = np.arange(len(lines))
     fields, keys = np.flatnonzero(is_good[points.field_lines]), points.keys.indices.to_numpy()
-    parts = _group_by(groups[points.field_lines[fields]] * len(points.keys.dictionary) + keys[fields], fields)
+    parts = _group_by(((groups * len(points.keys.dictionary))[points.field_lines] + keys)[fields], fields)
     owners = [int(groups[points.field_lines[own[0]]]) for own in parts]
     if sum(len(members[group]) for group in owners) > limits.INGEST_CELLS_MAX:
         raise BodyTooLarge("The lines have too many different fields. Send smaller batches.")
     columns: dict[int, dict[str, pa.Array]] = {group: {} for group in members}
     for group, own in zip(owners, parts, strict=True):
         indexes = np.full(len(members[group]), -1, np.int32)
-        # If a line repeats a field, the last value counts.
-        np.maximum.at(indexes, rows[points.field_lines[own]], points.value_indexes[own])
+        indexes[rows[points.field_lines[own]]] = points.value_indexes[own]  # The last value of a repeated field counts.
         kind = FieldKind(points.kinds[own[0]])
-        values = points.values[kind].take(pa.array(indexes, mask=indexes < 0))
+        values = points.values[kind].take(pa.array(indexes, mask=indexes < 0) if indexes.min() < 0 else indexes)
         name = _ESCAPE_IN_NAME.sub("", points.keys.dictionary[keys[own[0]]].as_py().decode())
         columns[group][_column_name(name)] = values.cast(_UNSIGNED) if kind == FieldKind.UNSIGNED else values
     return ((members[group], columns[group]) for group in sorted(members))

@@ -123,6 +123,7 @@ class _Text:
     def __init__(self, body: bytes) -> None:
         self._buffer = pa.py_buffer(body + b"\n")
         self.data = data = np.frombuffer(self._buffer, np.uint8)
+        self._has_backslashes = b"\\" in body
         controls = _positions(data <= _SPACE)
         found = data[controls]
         self.newlines = controls[found == _NEWLINE]
@@ -136,7 +137,7 @@ class _Text:
         return self._drop_escaped(_positions(self.data == byte))
 
     def _drop_escaped(self, positions: np.ndarray) -> np.ndarray:
-        return positions[self.data[positions - 1] != _BACKSLASH]
+        return positions[self.data[positions - 1] != _BACKSLASH] if self._has_backslashes else positions
 
     def skip_blanks(self, positions: np.ndarray) -> np.ndarray:
         """Return, for each position, the first one from there on that holds no blank."""
@@ -180,7 +181,7 @@ class _Text:
         offsets = np.zeros(2 * len(starts) + 1, np.int32)
         offsets[1::2], offsets[2::2] = starts, ends
         with_gaps = pa.Array.from_buffers(pa.binary(), 2 * len(starts), [None, pa.py_buffer(offsets), self._buffer])
-        return with_gaps.take(np.arange(1, 2 * len(starts), 2))
+        return pc.take(with_gaps, np.arange(1, 2 * len(starts), 2, dtype=np.int32), boundscheck=False)
 
 
 def _positions(is_found: np.ndarray) -> np.ndarray:

@@ -161,6 +161,9 @@ def _prepare_blocks(
             if name not in known:
                 _check_new_column(table, name, has_room=free > 0)
                 free -= 1
+            elif known[name].generated_sql is not None and batch.on_duplicate is OnDuplicate.MERGE:
+                # The writer would compare the NULLs of the other rows with the generated values.
+                raise BadRequest(f"Column {name} is generated, so no value can be merged into it")
             kept.append(index)
         except CrateError as error:
             is_refused = is_kept & array.is_valid().to_numpy(zero_copy_only=False)
