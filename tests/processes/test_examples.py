@@ -25,6 +25,7 @@ PAGES = [
     "docs/http.md",
     "docs/errors.md",
     "docs/table-design.md",
+    "docs/changing-a-schema.md",
     "docs/time-series.md",
     "docs/objects-and-arrays.md",
     "docs/full-text-search.md",
