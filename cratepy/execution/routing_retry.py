@@ -7,19 +7,28 @@ retry repeats no work.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from cratepy import limits
 from cratepy.errors import RelationUnknown, ShardUnavailable, StaleRouting
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.jobs import Job
-from cratepy.model.plan.plans import CompiledStatement, QueryPlan, RefreshPlan, StatementContext
+from cratepy.model.plan.plans import (
+    CompiledStatement,
+    OptimizePlan,
+    QueryPlan,
+    RefreshPlan,
+    ResizePlan,
+    StatementContext,
+)
 from cratepy.shards.primary.primary_routing import wait_until_opened
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 _T = TypeVar("_T")
+#: The plans that may run again however far they have got.
+_REPEATABLE_PLANS: Final = (QueryPlan, RefreshPlan, OptimizePlan, ResizePlan)
 
 #: Recompiles a statement against the latest cluster state, avoiding the given nodes. Compilation errors propagate.
 Recompile = Callable[[CompiledStatement, StatementContext, Collection[str]], Awaitable[CompiledStatement]]
@@ -54,7 +63,7 @@ class RoutingRetrier:
             except RelationUnknown:
                 # A rewrite gives a table another uuid. If the table was dropped, compiling fails in the same way.
                 is_outdated = self._cluster.state.version > compiled.state_version and compiled.may_recompile
-                if self.recompile is None or not is_outdated or not isinstance(compiled.plan, QueryPlan | RefreshPlan):
+                if self.recompile is None or not is_outdated or not isinstance(compiled.plan, _REPEATABLE_PLANS):
                     raise
                 job.materialized.clear()
                 with job.scope():

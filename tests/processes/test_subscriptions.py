@@ -204,3 +204,18 @@ def test_replication_resumes_when_nodes_of_either_cluster_die(nodes, tmp_path):
         write(400)
         wait_same(origin, last, "t")
         assert last.log.read_text().count("will copy all rows again") == before
+
+
+def test_a_rewritten_table_is_copied_again_and_keeps_its_oid(nodes):
+    publisher, subscriber = nodes
+    publisher.sql("CREATE TABLE t (id INT, d INT, n TEXT) CLUSTERED INTO 1 SHARDS PARTITIONED BY (d)")
+    publisher.sql("INSERT INTO t VALUES (1, 1, '10'), (2, 2, '20')")
+    publisher.sql("CREATE PUBLICATION p FOR TABLE t")
+    subscribe(subscriber, publisher)
+    wait_same(publisher, subscriber, "t")
+    oid = subscriber.sql("SELECT 't'::regclass::int")["rows"]
+    publisher.sql("ALTER TABLE t ADD PRIMARY KEY (id, d), ALTER n TYPE INT USING n::int")
+    publisher.sql("UPDATE t SET n = n + 1 WHERE id = 1 AND d = 1")
+    wait_same(publisher, subscriber, "t")
+    wait_for(subscriber, STATES, [["t", "r"]])
+    assert subscriber.sql("SELECT 't'::regclass::int")["rows"] == oid

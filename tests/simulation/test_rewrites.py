@@ -119,6 +119,26 @@ def test_a_concurrent_write_that_does_not_fit_stays_and_ends_the_rewrite(tmp_pat
     run_local_script(script, tmp_path)
 
 
+def test_a_value_changes_only_by_a_written_cast(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await run(
+            node,
+            "CREATE TABLE t (f DOUBLE, seen TIMESTAMP, tags TEXT[]) CLUSTERED INTO 1 SHARDS",
+            "INSERT INTO t VALUES (2.0, NULL, []), (2.25, '2024-03-01 10:00', ['abc'])",
+        )
+        for change, shown in (
+            ("f TYPE INT", "2.25 .* to 2 in"),
+            ("seen TYPE DATE", "2024-03-01T10:00.* to 2024-03-01 in"),
+            ("tags TYPE VARCHAR(1)[]", r"\[abc\] .* to \[a\] in"),
+        ):
+            with pytest.raises(ColumnValidation, match=f"The value {shown}"):
+                await node.sql(f"ALTER TABLE t ALTER {change}")
+        await node.sql("ALTER TABLE t ALTER f TYPE INT USING f::int")
+        assert await fetch(node, "SELECT f FROM t") == [(2,), (2,)]
+
+    run_local_script(script, tmp_path)
+
+
 def test_a_changed_key_follows_deletes_and_statements_of_the_old_schema_are_compiled_again(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         await create_table(node, key=", PRIMARY KEY (k)")

@@ -157,9 +157,9 @@ async def add_constraint(session: Session, compiled: CompiledStatement, _paramet
 
     if not await is_violated():
         # Writers may have added columns during the check.
-        current = (await session.compile(compiled.text)).plan
-        assert isinstance(current, ConstraintPlan)
-        if (result := await add(current)) is not None:
+        current = await session.compile(compiled.text)
+        result = await (add(current.plan) if isinstance(current.plan, ConstraintPlan) else session.execute(current))
+        if result is not None:
             return result
     error = NotNullViolation if plan.is_not_null else CheckViolation
     raise error(f"Some rows of {plan.table} do not satisfy {plan.condition}")

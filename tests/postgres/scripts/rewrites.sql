@@ -33,7 +33,7 @@ ALTER TABLE a ALTER id TYPE INT USING id / 2
 ALTER TABLE a ALTER id TYPE INT USING nullif(id, 1)
 --> ERROR
 ALTER TABLE a ALTER name TYPE INT USING nullif(name, 'x')::INT + id
-ALTER TABLE a ALTER id SET DATA TYPE TEXT, ALTER price TYPE DOUBLE PRECISION, ALTER seen TYPE DATE, ALTER tags TYPE BIGINT[], ALTER n TYPE BIGINT
+ALTER TABLE a ALTER id SET DATA TYPE VARCHAR, ALTER price TYPE DOUBLE PRECISION, ALTER seen TYPE DATE, ALTER tags TYPE BIGINT[], ALTER n TYPE BIGINT
 INSERT INTO a (id) VALUES ('four')
 --> INSERT 0 1
 SELECT id, name, price, seen, tags, n < 4 FROM a ORDER BY id
@@ -41,7 +41,7 @@ SELECT id, name, price, seen, tags, n < 4 FROM a ORDER BY id
 SELECT name FROM a WHERE id = '2'
 --> [(12,)]
 SELECT attname, format_type(atttypid, atttypmod), attnotnull FROM pg_attribute WHERE attrelid = 'a'::regclass AND attnum > 0 ORDER BY attnum
---> [('id', 'text', True), ('name', 'integer', False), ('price', 'double precision', False), ('seen', 'date', False), ('tags', 'bigint[]', False), ('n', 'bigint', True)]
+--> [('id', 'character varying', True), ('name', 'integer', False), ('price', 'double precision', False), ('seen', 'date', False), ('tags', 'bigint[]', False), ('n', 'bigint', True)]
 ALTER TABLE a ALTER name SET NOT NULL
 --> ERROR
 ALTER TABLE a ALTER id DROP NOT NULL

@@ -16,7 +16,10 @@ _FAILED = object()
 
 
 class Operator:
-    """The simulated operator. Of every four seeds, one resizes, one makes backups, one does both and one neither."""
+    """The simulated operator. Of every four seeds, one resizes, one makes backups, one does both and one neither.
+
+    Half of the seeds that resize the table also rewrite it.
+    """
 
     def __init__(self, world: World, ledger: Ledger) -> None:
         self._world = world
@@ -35,6 +38,10 @@ class Operator:
         while self._world.now() < end:
             shards, patience = self._chance.choice((1, 2, 3, 4)), self._chance.choice((0.3, 10, 10))
             await self._sql(f"ALTER TABLE t SET (number_of_shards = {shards}) WITH (timeout = '{patience}s')", end)
+            if self._world.seed & 4:
+                # The values stay the same, but the second form makes the new shards compute the ids again.
+                change = self._chance.choice(("words TYPE TEXT USING words", "id TYPE INTEGER USING id + 0"))
+                await self._sql(f"ALTER TABLE t ALTER {change}", end)
 
     async def _back_up(self, end: float) -> None:
         for number in range(3):

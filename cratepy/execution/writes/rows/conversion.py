@@ -34,7 +34,8 @@ from cratepy.storage.segment.blocks import ID, VERSION
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow
 from cratepy.types.casts import format_for_message
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DATETIME_KINDS, DataType
+from cratepy.types.time_formatting import iso_8601_text
 
 _decode_conversion: Final = msgspec.msgpack.Decoder(tuple[RowConversion, StatementContext]).decode
 _decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
@@ -90,11 +91,10 @@ def _change_type(block: RowBlock, change: TypeChange, engine: Engine, context: S
         altered = pc.indices_nonzero(compute(change.is_altered, {**given, column.oid: values}))
         if len(altered):
             row = altered[0].as_py()
-            (before,) = from_arrow(given[UNCAST_VALUE_ID].slice(row, 1), change.value.type)
-            (after,) = from_arrow(values.slice(row, 1), column.type)
             raise ColumnValidation(
-                f'The value {format_for_message(before)} of column "{column.name}" would change to '
-                f"{format_for_message(after)} in type {column.type.name}. To allow that, write a cast in USING"
+                f'The value {_format_value(given[UNCAST_VALUE_ID], row, change.value.type)} of column "{column.name}" '
+                f"would change to {_format_value(values, row, column.type)} in type {column.type.name}. To allow that, "
+                "write a cast in USING"
             )
     # Only this column is checked, because the others keep the values that they were allowed to have.
     new = RowBlock(replace(block.layout, required=()), block.count, {})
@@ -109,6 +109,12 @@ def _change_type(block: RowBlock, change: TypeChange, engine: Engine, context: S
     if new.errors:
         raise new.errors[min(new.errors)]
     block.columns[column.oid] = new.columns[column.oid]
+
+
+def _format_value(values: pa.Array, row: int, data_type: DataType) -> str:
+    """Format one value of a column for an error message."""
+    (value,) = from_arrow(values.slice(row, 1), data_type)
+    return iso_8601_text(value, data_type) if data_type.kind in DATETIME_KINDS else format_for_message(value)
 
 
 def _change_key(block: RowBlock, change: KeyChange) -> None:
