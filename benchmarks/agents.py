@@ -22,7 +22,7 @@ from typing import Final
 import orjson
 import pyarrow as pa
 
-from benchmarks import telemetry
+from benchmarks import result_formats, telemetry
 from benchmarks.common import Claim, cratepy_node, print_claims
 from benchmarks.machine_data.ingest import bulk_body
 from benchmarks.machine_data.servers import Cost, measure
@@ -109,7 +109,7 @@ CLAIMS: Final = (
 
 
 def run() -> list[Claim]:
-    return compare(list(LOADS), ROWS, turns=TURNS)
+    return [*compare(list(LOADS), ROWS, turns=TURNS), *result_formats.run()]
 
 
 def compare(names: list[str], rows: int, *, turns: int, is_profiled: bool = False) -> list[Claim]:
