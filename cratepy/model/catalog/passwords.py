@@ -66,38 +66,45 @@ def make_verifier(password: str) -> Verifier:
         raise BadRequest("A password must not be empty")
     if len(password) > limits.PASSWORD_CHARS_MAX:
         raise BadRequest(f"A password has at most {limits.PASSWORD_CHARS_MAX} characters, this one has {len(password)}")
-    return _derive_verifier(password, secrets.token_bytes(_SALT_BYTES), limits.PASSWORD_ITERATIONS)
+    return _derive_verifier(_saslprep(password), secrets.token_bytes(_SALT_BYTES), limits.PASSWORD_ITERATIONS)
 
 
 def verify_password(password: str, verifier: Verifier) -> bool:
     """Return True if the password matches the verifier. The comparison takes constant time."""
-    found = _derive_verifier(password[: limits.PASSWORD_CHARS_MAX], verifier.salt, verifier.iterations)
-    is_right = hmac.compare_digest(found.stored_key, verifier.stored_key)
+    given = password[: limits.PASSWORD_CHARS_MAX]
+    # A verifier from an earlier version may be of the other form. Nearly all passwords have only one.
+    forms = {_saslprep(given), _saslprep(given, is_as_postgres=False)}
+    found = [_derive_verifier(form, verifier.salt, verifier.iterations) for form in forms]
+    is_right = any(hmac.compare_digest(one.stored_key, verifier.stored_key) for one in found)
     return is_right and len(password) <= limits.PASSWORD_CHARS_MAX
 
 
-def _derive_verifier(password: str, salt: bytes, iterations: int) -> Verifier:
-    """Derive the SCRAM verifier of a password for the given salt and number of iterations."""
-    salted = hashlib.pbkdf2_hmac("sha256", _saslprep(password), salt, iterations)
+def _derive_verifier(prepared: bytes, salt: bytes, iterations: int) -> Verifier:
+    """Derive the SCRAM verifier of a prepared password for the given salt and number of iterations."""
+    salted = hashlib.pbkdf2_hmac("sha256", prepared, salt, iterations)
     client_key = hmac.digest(salted, b"Client Key", "sha256")
     return Verifier(salt, hashlib.sha256(client_key).digest(), hmac.digest(salted, b"Server Key", "sha256"), iterations)
 
 
-def _saslprep(password: str) -> bytes:
+def _saslprep(password: str, *, is_as_postgres: bool = True) -> bytes:
     """Normalize a password with SASLprep and encode it as UTF-8, so that equivalent spellings match.
 
-    A password that SASLprep prohibits is used unchanged, as in PostgreSQL.
+    A password that SASLprep prohibits is used unchanged. libpq departs from RFC 4013 in three ways: U+200B becomes a
+    space, NFKC is that of a recent Unicode, and characters are checked before they are normalized. Earlier versions
+    followed the RFC, which ``is_as_postgres=False`` does.
     """
     raw = password.encode("utf-8", "surrogatepass")
     if password.isascii():
         return raw
-    mapped = "".join(" " if stringprep.in_table_c12(c) else c for c in password if not stringprep.in_table_b1(c))
-    text = unicodedata.ucd_3_2_0.normalize("NFKC", mapped)
-    if not text or any(prohibited(character) for prohibited in _PROHIBITED for character in text):
+    kept = password.replace("\u200b", " ") if is_as_postgres else password
+    mapped = "".join(" " if stringprep.in_table_c12(c) else c for c in kept if not stringprep.in_table_b1(c))
+    text = unicodedata.normalize("NFKC", mapped) if is_as_postgres else unicodedata.ucd_3_2_0.normalize("NFKC", mapped)
+    checked = mapped if is_as_postgres else text
+    if not checked or any(prohibited(character) for prohibited in _PROHIBITED for character in checked):
         return raw
-    if any(map(stringprep.in_table_d1, text)) and (
-        any(map(stringprep.in_table_d2, text))
-        or not (stringprep.in_table_d1(text[0]) and stringprep.in_table_d1(text[-1]))
+    if any(map(stringprep.in_table_d1, checked)) and (
+        any(map(stringprep.in_table_d2, checked))
+        or not (stringprep.in_table_d1(checked[0]) and stringprep.in_table_d1(checked[-1]))
     ):
         return raw
     return text.encode()
