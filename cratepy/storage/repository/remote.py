@@ -9,6 +9,7 @@ without the library's exception as their cause, since that may contain them.
 from __future__ import annotations
 
 import json
+import urllib.parse
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final
@@ -195,10 +196,25 @@ def _create_s3_store(repository: Repository, prefix: str | None, options: dict[s
     endpoint = settings.get("endpoint")
     if endpoint:
         has_scheme = "://" in str(endpoint)
-        config["endpoint"] = endpoint if has_scheme else f"{settings.get('protocol') or 'https'}://{endpoint}"
+        config["endpoint"] = str(endpoint) if has_scheme else f"{settings.get('protocol') or 'https'}://{endpoint}"
+        if config["virtual_hosted_style_request"]:
+            hosted = _put_bucket_in_host(config["endpoint"], str(settings["bucket"]))
+            config |= {"endpoint": hosted} if hosted else {"virtual_hosted_style_request": False}
     if settings.get("server_side_encryption") is True:
         config["server_side_encryption"] = "AES256"
     return S3Store(str(settings["bucket"]), prefix=prefix, config=config, **options)  # type: ignore[arg-type]
+
+
+def _put_bucket_in_host(endpoint: str, bucket: str) -> str | None:
+    """Return the endpoint with the bucket at the start of its host name, where obstore expects to find it.
+
+    Return None if the host is an IP address. As with Amazon's libraries, the bucket then has to go into the path.
+    """
+    parts = urllib.parse.urlsplit(endpoint)
+    host = parts.hostname or ""
+    if ":" in host or host.replace(".", "").isdigit():
+        return None
+    return endpoint if host.startswith(f"{bucket}.") else parts._replace(netloc=f"{bucket}.{parts.netloc}").geturl()
 
 
 def _create_azure_store(repository: Repository, prefix: str | None, options: dict[str, Any]) -> Library:
