@@ -9,10 +9,12 @@ on no file, socket or process can be opened.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import importlib
 import json
 import os
+import re
 import resource
 import select
 import sys
@@ -30,8 +32,9 @@ _MODULES: Final = (
     "base64 bisect calendar cmath collections datetime _strptime decimal difflib fractions functools hashlib heapq "
     "html ipaddress itertools "
     "math operator re statistics string struct textwrap unicodedata urllib.parse uuid zlib numpy numpy.ma "
-    "numpy.fft pyarrow.compute"
+    "numpy.fft numpy.linalg numpy.polynomial numpy.random pyarrow.compute"
 )
+_ZONE_NAME: Final = re.compile(r"""['"]([A-Z][a-z]++(?:/[\w+-]++)++)['"]""")
 _EACH_ROW: Final = """(f => rows => JSON.stringify(JSON.parse(rows).map(row => f(...row)), function (key, value) {
     if (this[key] instanceof Date) return this[key].getTime();
     return typeof value === 'bigint' || (typeof value === 'number' && !isFinite(value)) ? String(value) : value;
@@ -81,6 +84,9 @@ def _load_python(definition: dict[str, Any]) -> Run:
 
     modules = {name: importlib.import_module(name) for name in _MODULES.split()}
     pa.array([0]).cast(pa.float64()).to_numpy()  # Loads what Arrow loads at its first use.
+    for zone in ("UTC", *_ZONE_NAME.findall(definition["source"])):  # Arrow reads a zone's file at its first use.
+        with contextlib.suppress(pa.ArrowInvalid):
+            modules["pyarrow.compute"].strftime(pa.array([0], pa.timestamp("s", zone)))
     _confine(definition)
     names: dict[str, Any] = {"pa": pa, "pc": modules["pyarrow.compute"], "np": modules["numpy"]}
     exec(compile(definition["source"], "<source>", "exec"), names)
