@@ -141,6 +141,7 @@ class AnalyzedExplain(msgspec.Struct, frozen=True, kw_only=True):
     is_verbose: bool = False
     is_analyze: bool = False
     shows_costs: bool = False
+    is_json: bool = False
 
 
 class AnalyzedDeclare(msgspec.Struct, frozen=True, kw_only=True):

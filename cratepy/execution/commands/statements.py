@@ -13,6 +13,7 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, assert_never
 
+import msgspec
 import trio
 
 from cratepy import limits
@@ -129,6 +130,7 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.settings.no_effect import find_no_effect_warnings
+from cratepy.types.data_types import JSON
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -430,6 +432,11 @@ async def explain(
         finally:
             await result.aclose()
         took_ms = (clock.monotonic() - started) * 1000
+        if columns[0].type == JSON:
+            (document,) = msgspec.json.decode(lines[0][0])
+            document["Plan"]["Actual Rows"] = max(result.rowcount, 0)
+            document |= {"Execution Time": round(took_ms, 3), "Profile": await profile(plan.analyze)}
+            return Result(columns=columns, rows=[(msgspec.json.encode([document]).decode(),)])
         figures = f"Execution: rows={max(result.rowcount, 0)}, total={took_ms:.3f} ms"
         lines.append(("\n".join([figures, *await profile(plan.analyze)]),) + ("",) * (len(columns) - 1))
     return Result(columns=columns, rows=list(lines))

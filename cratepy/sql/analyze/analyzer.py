@@ -236,4 +236,5 @@ def _analyze_explain(
         is_verbose=node.is_verbose,
         is_analyze=node.is_analyze,
         shows_costs=node.shows_costs,
+        is_json=node.is_json,
     )

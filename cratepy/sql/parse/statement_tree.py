@@ -371,6 +371,7 @@ class ExplainStatement(msgspec.Struct, frozen=True, kw_only=True):
     is_analyze: bool = False
     is_verbose: bool = False
     shows_costs: bool = False
+    is_json: bool = False
 
 
 class NoOperation(msgspec.Struct, frozen=True):

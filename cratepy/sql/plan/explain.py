@@ -80,6 +80,8 @@ from cratepy.sql.plan.optimizer import Optimized
 #: A function that returns the text to append to an operator's line, such as its estimated rows. It may be empty.
 Note = Callable[[Relation], str]
 
+JsonPlan = dict[str, object]
+
 
 def no_note(_: Relation) -> str:
     """Return an empty annotation for any operator."""
@@ -235,6 +237,25 @@ def logical_text(plan: QueryPlan, optimized: Optimized, note: Note = no_note) ->
             if optimized.subqueries:
                 main = _nest_lines("MultiPhase", [main, *(_tree_lines(s.relation, note) for s in optimized.subqueries)])
             return "\n".join(main)
+
+
+def logical_tree(plan: QueryPlan, optimized: Optimized, count_rows: Callable[[Relation], float | None]) -> JsonPlan:
+    """Return the logical plan of a query for EXPLAIN (FORMAT JSON). ``count_rows`` estimates an operator's rows."""
+
+    def describe(relation: Relation) -> JsonPlan:
+        node = operator_node(operator_text(relation), [describe(child) for child in children(relation)])
+        return node if (rows := count_rows(relation)) is None else node | {"Plan Rows": round(rows)}
+
+    if direct_leaf(plan) is not None:
+        return describe(plan.phases[0].relation)
+    trees = [describe(one) for one in (optimized.relation, *(subquery.relation for subquery in optimized.subqueries))]
+    return operator_node("MultiPhase", trees) if optimized.subqueries else trees[0]
+
+
+def operator_node(line: str, inputs: Sequence[JsonPlan] = ()) -> JsonPlan:
+    """Return the JSON object for an operator, given its line of EXPLAIN. Its keys are PostgreSQL's, and ``Details``."""
+    name, _, details = line.partition("[")
+    return {"Node Type": name, "Details": details.removesuffix("]")} | ({"Plans": list(inputs)} if inputs else {})
 
 
 def _key_read_lines(relation: Relation, condition: Expression | None) -> list[str]:

@@ -34,6 +34,7 @@ from cratepy.model.plan.plans import (
     QueryPlan,
     SessionCallsPlan,
     UpdatePlan,
+    direct_leaf,
 )
 from cratepy.model.plan.relations import OutputColumn, Project, Relation, Scan, output_columns
 from cratepy.model.plan.rollup_reads import RollupRead
@@ -60,14 +61,24 @@ from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.direct_reads import as_key_read, as_row_count
 from cratepy.sql.plan.distribute.physical import plan_query
-from cratepy.sql.plan.explain import Note, logical_text, no_note, phases_text, row_by_row_text, tree_text
+from cratepy.sql.plan.explain import (
+    JsonPlan,
+    Note,
+    logical_text,
+    logical_tree,
+    no_note,
+    operator_node,
+    phases_text,
+    row_by_row_text,
+    tree_text,
+)
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.materialized import plan_materialized
 from cratepy.sql.plan.optimizer import Optimized, Step, optimize
 from cratepy.sql.plan.rollups.reading import RollupCatalog, attach_reads, describe_reads, read_rollups
 from cratepy.sql.plan.rules.constants import Fold
 from cratepy.sql.plan.unique_columns import with_unique_columns
-from cratepy.types.data_types import TEXT
+from cratepy.types.data_types import JSON, TEXT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -340,6 +351,13 @@ def _plan_explain(statement: AnalyzedExplain, context: PlannerContext) -> Planne
         raise UnsupportedFeature(f"EXPLAIN ANALYZE is not supported for {head.split('[')[0].upper()}")
     may_be_direct = not isinstance(statement.statement, AnalyzedInsert)
     planned = plan_analyzed_query(query, context, may_be_direct=may_be_direct)
+    if statement.is_json:
+        estimates, is_counted = context.estimates, statement.shows_costs and direct_leaf(planned.plan) is None
+        tree = logical_tree(
+            planned.plan, planned.optimized, lambda one: _estimate_rows(one, estimates) if is_counted else None
+        )
+        tree = tree if head is None else operator_node(head, [tree])
+        return _explain_as_json(tree, planned.plan if statement.is_analyze else None)
     note = _rows_note(context.estimates) if statement.shows_costs else no_note
     phases = "\n".join(filter(None, (phases_text(planned.plan, context.state), row_by_row_text(planned.plan))))
     text = "\n".join([logical_text(planned.plan, planned.optimized, note), *describe_reads(planned.plan)])
@@ -361,10 +379,18 @@ _COLUMNS: Final = (OutputColumn(1, "QUERY PLAN", TEXT),)
 _VERBOSE_COLUMNS: Final = (OutputColumn(1, "STEP", TEXT), OutputColumn(2, "QUERY PLAN", TEXT))
 
 
+def _explain_as_json(tree: JsonPlan, analyzed: QueryPlan | None) -> PlannedStatement:
+    """Return the result of EXPLAIN (FORMAT JSON), which is an array of one object, as in PostgreSQL."""
+    plan = ExplainPlan(lines=((msgspec.json.encode([{"Plan": tree}]).decode(),),), analyze=analyzed)
+    return PlannedStatement(plan, (OutputColumn(1, "QUERY PLAN", JSON),))
+
+
 def _explain_without_query(statement: AnalyzedExplain, kind: str, text: str) -> PlannedStatement:
     """Return the one-line EXPLAIN result of a statement without a query, such as INSERT … VALUES or COPY FROM."""
     if statement.is_analyze:
         raise UnsupportedFeature(f"EXPLAIN ANALYZE is not supported for {kind}")
+    if statement.is_json:
+        return _explain_as_json(operator_node(text), None)
     if statement.is_verbose:
         return PlannedStatement(ExplainPlan(lines=(("Final logical plan", text),)), _VERBOSE_COLUMNS)
     return PlannedStatement(ExplainPlan(lines=((text,),)), _COLUMNS)
@@ -391,11 +417,16 @@ def _find_explained_query(statement: AnalyzedStatement) -> tuple[str | None, Ana
             raise UnsupportedFeature("EXPLAIN is supported for queries, INSERT, UPDATE, DELETE and COPY only")
 
 
+def _estimate_rows(relation: Relation, estimates: Estimates) -> float | None:
+    """Return the estimated rows of an operator, or None if the sizes of its tables are unknown."""
+    return estimates.rows(relation) and estimate_cardinality(relation, estimates)
+
+
 def _rows_note(estimates: Estimates) -> Note:
     """Return a function that formats an operator's estimated rows for EXPLAIN."""
 
     def note(relation: Relation) -> str:
-        rows = estimates.rows(relation) and estimate_cardinality(relation, estimates)
+        rows = _estimate_rows(relation, estimates)
         return f" (rows={'unknown' if rows is None else format(rows, '.0f')})"
 
     return note

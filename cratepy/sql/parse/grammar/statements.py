@@ -306,15 +306,19 @@ def _parse_optimize(cursor: Cursor) -> Statement:
 def _parse_explain(cursor: Cursor) -> Statement:
     cursor.advance()
     flags = {"analyze": False, "verbose": False, "costs": False}
-    if cursor.key == "(" and cursor.peek() in flags:
+    is_json = False
+    if cursor.key == "(" and cursor.peek() in (*flags, "format"):
         cursor.advance()
         while not cursor.take(")"):
             name = cursor.any_word()
-            if name not in flags:
+            if name == "format":
+                if cursor.text.lower() not in ("text", "json"):
+                    raise cursor.error("expecting {'TEXT', 'JSON'}")
+                is_json = cursor.advance().lower() == "json"
+            elif name in flags:
+                flags[name] = cursor.key not in ("true", "false", "on", "off") or cursor.advance() in ("true", "on")
+            else:
                 raise cursor.error()
-            flags[name] = True
-            if cursor.key in ("true", "false", "on", "off"):
-                flags[name] = cursor.advance() in ("true", "on")
             cursor.take(",")
     else:
         while cursor.key in ("analyze", "verbose"):
@@ -324,6 +328,7 @@ def _parse_explain(cursor: Cursor) -> Statement:
         is_analyze=flags["analyze"],
         is_verbose=flags["verbose"],
         shows_costs=flags["costs"],
+        is_json=is_json,
     )
 
 
