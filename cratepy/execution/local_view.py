@@ -10,6 +10,7 @@ thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import field
 from typing import TYPE_CHECKING
 
 from cratepy.model.cluster.state import ClusterState, NodeInfo
@@ -101,6 +102,8 @@ class SessionEntry:
     #: One of the values of pg_stat_activity's ``state`` column.
     state: str = "idle"
     prepared: tuple[PreparePlan, ...] = ()
+    #: Lists the statements that were prepared through the protocol, of which a session may have many.
+    list_parsed: Callable[[], Iterable[PreparePlan]] = field(default_factory=lambda: tuple)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

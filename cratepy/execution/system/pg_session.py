@@ -55,14 +55,16 @@ def _pg_cursors(view: SystemView) -> Iterator[Row]:
 
 
 def _pg_prepared_statements(view: SystemView) -> Iterator[Row]:
-    """Yield a row for each statement that the current session created with PREPARE."""
+    """Yield a row for each statement that the current session has prepared, with PREPARE or through the protocol."""
     for session in view.local.sessions():
-        for plan in session.prepared if session.id == view.context.session_id else ():
+        if session.id != view.context.session_id:
+            continue
+        for index, plan in enumerate((*session.prepared, *session.list_parsed())):
             yield {
                 "name": plan.name,
                 "statement": plan.text,
                 "parameter_types": list(map(type_oid, plan.types)),
-                "from_sql": True,
+                "from_sql": index < len(session.prepared),
             }
 
 

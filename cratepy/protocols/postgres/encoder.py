@@ -7,7 +7,7 @@ the statement. Unlike CrateDB, it has no stack trace in ``W``.
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from cratepy.errors import CrateError
@@ -117,8 +117,12 @@ def copy_response(kind: bytes, formats: Sequence[int]) -> bytes:
     return _message(kind, struct.pack(f">bH{len(formats)}h", max(formats, default=0), len(formats), *formats))
 
 
-def error_response(error: CrateError, *, severity: str = "ERROR") -> bytes:
-    return _message(b"E", _fields(severity, error.sqlstate, error.message, error.position))
+def error_response(error: CrateError, *, severity: str = "ERROR", names: Mapping[str, str] = {}) -> bytes:
+    """Encode ErrorResponse. ``names`` are the objects that the error is about, by the letters of their fields."""
+    about = "".join(f"{letter}{name.replace(chr(0), '')}\0" for letter, name in names.items()).encode(
+        "utf-8", "replace"
+    )
+    return _message(b"E", _fields(severity, error.sqlstate, error.message, error.position)[:-1] + about + b"\0")
 
 
 def notice_response(message: str, *, severity: str = "NOTICE", sqlstate: str = "00000") -> bytes:

@@ -112,6 +112,15 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
     return decode_column
 
 
+def count_dimensions(data: bytes, data_type: DataType, *, is_binary: bool) -> int:
+    """Return how many dimensions the value of a flat array parameter has, or 0 for any other or an invalid one."""
+    if data_type.element is None or data_type.element.kind in (*_JSON_LIKE, TypeKind.ARRAY):
+        return 0
+    head = data[: 2 * ARRAY_DIMENSIONS_MAX + 2]
+    count = int.from_bytes(head[:4]) if is_binary else head.removesuffix(head.lstrip(b"{ ")).count(b"{")
+    return count if count <= ARRAY_DIMENSIONS_MAX else 0
+
+
 def reads_local_times(data_type: DataType, *, is_binary: bool) -> bool:
     """Return True if a parameter may have timestamps without an offset, which are in the session's time zone."""
     return holds_moments(data_type) and (not is_binary or data_type.kind == TypeKind.OBJECT)

@@ -12,7 +12,7 @@ without waking the connection's task (:mod:`cratepy.server.postgres.fast_path`).
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import assert_never
 
 import trio
@@ -35,11 +35,13 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.execution.results import Result
+from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.plans import (
     CompiledStatement,
     CopyFromPlan,
     CopyStreamPlan,
     FetchPlan,
+    PreparePlan,
     QueryPlan,
     ResetPlan,
     SetPlan,
@@ -69,8 +71,9 @@ from cratepy.server.postgres.batches import ExecuteBatch, is_batchable
 from cratepy.server.postgres.copy_streams import copy_from_client, copy_to_client
 from cratepy.server.postgres.fast_path import ExtendedFastPath
 from cratepy.server.postgres.portals import Portal, PreparedStatement, check_result_formats
+from cratepy.server.postgres.replies import encode_error, format_command_tag
 from cratepy.server.postgres.results import copy_with_notices, send_all, send_portal_rows, write_notices
-from cratepy.server.session.session import Session, check_parameter_count, command_tag
+from cratepy.server.session.session import Session, check_parameter_count
 from cratepy.types.memory_checks import nested_too_deeply
 
 _log = logging.getLogger(__name__)
@@ -111,6 +114,7 @@ class PostgresConnection:
             is_free=lambda: not (self._skips_until_sync or self._is_copying or self._batch is not None or self.is_gone),
         )
         session.on_deallocate(self._deallocate)
+        session.list_parsed = self._list_parsed
 
     @property
     def is_running(self) -> bool:
@@ -202,7 +206,7 @@ class PostgresConnection:
         self.session.fail()
         # The loss of a temporary relation ends the connection, whichever error it caused in the statement.
         self.session.check_temporary_relations()
-        self._client.write(encoder.error_response(error))
+        self._client.write(encode_error(self.session, error))
         if isinstance(message, Sync):
             # The batch that this Sync ended failed.
             await self._sync()
@@ -340,7 +344,7 @@ class PostgresConnection:
         if plan_type is QueryPlan and count == 1:
             self._client.write(_SELECT_1)
         else:
-            self._client.write(encoder.command_complete(command_tag(compiled, count, status)))
+            self._client.write(encoder.command_complete(format_command_tag(self.session, compiled, count, status)))
 
     async def _send_ready_for_query(self) -> None:
         """Send ReadyForQuery, after closing the portals unless a transaction block is open and has not failed."""
@@ -398,6 +402,8 @@ class PostgresConnection:
             if not message.portal and is_batchable(compiled) and not message.result_formats[1:]:
                 self._batch = ExecuteBatch(statement, compiled, message)
                 return
+            if (deeper := statement.for_nested_arrays(message)) is not None:
+                statement, compiled = deeper, await statement.prepare_variant(deeper, self.session)
             check_result_formats(message.result_formats, self.session.get_result_columns(compiled))
         await self._make_portal(message, statement, compiled)
 
@@ -439,6 +445,7 @@ class PostgresConnection:
         """Handle a Describe message: write the result columns, and for a statement its parameter types."""
         if message.kind == "S":
             statement = self._get_statement(message.name)
+            statement.was_described = True
             compiled = await statement.prepare(self.session) if statement.text else None
             self._client.write(encoder.parameter_description(statement.parameter_oids() if compiled else ()))
             formats: tuple[int, ...] = ()
@@ -554,6 +561,14 @@ class PostgresConnection:
         self._portals.clear()
         for portal in portals:
             await portal.aclose()
+
+    def _list_parsed(self) -> Iterator[PreparePlan]:
+        """Yield the named prepared statements, for pg_prepared_statements. This runs on a worker thread."""
+        for statement in list(self._statements.values()):
+            if statement.name and (compiled := statement.compiled) is not None:
+                yield PreparePlan(
+                    name=statement.name, text=mask_secrets(statement.text), types=compiled.parameter_types
+                )
 
     def _deallocate(self, name: str | None) -> bool:
         """Remove one prepared statement, or all for None. Return False if the name is unknown."""

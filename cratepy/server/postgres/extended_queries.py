@@ -18,7 +18,8 @@ from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import Bind
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.server.postgres.portals import PreparedStatement, check_result_formats
-from cratepy.server.session.session import Session, command_tag
+from cratepy.server.postgres.replies import encode_error, format_command_tag
+from cratepy.server.session.session import Session
 
 _DESCRIBE: Final = b"D\0\0\0\x06P\0"
 _EXECUTE_SYNC: Final = b"E\0\0\0\x09\0\0\0\0\0S\0\0\0\x04"
@@ -90,7 +91,7 @@ class ExtendedQuery:
         status = session.transaction_status
         end = _ENDS.get((self.compiled.tag, count, status))
         if end is None:
-            tag = command_tag(self.compiled, count, status)
+            tag = format_command_tag(session, self.compiled, count, status)
             end = encoder.command_complete(tag) + encoder.READY_FOR_QUERY[status]
         return rows + end
 
@@ -104,7 +105,7 @@ class ExtendedQuery:
             reply = self.encode_result(answer, session)
         except CrateError as error:
             session.fail()
-            return encoder.error_response(error) + encoder.READY_FOR_QUERY[session.transaction_status]
+            return encode_error(session, error) + encoder.READY_FOR_QUERY[session.transaction_status]
         session.finish()
         return reply
 

@@ -18,6 +18,7 @@ import pyarrow as pa
 from cratepy.errors import ProtocolViolation, UnsupportedFeature
 from cratepy.execution.results import Result
 from cratepy.functions.exact_values import ValueChanged, keep_value, read_text
+from cratepy.functions.scalar.operators import array_depth
 from cratepy.model.catalog.cut_keys import cut_key_warning
 from cratepy.model.catalog.guessed_types import is_widening
 from cratepy.model.cluster.state import ClusterState
@@ -30,6 +31,7 @@ from cratepy.protocols.postgres.parameters import (
     ColumnDecoder,
     Decoder,
     column_decoder,
+    count_dimensions,
     decode_column_in_zone,
     decode_in_zone,
     is_vectorized_column,
@@ -41,6 +43,7 @@ from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.styles import Styles, described_oid
 from cratepy.server.postgres.cut_keys import has_finer_parameters
 from cratepy.server.session.session import Session
+from cratepy.sql.analyze.expression.coercion import deepen_array
 from cratepy.types.data_types import (
     BYTEA,
     NUMERIC_KINDS,
@@ -108,6 +111,10 @@ class PreparedStatement:
         self.text = text
         self.type_oids = type_oids
         self.declared_types: tuple[DataType | None, ...] = tuple(parameter_type(oid, state) for oid in type_oids)
+        #: The types of the array parameters with more dimensions than their OIDs say, by position.
+        self._nested_types: dict[int, DataType] = {}
+        #: True once the client has asked for the statement's description, and so relies on its result types.
+        self.was_described = False
         self.compiled: CompiledStatement | None = None
         #: The result columns that may have been described to the client.
         self._columns: tuple[OutputColumn, ...] | None = None
@@ -152,7 +159,9 @@ class PreparedStatement:
         compiled = self.compiled
         state = session.services.cluster.state
         # An enum may have gained labels.
-        self.declared_types = tuple(parameter_type(oid, state) for oid in self.type_oids)
+        self.declared_types = tuple(
+            self._nested_types.get(i) or parameter_type(oid, state) for i, oid in enumerate(self.type_oids)
+        )
         if self._styles != session.settings.styles:
             self._styles = session.settings.styles
             self._decoders.clear()
@@ -189,6 +198,36 @@ class PreparedStatement:
             return self.declared_types
         types = dict(enumerate(self.declared_types)) | changed
         return tuple(types.get(index) for index in range(len(self._described_types)))
+
+    def for_nested_arrays(self, bind: Bind) -> PreparedStatement | None:
+        """Return a variant of the statement if an array in the Bind has more dimensions than its parameter, else None.
+
+        In PostgreSQL, ``int[]`` stands for an array of any number of dimensions. Here each number is another type.
+        """
+        assert self.compiled is not None
+        if all(kind.element is None for kind in self.compiled.parameter_types):
+            return None
+        nested = {
+            i: deepen_array(kind, depth)
+            for i, ((kind, is_binary), data) in enumerate(
+                zip(self._wire_forms(bind.parameter_formats), bind.parameters, strict=True)
+            )
+            if data and (depth := count_dimensions(data, kind, is_binary=is_binary)) > array_depth(kind)
+        }
+        if not nested:
+            return None
+        variant = PreparedStatement(self.name, self.text, (), warnings=self.warnings)
+        variant.type_oids, variant._nested_types = tuple(self.parameter_oids()), nested
+        return variant
+
+    async def prepare_variant(self, variant: PreparedStatement, session: Session) -> CompiledStatement:
+        """Compile a result of :meth:`for_nested_arrays`. Raise UnsupportedFeature if the client could not read it."""
+        compiled = await variant.prepare(session)
+        if self.was_described and _get_client_visible_shape(compiled.columns) != _get_client_visible_shape(
+            self._columns
+        ):
+            raise UnsupportedFeature("A nested array changes the result type. Cast its parameter, as in $1::int[][]")
+        return compiled
 
     def mark_used(self) -> None:
         """Record that the plan has been executed, so that a non-cacheable plan is recompiled next time."""
@@ -325,6 +364,7 @@ class PreparedStatement:
             and (known := declared[i])
             and known not in _READ_AS_USED
             and with_micros(known) != data_type
+            and array_depth(known) >= array_depth(data_type)
             else data_type
             for i, data_type in enumerate(self.compiled.parameter_types)
         )

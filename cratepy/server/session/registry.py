@@ -73,6 +73,7 @@ class SessionRegistry:
                 backend_pid=session.backend_pid,
                 state="active" if session.running_job_id else _IDLE[session.transaction_status],
                 prepared=tuple(session.prepared.values()),
+                list_parsed=session.list_parsed,
                 settings=tuple((name, str(value)) for name, value in session.settings.changed_values.items()),
                 cursors=tuple(_cursor_entry(name, cursor) for name, cursor in list(session.cursors.items())),
             )

@@ -11,7 +11,7 @@ written since BEGIN. (CrateDB rejects ROLLBACK, which breaks most PostgreSQL dri
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import field
 from typing import Any, Final, Protocol, TypeVar
@@ -52,6 +52,7 @@ from cratepy.model.plan.plans import (
     CopyToPlan,
     CreateMaterializedViewPlan,
     CreateTableAsPlan,
+    DeallocatePlan,
     DeletePlan,
     ExecutePlan,
     ExplainPlan,
@@ -274,6 +275,10 @@ class Session:
         self.terminate: Callable[[], None] = lambda: None
         #: Removes a protocol-level prepared statement by name, or all of them for None.
         self.deallocate: Callable[[str | None], bool] = lambda name: False
+        #: Lists the named protocol-level prepared statements. The PostgreSQL listener sets it.
+        self.list_parsed: Callable[[], Iterable[PreparePlan]] = tuple
+        #: The uuid of the table that the last statement wrote to, which an error about a constraint names.
+        self.target_uuid = ""
         #: None until the session creates its first temporary table or view.
         self.temporary_relations: TemporaryRelations | None = None
         #: See :attr:`SessionView.maintained_uuid`. It is set before the first statement.
@@ -485,7 +490,7 @@ class Session:
             await self.services.execution.refresh_best_effort({uuid for _, uuid in unseen})
             for refreshed, uuid in unseen:
                 refreshed.add(uuid)
-        handler = SESSION_PLANS.get(plan_type)
+        handler, is_restoring = SESSION_PLANS.get(plan_type), self.settings.dump_mode == RESTORE
         if handler is not None:
             result = await handler(self, compiled, parameters)
         else:
@@ -499,7 +504,7 @@ class Session:
             self._apply_effects(context, compiled.plan)
         if compiled.notices:
             result.notices = tuple(dict.fromkeys((*compiled.notices, *result.notices)))
-        if self.settings.dump_mode == RESTORE:
+        if is_restoring:
             result.notices = warn_of_losses(result.notices)
         return result
 
@@ -627,6 +632,7 @@ class Session:
         has_secrets = not compiled.is_cacheable or isinstance(compiled.plan, _PLANS_WITH_SECRETS)
         text, secrets = split_secrets(compiled.text, parameters) if has_secrets else (compiled.text, ())
         self.last_statement = text
+        self.target_uuid = getattr(compiled.plan, "table_uuid", "")
         if compiled.cuts_intervals:
             typed = zip(parameters, compiled.parameter_types, strict=False)
             parameters = [intervals.without_micros(one) if one and kind == INTERVAL else one for one, kind in typed]
@@ -710,14 +716,18 @@ def command_tag(compiled: CompiledStatement, result_rowcount: int, transaction_s
     """Return the command tag of a completed statement, with its row count.
 
     ``transaction_status`` is the status before the statement ran: COMMIT of a failed block gives ROLLBACK. Transaction
-    commands, TRUNCATE TABLE, COMMENT and statements without effect have no count. All other tags are CrateDB's word and
-    count, but DDL without a count omits it (CrateDB sends ``ALTER -2``).
+    commands, TRUNCATE TABLE, COMMENT, DEALLOCATE and statements without effect have no count. All other tags are
+    CrateDB's word and count, but DDL without a count omits it (CrateDB sends ``ALTER -2``).
     """
     plan = compiled.plan
     tag = compiled.tag
     if isinstance(plan, TransactionPlan):
         return "ROLLBACK" if plan.action == "commit" and transaction_status == "E" else tag
-    if isinstance(plan, NoOperationPlan) or result_rowcount < 0 or tag in ("TRUNCATE TABLE", "COMMENT"):
+    if (
+        isinstance(plan, NoOperationPlan | DeallocatePlan)
+        or result_rowcount < 0
+        or tag in ("TRUNCATE TABLE", "COMMENT")
+    ):
         return tag
     return f"{tag} {result_rowcount}"
 

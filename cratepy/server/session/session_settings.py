@@ -302,7 +302,9 @@ def _normalize_value(name: str, text: str) -> str:
     if name == "datestyle":
         return _check_choice(name, text.partition(",")[0].strip().upper(), ("ISO",))
     if name == "client_encoding":
-        # asyncpg sends the value in quotes. As in CrateDB, the encoding is UTF-8 whatever the client asks for.
+        # asyncpg sends the value in quotes. SQL_ASCII asks for no conversion.
+        if re.sub(r"[\W_]", "", text.upper()) not in ("UTF8", "UNICODE", "SQLASCII"):
+            raise UnsupportedFeature(f"client_encoding {text} is not supported: use UTF8, as in PGCLIENTENCODING=UTF8")
         return "UTF8"
     if name == "search_path":
         return ", ".join(map(_quote_path_item, _split_search_path(text))) or DEFAULT_SEARCH_PATH[-1]

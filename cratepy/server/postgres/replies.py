@@ -1,0 +1,56 @@
+"""Adds to the replies of a statement what only PostgreSQL's protocol has: its command tags, and names in errors."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from cratepy.errors import CheckViolation, CrateError, DuplicateKey, NotNullViolation
+from cratepy.model.catalog.schema import primary_key_name
+from cratepy.model.plan.plans import CompiledStatement, CreateTableAsPlan
+from cratepy.protocols.postgres import encoder
+from cratepy.server.session.session import Session, command_tag
+
+#: The verb of a statement and the kind of its object, after any comments.
+_OBJECT_STATEMENT: Final = re.compile(
+    r"(?>\s|--[^\n]*|/\*.*?\*/)*+(create|alter|drop|refresh)\s+"
+    r"(?>(?:or\s+replace|temp|temporary|local|global|unlogged|unique)\s+)*+"
+    r"((?:materialized|foreign|blob)\s+\w+|user\s+mapping|\w+)",
+    re.IGNORECASE | re.DOTALL,
+)
+_COUNTED_TAGS: Final = frozenset({"SELECT", "INSERT 0", "UPDATE", "DELETE", "MERGE", "COPY", "FETCH", "MOVE"})
+_POSTGRES_TAGS: Final = {"DECLARE": "DECLARE CURSOR", "CLOSE": "CLOSE CURSOR"}
+
+
+def format_command_tag(session: Session, compiled: CompiledStatement, count: int, status: str) -> str:
+    """Return the tag of a completed statement. It is PostgreSQL's ``CREATE TABLE`` or CrateDB's ``CREATE 1``.
+
+    ``status`` is the transaction status before the statement ran.
+    """
+    if not session.settings.is_postgres or compiled.tag in _COUNTED_TAGS:
+        return command_tag(compiled, count, status)
+    if isinstance(compiled.plan, CreateTableAsPlan):
+        return f"SELECT {max(count, 0)}"
+    if words := _OBJECT_STATEMENT.match(compiled.text):
+        kind = " ".join(words[2].upper().split())
+        return f"{words[1].upper()} {'ROLE' if kind == 'USER' else kind}"
+    return _POSTGRES_TAGS.get(compiled.tag) or command_tag(compiled, -1, status)
+
+
+def encode_error(session: Session, error: CrateError) -> bytes:
+    """Encode the error of the session's statement. A violated constraint comes with its table, and its name or column.
+
+    Only the class and the message of an error travel between nodes, so the name is looked up by the message.
+    """
+    table = session.services.cluster.state.tables.get(session.target_uuid)
+    if table is None or not isinstance(error, CheckViolation | DuplicateKey | NotNullViolation):
+        return encoder.error_response(error)
+    definition, message = table.definition, error.message
+    names = {"s": definition.name.schema, "t": definition.name.name}
+    if isinstance(error, DuplicateKey):
+        names["n"] = primary_key_name(definition)
+    elif check := next((one for one in definition.checks if f"Failed CONSTRAINT {one.name} CHECK" in message), None):
+        names["n"] = check.name
+    elif column := next((one for one in definition.columns if f'"{one.name}" must not be null' in message), None):
+        names["c"] = column.name
+    return encoder.error_response(error, names=names)
