@@ -103,7 +103,7 @@ def analyze_session_statement(context: Context, node: _Node) -> tuple[AnalyzedSt
             node_name = None if node.node is None else _node_name(context, node.node)
             return wrap_plan(ClusterPlan(action=node.action, node=node_name), "ALTER")
         case statement_tree.DeallocateStatement():
-            tag = "DISCARD" if node.discards_session else "DEALLOCATE"
+            tag = "DISCARD ALL" if node.discards_session else "DEALLOCATE" if node.name else "DEALLOCATE ALL"
             return wrap_plan(DeallocatePlan(name=node.name, discards_session=node.discards_session), tag)
         case statement_tree.FetchStatement():
             plan = FetchPlan(name=node.name, direction=node.direction, count=node.count, is_move=node.is_move)

@@ -21,6 +21,7 @@ from cratepy.model.catalog.schema import (
     ColumnDefinition,
     TableDefinition,
     ViewDefinition,
+    primary_key_name,
 )
 from cratepy.model.catalog.table_blocks import check_blocks, check_replication
 from cratepy.model.cluster.commands import (
@@ -33,6 +34,7 @@ from cratepy.model.cluster.commands import (
     SwapTables,
 )
 from cratepy.model.plan.plans import ConstraintPlan, NoOperationPlan, ResizePlan, RewritePlan
+from cratepy.model.settings.session_settings import RESTORE
 from cratepy.sql.analyze.admin.settings import (
     check_changeable,
     check_table_setting_name,
@@ -88,6 +90,8 @@ def alter_table(
             return NoOperationPlan()
         case "add_check" | "set_not_null":
             return alter_columns.add_constraint(context, node, table)
+        case "drop_constraint" if context.dump_mode == RESTORE and node.names == (primary_key_name(table),):
+            return NoOperationPlan(notice="DROP CONSTRAINT has no effect: the primary key goes with its table")
         case "ignored":
             return NoOperationPlan(notice=f"{node.names[0]} has no effect")
         case "add_primary_key":

@@ -24,6 +24,7 @@ from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Liter
 from cratepy.model.plan.plans import NoOperationPlan, RewritePlan
 from cratepy.model.plan.row_conversions import UNCAST_VALUE_ID, RowConversion, TypeChange
 from cratepy.model.plan.walk import column_ids
+from cratepy.model.settings.session_settings import RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import column_at, resolve_column_type, with_column
@@ -91,6 +92,8 @@ def add_primary_key(
     """Analyze ADD PRIMARY KEY. It does nothing if the table has exactly this key."""
     key, name = analyze_key_columns(table, node.key), next(iter(node.names), None)
     if table.primary_key == key:
+        if context.dump_mode == RESTORE:  # A dump of our own tables has the key in a hint too.
+            return NoOperationPlan()
         return NoOperationPlan(notice=f'table "{table.name}" already has this primary key, skipping')
     if table.primary_key:
         raise InvalidTableDefinition(f'multiple primary keys for table "{table.name}" are not allowed')

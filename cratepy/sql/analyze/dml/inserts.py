@@ -58,6 +58,7 @@ def analyze_insert(context: Context, node: statement_tree.InsertNode) -> Analyze
     targets = target_names(table, node.columns)
     if node.rows is not None and needs_analysis(context, [_target_type(table, name) for name in targets], node.rows):
         node = msgspec.structs.replace(node, rows=None, query=to_values_query(node.rows))
+    node, targets = _omit_generated_defaults(table, targets, node)
     node, numbered = extract_sequence_columns(context, table, targets, node)
     types = [_target_type(table, name) for name in targets]
     _check_key_given(table, (*targets, *numbered))
@@ -148,6 +149,26 @@ def _plain_values(query: tree.Query) -> tree.ValuesNode | None:
     ):
         return query.body
     return None
+
+
+def _omit_generated_defaults(
+    table: TableDefinition, targets: tuple[str, ...], node: statement_tree.InsertNode
+) -> tuple[statement_tree.InsertNode, tuple[str, ...]]:
+    """Return the INSERT and its targets without the generated columns for which every row says DEFAULT."""
+    generated = {column.name for column in table.columns if column.generated_sql is not None}
+    values = _plain_values(node.query) if generated and node.query is not None else None
+    if node.query is None or values is None or {len(row) for row in values.rows} != {len(targets)}:
+        return node, targets
+    kept = [
+        index
+        for index, name in enumerate(targets)
+        if name not in generated or not all(isinstance(row[index], tree.DefaultKeyword) for row in values.rows)
+    ]
+    if len(kept) in (0, len(targets)):
+        return node, targets
+    rows = tree.ValuesNode(tuple(tuple(row[index] for index in kept) for row in values.rows))
+    query = msgspec.structs.replace(node.query, body=rows)
+    return msgspec.structs.replace(node, query=query), tuple(targets[index] for index in kept)
 
 
 def _target_type(table: TableDefinition, name: str) -> DataType:

@@ -35,7 +35,7 @@ _IGNORED_ON_TABLES: Final = (
     "cluster on", "disable trigger", "enable trigger", "replica identity", "set logged", "set tablespace",
     "set unlogged", "set without cluster",
 )  # fmt: skip
-_IGNORED_ON_COLUMNS: Final = ("set compression", "set statistics", "set storage")
+_IGNORED_ON_COLUMNS: Final = ("set (", "set compression", "set statistics", "set storage")
 
 
 def parse_alter_table(cursor: Cursor) -> Statement:
@@ -103,6 +103,9 @@ def _parse_ignored_action(cursor: Cursor, name: tuple[str, ...], actions: tuple[
     action = next((words for words in actions if cursor.take_words(*words.split())), None)
     if action is None:
         return None
+    if action.endswith("("):
+        cursor.rewind(cursor.index - 1)
+        action = f"set ({', '.join(option for option, _ in parse_settings(cursor))})"
     while cursor.key not in (",", ""):
         cursor.advance()
     return AlterTableNode(name=name, action="ignored", names=(action.upper(),))
@@ -170,6 +173,8 @@ def _parse_add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNo
     if cursor.take_words("primary", "key", "("):
         key = parse_list(cursor)
         cursor.expect(")")
+        if cursor.take("with"):
+            parse_settings(cursor)  # These are about PostgreSQL's index.
         take_deferral(cursor)
         return AlterTableNode(name=name, action="add_primary_key", key=key, names=(constraint,) if constraint else ())
     if cursor.take("unique"):
