@@ -11,7 +11,7 @@ import pytest
 from axe_playwright_python.base import AXE_SCRIPT, AxeResults
 from playwright.sync_api import expect, sync_playwright
 
-from harness.processes import Cluster
+from harness.processes import Cluster, SqlError
 from tests import effort
 from tests.processes.web import request
 
@@ -347,3 +347,12 @@ def test_the_console_reports_a_killed_node(page, tmp_path):
         press(page, "Tables", "link")
         first.kill()
         sees(page, "This node does not answer")
+
+
+def test_the_failed_refresh_of_a_materialized_view_is_shown(page, node):
+    node.sql("CREATE MATERIALIZED VIEW shares CLUSTERED INTO 1 SHARDS AS SELECT 1 / 0 AS share WITH NO DATA")
+    with pytest.raises(SqlError):
+        node.sql("REFRESH MATERIALIZED VIEW shares")
+    page.goto(f"{node.url}/#tables")
+    expect(page.get_by_role("group", name="Materialized views")).to_contain_text("/ by zero")
+    node.sql("DROP MATERIALIZED VIEW shares")

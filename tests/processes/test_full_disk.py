@@ -188,3 +188,22 @@ def test_a_resize_without_disk_space_is_aborted_and_the_table_keeps_its_rows(sma
         if free_bytes(node.data) > 8_000_000:
             break
     assert free_bytes(node.data) > 8_000_000
+
+
+def test_a_refresh_without_disk_space_fails_visibly_and_the_view_keeps_its_rows(small: Cluster) -> None:
+    (node,) = small.nodes
+    node.sql("CREATE TABLE filled (id INT, t TEXT) CLUSTERED INTO 1 SHARDS")
+    node.sql("INSERT INTO filled VALUES (1, 'first')")
+    node.sql("CREATE MATERIALIZED VIEW copied CLUSTERED INTO 1 SHARDS AS SELECT * FROM filled")
+    node.sql("INSERT INTO filled VALUES (?, ?)", bulk_args=[[2, os.urandom(15_000).hex()] for _ in range(100)])
+    node.sql("OPTIMIZE TABLE filled")
+    (node.data / "filler").write_bytes(bytes(free_bytes(node.data) - 500_000))
+    with pytest.raises(SqlError, match=r"(?i)space|disk|allow INSERT") as refused:
+        node.sql("REFRESH MATERIALIZED VIEW copied")
+    ((running, error),) = node.sql("SELECT refreshing_since, last_error FROM sys.materialized_views")["rows"]
+    assert running is None
+    assert error in refused.value.message
+    assert node.sql("SELECT t FROM copied")["rows"] == [["first"]]
+    (node.data / "filler").unlink()
+    node.sql("""ALTER MATERIALIZED VIEW copied SET ("blocks.read_only_allow_delete" = false)""")
+    assert node.sql("REFRESH MATERIALIZED VIEW copied")["rowcount"] == 101

@@ -36,7 +36,7 @@ class MaintenanceSession:
         assert record is not None
         self._services = services
         # The comment shows the view in ``sys.jobs``. Names contain no asterisks, so none can end it.
-        self._comment = f"/* refresh of {view.name} */ "
+        self._comment = f"\n/* refresh of {view.name} */"
         self._session = Session(services, user=record.owner, aborts_transactions=False, protocol="refresh")
         self._session.maintained_uuid = target_uuid
         settings = self._session.settings
@@ -47,7 +47,7 @@ class MaintenanceSession:
 
     async def compile(self, text: str) -> CompiledStatement:
         """Compile one statement. Raises the CrateError for an invalid statement or a missing privilege."""
-        return await self._session.compile(self._comment + text)
+        return await self._session.compile(text + self._comment)
 
     async def run(self, text: str, parameters: Sequence[Any] = ()) -> Result:
         """Run one statement so that it sees every write acknowledged so far. The caller drains or closes the result."""
@@ -64,7 +64,7 @@ class MaintenanceSession:
         if not uuids:
             return
         compiled = CompiledStatement(
-            text=f"{self._comment}REFRESH TABLE",
+            text=f"REFRESH TABLE{self._comment}",
             plan=RefreshPlan(tables=tuple(uuids)),
             columns=None,
             parameter_types=(),
