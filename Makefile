@@ -50,8 +50,8 @@ test-quick: $(COMPILED)  ## the tests without real processes, long simulations o
 corpus: $(COMPILED)  ## every SQL record of tests/corpus in every combination of ways to its answer (ARGS="-k joins")
 	@$(BIN)/python -m pytest tests/corpus --every-way $(ARGS)
 
-fuzz: $(COMPILED)  ## random queries compared with Debian's PostgreSQL and with rewritten forms of themselves (QUERIES=200000 SEED=0)
-	@$(BIN)/python -m tests.fuzz --queries $(or $(QUERIES),200000) --seed $(or $(SEED),0) $(ARGS)
+fuzz: $(COMPILED)  ## random queries compared with Debian's PostgreSQL and with rewritten forms of themselves (QUERIES=200000 SEED=0 COMPATIBILITY=cratedb)
+	@$(BIN)/python -m tests.fuzz --queries $(or $(QUERIES),200000) --seed $(or $(SEED),0) --compatibility $(or $(COMPATIBILITY),cratedb) $(ARGS)
 
 privileges: $(COMPILED)  ## every kind of statement, run by random users who lack its privilege (USERS=200 SEED=0)
 	@$(BIN)/python -m tests.privileges --users $(or $(USERS),200) --seed $(or $(SEED),0) $(ARGS)

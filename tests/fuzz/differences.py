@@ -1,6 +1,6 @@
 """Lists the intended differences from PostgreSQL: what cratepy refuses, and what the generator omits.
 
-The generator omits ``boolean::integer`` (refused) and ``boolean::text`` (``t``, as in CrateDB).
+Only the grammar "differing" generates the expressions whose meaning depends on the setting ``compatibility``.
 """
 
 from __future__ import annotations

@@ -12,9 +12,15 @@ from tests.fuzz.servers import open_checker, postgres_dsn
 
 
 @pytest.fixture(scope="module")
-def checker() -> Iterator[Checker]:
+def postgres() -> Iterator[str | None]:
+    with postgres_dsn() as dsn:
+        yield dsn
+
+
+@pytest.fixture(scope="module")
+def checker(postgres: str | None) -> Iterator[Checker]:
     """Yield a checker. Without PostgreSQL installed, it compares cratepy's answers with each other."""
-    with postgres_dsn() as postgres, open_checker(postgres, name="fuzz") as opened:
+    with open_checker(postgres, name="fuzz") as opened:
         yield opened
 
 
@@ -43,3 +49,15 @@ def test_an_injected_fault_is_found_and_shrunk(checker: Checker, monkeypatch: py
     found = next(failure for seed in range(300, 400) if (failure := checker.check(seed, "nested")) is not None)
     assert "DESC" in found.statement
     assert len(found.statement) < 200
+
+
+@pytest.mark.processes
+def test_the_same_text_gives_the_same_answer_with_postgres_compatibility(
+    checker: Checker, postgres: str | None
+) -> None:
+    """It uses the first node of ``checker`` and replaces the tables there, so it comes last."""
+    ours, count = checker.ours[0].connection.info.dsn, effort.choose(short=40, long=200)
+    with open_checker(postgres, name="compatible", ours=ours, compatibility="postgres") as compatible:
+        failures = [str(failure) for seed in range(count) if (failure := compatible.check(seed, "differing"))]
+    assert not failures, "\n\n".join(failures)
+    assert compatible.counts["answers compared"] > count // 3

@@ -1,4 +1,4 @@
-"""Records in stored SQL whether it has CrateDB's or PostgreSQL's meaning (decision 0057).
+"""Records in stored SQL whether it has CrateDB's or PostgreSQL's meaning (decision 0061).
 
 A comment after the first token names the compatibility. It travels with the text through snapshots, subscriptions and
 SHOW CREATE TABLE, and PostgreSQL ignores it::
@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 
-_FIRST_TOKEN: Final = re.compile(r"(?:\(\s*+)++|\w++|")
+_FIRST_TOKEN: Final = re.compile(r"(?>\(\s*+)++|\w++|")
 _MARKED: Final = re.compile(rf"({_FIRST_TOKEN.pattern}) ?/\* compatibility=(cratedb|postgres) \*/ ?")
 #: Matches what means the same to both: names, integers, strings without digits, and comparisons.
 _NEUTRAL: Final = re.compile(

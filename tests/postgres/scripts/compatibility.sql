@@ -33,6 +33,10 @@ SELECT id, avg(n) OVER w, sum(b) OVER w, array_agg(id) FILTER (WHERE id > 1) OVE
 --> [(1, Decimal('3'), Decimal('9223372036854775807'), None), (2, Decimal('0'), Decimal('18446744073709551614'), [2]), (3, Decimal('1.3333333333333333'), Decimal('18446744073709551614'), [2, 3])]
 SELECT array_agg(id), sum(b), avg(n) FROM m WHERE id > 3
 --> [(None, None, None)]
+SELECT 1 FROM m WHERE false GROUP BY ()
+--> [(1,)]
+SELECT 1 FROM m WHERE false HAVING true
+--> [(1,)]
 SELECT 1 FROM m HAVING true
 --> [(1,)]
 SELECT 1e7::float, 1e15::float, 1e-5::float, 0.0001::float, 1::float, -0.0::float, 1e6::real, 0.1::real -- as sent
@@ -54,7 +58,11 @@ SELECT substr('hello', 0, 3), substr('hello', -5, 3), substring('hello' FROM -1)
 --> [('he', '', 'hello', 'obar', 'true'), ('he', '', 'hello', '', 'true'), ('he', '', 'hello', 'e', 'true')]
 SELECT substr(s, 0, -1) FROM m
 --> ERROR
+SELECT regexp_match(s, '\y(.)(x)?'), regexp_match(s, 'O+', 'i'), decode('YWI=', 'base64'), format('%s|%s', NULL::text, ok) FROM m ORDER BY id
+--> [(['f', None], ['oo'], b'ab', '|t'), (['a', None], None, b'ab', '|f'), (['t', None], None, b'ab', '|')]
 -- Dates and times
+SELECT date(at), date(z), date('2024-01-07') FROM m ORDER BY id
+--> [(datetime.date(2024, 1, 7), datetime.date(2024, 1, 7), datetime.date(2024, 1, 7)), (datetime.date(2023, 1, 15), datetime.date(2024, 6, 1), datetime.date(2024, 1, 7)), (None, None, datetime.date(2024, 1, 7))]
 SELECT extract(dow FROM day)::int, date_part('dow', at), date_part('second', at), date_part('century', day), extract(year FROM day) / 1000 > 2 FROM m ORDER BY id
 --> [(0, 0.0, 3.123789, 21.0, True), (1, 0.0, 0.0, 21.0, True), (None, None, None, None, None)]
 SELECT date_part('century', date '2000-12-31'), date_part('second', time '01:02:03.25'), date_part('second', interval '61.5 seconds'), date_part('day', pause) FROM m ORDER BY id

@@ -344,6 +344,13 @@ def regexp_matches(text: str, pattern: str, flags: str = "") -> list[list[str | 
     return [list(match.groups()) or [match.group()] for match in found]
 
 
+def _regexp_match(text: str, pattern: str, flags: str = "") -> list[str | None] | None:
+    """Return the row that :func:`regexp_matches` gives for the first match, or None if there is no match."""
+    if "g" in flags:
+        raise SQLParseError("regexp_match does not support the flag g. Use regexp_matches instead")
+    return next(iter(regexp_matches(text, pattern, flags)), None)
+
+
 def _either_like(ignores_case: bool) -> Callable[..., bool]:
     """Return a LIKE function that is true if either argument matches the other as a pattern."""
     like = _make_like(ignores_case)
@@ -471,6 +478,12 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("text,text,text -> text", "text,text,text,text -> text"),
         row=regexp_replace,
         arrow=lambda _arguments, _result: regexp_replace_kernel,
+    ),
+    Declaration(
+        name="regexp_match",
+        is_costly=True,
+        signatures=signatures("text,text -> text[]", "text,text,text -> text[]"),
+        row=_regexp_match,
     ),
     Declaration(
         name="regexp_count",

@@ -21,6 +21,7 @@ from cratepy.sql.analyze.expression.time_calls import Bind, build_time_call, is_
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
+    BYTEA,
     DATE,
     DATETIME_KINDS,
     DOUBLE,
@@ -43,7 +44,7 @@ from cratepy.types.temporal import MICROS, TICKS_PER_DAY
 
 _Call = TypeVar("_Call", Aggregate, Window)
 #: The position of the flags among the arguments of each function whose second argument is a regular expression.
-_FLAGS_AT: Final = {"regexp_replace": 3, "regexp_count": 3, "regexp_instr": 5, "regexp_matches": 2}
+_FLAGS_AT: Final = {"regexp_replace": 3, "regexp_count": 3, "regexp_instr": 5, "regexp_match": 2, "regexp_matches": 2}
 #: The flags that become a part of the translated pattern.
 _PATTERN_FLAGS: Final = "cimnpqstwx"
 #: The functions that PostgreSQL has only for doubles.
@@ -232,6 +233,10 @@ def _adapt_concat(calls: _Calls, name: str, arguments: list[Expression]) -> Expr
     return calls.call(name, *(Cast(one, TEXT) if one.type == BOOLEAN else one for one in arguments))
 
 
+def _adapt_decode(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    return Cast(calls.call(name, *arguments), BYTEA)
+
+
 def _adapt_typeof(_calls: _Calls, _name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``pg_typeof`` for the arrays and strings that PostgreSQL names differently."""
     kind = arguments[0].type if len(arguments) == 1 and not isinstance(arguments[0], Parameter) else None
@@ -289,6 +294,7 @@ _ADAPTERS: Final[dict[str, _Adapter]] = {
     **dict.fromkeys(("substr", "substring"), _adapt_substring),
     **dict.fromkeys(("concat", "concat_ws"), _adapt_concat),
     "age": _adapt_age,
+    "decode": _adapt_decode,
     "log": _adapt_log,
     "pg_typeof": _adapt_typeof,
     "timezone": _adapt_timezone,

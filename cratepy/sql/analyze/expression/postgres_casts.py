@@ -9,8 +9,7 @@ import re
 import sys
 from typing import Final
 
-from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
-from cratepy.model.plan.walk import has_columns
+from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.types.casts import convert
@@ -101,6 +100,6 @@ def _separate_date(text: Expression) -> Expression:
     if isinstance(text, Literal):
         found = COMPACT_DATE.match(text.value or "")
         return text if found is None else Literal("-".join(found.groups()), TEXT)
-    if not has_columns(text):
+    if isinstance(text, Parameter):  # A call would hide it from the pruning of partitions.
         return text
     return Call("regexp_replace", (text, Literal(COMPACT_DATE.pattern, TEXT), Literal("$1-$2-$3", TEXT)), TEXT)

@@ -25,6 +25,7 @@ from cratepy.sql.analyze.expression.session_zone import build_cast, with_timesta
 from cratepy.sql.analyze.expression.timestamp_precision import widen_for_intervals
 from cratepy.sql.parse import tree
 from cratepy.types import intervals
+from cratepy.types.cast_rules import can_cast
 from cratepy.types.casts import try_convert
 from cratepy.types.data_types import (
     DATE,
@@ -268,6 +269,14 @@ def _adapt_local_clock(context: Context, bind: Bind, name: str, arguments: list[
     return build_cast(context, bind("current_timestamp", arguments), TIME if name == "localtime" else TIMESTAMP)
 
 
+def _adapt_date(context: Context, _bind: Bind, _name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``date(x)``, which is PostgreSQL's other notation for the cast."""
+    is_castable = len(arguments) == 1 and can_cast(arguments[0].type, DATE, explicit=True)
+    if is_castable and arguments[0].type.kind == TypeKind.UNDEFINED:
+        return cast_to(context, arguments[0], DATE)
+    return build_cast(context, arguments[0], DATE) if is_castable else None
+
+
 _ADAPTERS: Final[dict[str, _Adapter]] = {
     **dict.fromkeys(("date_bin", "justify_days", "justify_hours", "justify_interval"), _with_interval_at(0)),
     **dict.fromkeys(("date_add", "date_subtract"), _adapt_date_add),
@@ -275,6 +284,7 @@ _ADAPTERS: Final[dict[str, _Adapter]] = {
     **dict.fromkeys(("op_*", "op_/"), _adapt_product),
     **dict.fromkeys(("make_timestamp", "make_timestamptz"), _adapt_make_timestamp),
     **dict.fromkeys(("localtimestamp", "localtime"), _adapt_local_clock),
+    "date": _adapt_date,
     "date_trunc": _adapt_date_trunc,
     "timezone": _adapt_timezone,
     "to_char": _adapt_to_char,

@@ -56,7 +56,7 @@ from cratepy.sql.analyze.query.grouping_sets import GroupingSets, list_grouping_
 from cratepy.sql.analyze.query.queries import QueryRelation, ordinal, sort_key
 from cratepy.sql.analyze.query.scope import Scope, TableSource, WithBinding
 from cratepy.sql.parse import tree
-from cratepy.types.data_types import BOOLEAN, INTEGER, TypeKind
+from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TypeKind
 
 _ALL_FUNCTION_KINDS = frozenset({"aggregate", "window", "set"})
 
@@ -424,6 +424,8 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
         keep(dependent[column_id])
     _check_outer_columns(relation, late, set(plain_keys))
     clauses.applies = [replace(apply, operand=operands[apply.id]) for apply in late]
+    if not keys and not aggregates:  # Without any column, no rows would not become one group.
+        aggregates.append(Item(clauses.context.next_id(), "count", Aggregate("count", (), BIGINT)))
     result = grouping.expand(
         clauses.context, Aggregation(with_applies(relation, early), tuple(keys), tuple(aggregates))
     )
