@@ -1,10 +1,11 @@
 """``python -m tests.chaos --rounds 100 --seed 1`` puts five machines in network namespaces through rounds of faults
 under client load. Three of them start with two processes.
 
-Meanwhile, columns are added and tables are resized, snapshotted and restored (:mod:`tests.chaos.operations`). Every
-reply is recorded. Rows are checked two epochs after they were used and again at the end, and then all shard copies are
-compared. A failure prints the seed and the fault plan, and keeps the history and the logs. Requires root, iproute2 and
-iptables (Debian: apt-get install -y iproute2 iptables).
+Meanwhile, columns are added and tables are resized, snapshotted and restored (:mod:`tests.chaos.operations`), and
+materialized views follow the tables (:mod:`tests.chaos.views`). Every reply is recorded. Rows are checked two epochs
+after they were used and again at the end, and then all shard copies are compared. A failure prints the seed and the
+fault plan, and keeps the history and the logs. Requires root, iproute2 and iptables (Debian: apt-get install -y
+iproute2 iptables).
 """
 
 from __future__ import annotations
@@ -20,11 +21,13 @@ from collections import Counter
 from pathlib import Path
 from typing import Final
 
+from cratepy.model.settings.access_paths import normalize_closed_paths
 from tests.chaos.clients import Clients
 from tests.chaos.copies import differing_copies
 from tests.chaos.faults import KINDS, REPLICAS, Round, first_ready, make_plan, run_round, wait_green
 from tests.chaos.history import Finding, History
 from tests.chaos.operations import CHECKS, Operations
+from tests.chaos.views import create_views, find_wrong_views
 from tests.netns.network import Network, stop_on_signals, unavailable
 
 NODES: Final = 5
@@ -48,7 +51,9 @@ def main() -> int:
     parser.add_argument(
         "--processes", nargs="+", type=int, default=PROCESSES, help="processes of each machine, repeated as needed"
     )
+    parser.add_argument("--closed-paths", nargs="+", default=[], help="access paths that no client uses, or all")
     options = parser.parse_args()
+    closed_paths = normalize_closed_paths(",".join(options.closed_paths))
     reason = unavailable()
     if reason is not None:
         print(reason)
@@ -57,7 +62,7 @@ def main() -> int:
     directory = Path(tempfile.mkdtemp(prefix="cratepy-chaos-"))
     plan = make_plan(options.seed, options.rounds, NODES, options.kinds)
     print(f"chaos: {options.rounds} rounds, seed {options.seed}, {directory}", flush=True)
-    run = Run(directory, plan, options.seed, options.processes)
+    run = Run(directory, plan, options.seed, options.processes, closed_paths)
     try:
         run.run()
     except Exception:  # a fault that the cluster does not survive is a test result
@@ -70,7 +75,8 @@ def main() -> int:
     if run.failures:
         kinds = [] if options.kinds == [*KINDS] else ["--kinds", *options.kinds]
         processes = [] if options.processes == PROCESSES else ["--processes", *map(str, options.processes)]
-        chosen = f' ARGS="{" ".join(kinds + processes)}"' if kinds or processes else ""
+        arguments = kinds + processes + (["--closed-paths", *options.closed_paths] if closed_paths else [])
+        chosen = f' ARGS="{" ".join(arguments)}"' if arguments else ""
         print(
             f"FAILED in round {run.rounds_done + 1}; again: make chaos ROUNDS={options.rounds} "
             f"SEED={options.seed}{chosen}"
@@ -89,7 +95,7 @@ def _describe_round(one: Round) -> str:
 class Run:
     """One chaos run: executes the rounds and collects the findings."""
 
-    def __init__(self, directory: Path, plan: list[Round], seed: int, processes: list[int]) -> None:
+    def __init__(self, directory: Path, plan: list[Round], seed: int, processes: list[int], closed_paths: str) -> None:
         self.failures: list[str] = []
         self.rounds_done = 0
         self._directory, self._plan = directory, plan
@@ -98,7 +104,7 @@ class Run:
         self._network = Network(
             directory, NODES, settings=(f"path.repo={repositories}",), disk_mb=DISK_MB, processes=processes
         )
-        self._clients = Clients(self._network.nodes, REPLICAS, self._history, seed=seed)
+        self._clients = Clients(self._network.nodes, REPLICAS, self._history, seed=seed, closed_paths=closed_paths)
         self._operations = Operations(
             self._network.nodes, self._clients, repositories=repositories, seed=seed, pause_s=OPERATION_PAUSE_S
         )
@@ -111,6 +117,7 @@ class Run:
             network.start_all()
             self._clients.create_tables(shards=SHARDS, epochs=len(self._plan) // ROUNDS_PER_EPOCH + 1)
             self._operations.create_tables()
+            create_views(network.nodes[0], self._clients)
             wait_green(network)
             with self._clients:
                 with self._operations:
@@ -130,6 +137,7 @@ class Run:
         if not one.is_followed_at_once:
             self._recoveries.append(wait_green(self._network))
             print(f"; recovered in {self._recoveries[-1]:.1f} s", end="")
+            self._check_views()
         print(f"; {time.monotonic() - began:.0f} s", flush=True)
         if self._clients.unexpected:
             raise AssertionError(f"a client was told: {self._clients.unexpected[:3]}")
@@ -142,6 +150,11 @@ class Run:
                 # No client uses these rows any more, not even one whose node has just been resumed.
                 self._record_findings(self._history.wrong_rows(self._clients.rows_of(self._clients.epoch - 2)))
 
+    def _check_views(self) -> None:
+        if wrong := find_wrong_views(first_ready(self._network), self._clients):
+            raise AssertionError(f"a materialized view is wrong: {wrong}")
+        self._operations.counts["view checks"] += 1
+
     def _record_findings(self, findings: list[Finding]) -> None:
         self._findings += findings
         if findings:
@@ -151,6 +164,7 @@ class Run:
     def _check_end(self) -> None:
         """Read all rows once more, and compare all shard copies."""
         self._record_findings(self._history.check_final_state(first_ready(self._network), REPLICAS))
+        self._check_views()
         self.failures += self._operations.failures
         self.failures += differing_copies(self._network, REPLICAS)
 

@@ -41,9 +41,10 @@ class Answer(NamedTuple):
 
 
 class HttpClient:
-    """Sends statements to one node over one HTTP connection."""
+    """Sends statements to one node over one HTTP connection, whose session does not use ``closed_paths``."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, closed_paths: str = "") -> None:
+        self._closed_paths = closed_paths
         self.node_name = node.name
         self._connection = http.client.HTTPConnection(node.host, node.http_port, timeout=ANSWER_TIMEOUT_S)
 
@@ -55,6 +56,7 @@ class HttpClient:
                 connection.connect()
                 assert connection.sock is not None
                 connection.sock.settimeout(ANSWER_TIMEOUT_S)
+                _close_paths(self, self._closed_paths)
         except OSError as error:
             connection.close()
             raise NotConnected("not connected") from error
@@ -78,9 +80,10 @@ class HttpClient:
 
 
 class PostgresClient:
-    """Sends statements to one node over one PostgreSQL connection."""
+    """Sends statements to one node over one PostgreSQL connection, whose session does not use ``closed_paths``."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, closed_paths: str = "") -> None:
+        self._closed_paths = closed_paths
         self.node_name = node.name
         self._node = node
         self._connection: psycopg.Connection[Any] | None = None
@@ -99,6 +102,8 @@ class PostgresClient:
                 )
             except psycopg.Error as error:
                 raise NotConnected("not connected") from error
+            _close_paths(self, self._closed_paths)
+        assert self._connection is not None
         try:
             cursor = self._connection.execute(statement.replace("?", "%s").encode(), parameters)
             return Answer(cursor.fetchall() if cursor.description else [], cursor.rowcount)
@@ -113,3 +118,14 @@ class PostgresClient:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
+
+
+def _close_paths(client: HttpClient | PostgresClient, paths: str) -> None:
+    """Close access paths in a client's new session. Raises NotConnected, since the caller's statement was not sent."""
+    if not paths:
+        return
+    try:
+        client.ask(f"SET closed_access_paths = '{paths}'", ())
+    except (Refused, Unknown) as error:
+        client.close()
+        raise NotConnected("not connected") from error

@@ -7,12 +7,13 @@ use. ``Clients.epoch`` selects the current rows.
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import random
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from typing import Final, Self
 
 from harness.processes import Node, polls
@@ -47,11 +48,15 @@ class Clients:
     """A context manager that runs the client threads. On exit it raises AssertionError if a client is still waiting for
     a reply.
 
-    ``tables`` maps the tables for :meth:`create_tables` to their numbers of replicas.
+    ``tables`` maps the tables for :meth:`create_tables` to their numbers of replicas. ``closed_paths`` is the value of
+    ``closed_access_paths`` in their sessions.
     """
 
-    def __init__(self, nodes: Sequence[Node], tables: Mapping[str, int], history: History, *, seed: int) -> None:
+    def __init__(
+        self, nodes: Sequence[Node], tables: Mapping[str, int], history: History, *, seed: int, closed_paths: str = ""
+    ) -> None:
         self.epoch = 0
+        self.closed_paths = closed_paths
         self.history = history
         #: The longest time that a client went without a successful call.
         self.longest_pause_s = 0.0
@@ -66,9 +71,11 @@ class Clients:
         #: Tables that may be resized. A resize changes a row's ``_seq_no`` without a write.
         self.resized: set[str] = set()
         self._failures: list[Exception] = []
-        self._nodes, self._replicas, self.tables = nodes, tables, [*tables]
+        self._nodes, self.replicas, self.tables = nodes, tables, [*tables]
         self._numbers = itertools.count(1)
         self._is_over = threading.Event()
+        self._may_call = threading.Event()
+        self._may_call.set()
         self._threads = [
             threading.Thread(
                 target=self._run, args=(random.Random(f"{seed}/{number}"),), name=f"client-{number}", daemon=True
@@ -92,10 +99,19 @@ class Clients:
         if self._failures:
             raise ExceptionGroup("clients failed", self._failures)
 
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Start no calls during the block. Calls that are under way continue."""
+        self._may_call.clear()
+        try:
+            yield
+        finally:
+            self._may_call.set()
+
     def create_tables(self, *, shards: int, epochs: int) -> None:
         """Create the tables and insert all counters, so that an UPDATE always finds them."""
         keys = [key for epoch in range(epochs) for key in counters_of(epoch)]
-        for table, replicas in self._replicas.items():
+        for table, replicas in self.replicas.items():
             self._nodes[0].sql(
                 f"CREATE TABLE {table} {_COLUMNS} CLUSTERED INTO {shards} SHARDS WITH (number_of_replicas = {replicas},"
                 " \"unassigned.node_left.delayed_timeout\" = '5s')"
@@ -118,10 +134,13 @@ class Clients:
     # --- one client --------------------------------------------------------------------------------------------------
 
     def _run(self, chance: random.Random) -> None:
-        connections = [kind(node) for node in self._nodes for kind in (HttpClient, PostgresClient)]
+        connections = [kind(node, self.closed_paths) for node in self._nodes for kind in (HttpClient, PostgresClient)]
         answered = time.monotonic()
         try:
             while not self._is_over.is_set():
+                if not self._may_call.is_set():
+                    self._may_call.wait()
+                    answered = time.monotonic()
                 client = _Client(chance.choice(connections), self.history, self._numbers, self.resized)
                 try:
                     self._one_call(client, chance)

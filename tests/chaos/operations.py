@@ -131,7 +131,7 @@ class Operations:
             for thread in self._threads:
                 thread.join(2 * RECOVERY_TIMEOUT_S)
                 assert not thread.is_alive(), "an operation does not end"
-            session = _Session(self._nodes, random.Random(0), self.failures)
+            session = self._open_session(random.Random(0))
             self._wait_until_idle(session)
             self._check_values(session)
 
@@ -141,7 +141,7 @@ class Operations:
         self._is_paused = True
         try:
             with self._locks[0], self._locks[1]:
-                self._wait_until_idle(_Session(self._nodes, random.Random(0), self.failures))
+                self._wait_until_idle(self._open_session(random.Random(0)))
                 yield
         finally:
             self._is_paused = False
@@ -153,10 +153,13 @@ class Operations:
                 return
         raise AssertionError(f"some operations never succeed: {self.counts}")
 
+    def _open_session(self, chance: random.Random) -> _Session:
+        return _Session(self._nodes, chance, self.failures, self._clients.closed_paths)
+
     def _repeat(
         self, step: Callable[[_Session, int], None], pause_s: float, lock: threading.Lock | None, chance: random.Random
     ) -> None:
-        session = _Session(self._nodes, chance, self.failures)
+        session = self._open_session(chance)
         for number in itertools.count():
             if self._is_over.wait(chance.uniform(0, 2 * pause_s)):
                 return
@@ -341,15 +344,15 @@ def _check_value(session: _Session, table: str, added: AddedValue) -> None:
 class _Session:
     """Sends the statements of one activity, each to a random node."""
 
-    def __init__(self, nodes: Sequence[Node], chance: random.Random, failures: list[str]) -> None:
-        self.chance = chance
+    def __init__(self, nodes: Sequence[Node], chance: random.Random, failures: list[str], closed_paths: str) -> None:
+        self.chance, self._closed_paths = chance, closed_paths
         self._nodes, self._failures = nodes, failures
 
     def ask(self, statement: str) -> Answer:
         """Send a statement once, to a node that can be reached if there is one. Raises Refused and Unknown."""
         for node in self.chance.sample(self._nodes, len(self._nodes)):
             try:
-                with contextlib.closing(HttpClient(node)) as client:
+                with contextlib.closing(HttpClient(node, self._closed_paths)) as client:
                     return client.ask(statement, ())
             except NotConnected:
                 continue

@@ -18,6 +18,7 @@ from tests.chaos.copies import differing_copies
 from tests.chaos.faults import Fault, Round, run_round, wait_green
 from tests.chaos.history import Finding, History
 from tests.chaos.operations import Operations
+from tests.chaos.views import create_views, find_wrong_views
 
 pytestmark = pytest.mark.processes
 
@@ -38,6 +39,7 @@ class Outcome:
     findings: list[Finding]
     differing_copies: list[str]
     failed_operations: list[str]
+    wrong_views: list[str]
 
     def of_kind(self, *kinds: str) -> list[Finding]:
         return [finding for finding in self.findings if finding.kind in kinds]
@@ -53,6 +55,7 @@ def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
         clients.create_tables(shards=1, epochs=1)
         operations = Operations(cluster.nodes, clients, repositories=repositories, seed=1, pause_s=0.3)
         operations.create_tables()
+        create_views(cluster.nodes[0], clients)
         wait_green(cluster)
         with clients, operations:
             for one in PLAN:
@@ -62,7 +65,8 @@ def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
         wait_green(cluster)
         assert clients.unexpected == []
         findings = history.check_final_state(cluster.nodes[0], TABLES)
-        return Outcome(findings, differing_copies(cluster, ["one"]), operations.failures)
+        wrong_views = find_wrong_views(cluster.nodes[1], clients)
+        return Outcome(findings, differing_copies(cluster, ["one"]), operations.failures, wrong_views)
 
 
 def test_updates_by_version_are_not_lost(outcome: Outcome) -> None:
@@ -86,3 +90,8 @@ def test_copies_do_not_diverge(outcome: Outcome) -> None:
 def test_new_columns_and_backups_keep_what_was_acknowledged(outcome: Outcome) -> None:
     """Values of added columns survive, and a successful snapshot restores every row acknowledged before it began."""
     assert outcome.failed_operations == []
+
+
+def test_materialized_views_equal_their_queries(outcome: Outcome) -> None:
+    """No bucket is lost or counted twice, although the faults interrupt refreshes."""
+    assert outcome.wrong_views == []
