@@ -415,9 +415,9 @@ def _is_monotone(generated: Expression) -> bool:
         case Column():
             return True
         case Cast(argument=argument, is_try=False):
-            return {generated.type.kind, argument.type.kind} <= INTEGER_KINDS | DATETIME_KINDS and _is_monotone(
-                argument
-            )
+            kinds = {generated.type.kind, argument.type.kind}
+            keeps_order = kinds <= INTEGER_KINDS | DATETIME_KINDS or kinds <= INTEGER_KINDS | {TypeKind.DOUBLE}
+            return keeps_order and _is_monotone(argument)
         case Call(function="op_/", arguments=(argument, Literal(value=int(divisor)))) if divisor > 0:
             return argument.type.kind in INTEGER_KINDS | DATETIME_KINDS and _is_monotone(argument)
         case Call(function=function, arguments=arguments) if (

@@ -60,6 +60,8 @@ SELECT substr(s, 0, -1) FROM m
 --> ERROR
 SELECT regexp_match(s, '\y(.)(x)?'), regexp_match(s, 'O+', 'i'), decode('YWI=', 'base64'), format('%s|%s', NULL::text, ok) FROM m ORDER BY id
 --> [(['f', None], ['oo'], b'ab', '|t'), (['a', None], None, b'ab', '|f'), (['t', None], None, b'ab', '|')]
+SELECT jsonb_build_object('a', 1.5, 'd', d, 'day', day, 's', s), json_build_object('n', NULL) ->> 'n', jsonb_build_object('a', 1) || '{"b": 2}' FROM m ORDER BY id
+--> [({'a': 1.5, 'd': 2.5, 's': 'foobar', 'day': '2024-01-07'}, None, {'a': 1, 'b': 2}), ({'a': 1.5, 'd': -0.25, 's': 'a b', 'day': '2024-01-01'}, None, {'a': 1, 'b': 2}), ({'a': 1.5, 'd': None, 's': 'true', 'day': None}, None, {'a': 1, 'b': 2})]
 -- Dates and times
 SELECT date(at), date(z), date('2024-01-07') FROM m ORDER BY id
 --> [(datetime.date(2024, 1, 7), datetime.date(2024, 1, 7), datetime.date(2024, 1, 7)), (datetime.date(2023, 1, 15), datetime.date(2024, 6, 1), datetime.date(2024, 1, 7)), (None, None, datetime.date(2024, 1, 7))]

@@ -35,7 +35,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_call
 from cratepy.sql.analyze.expression.matching import analyze_highlight
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
-from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_pattern_arguments, numerics_to_doubles
+from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_table_arguments, numerics_to_doubles
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.statistics import STATISTICS_OF_PAIRS, expand_statistic
 from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_interval_fields
@@ -416,7 +416,7 @@ def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode, *, is
 def analyze_table_arguments(a: ExpressionAnalyzer, name: str, node: tree.Function) -> list[Expression]:
     """Analyze the arguments of a table function, and adapt them to the session's time zone and compatibility."""
     arguments = adapt_table_call(a.context, name, [a.analyze(argument) for argument in node.arguments])
-    return adapt_pattern_arguments(a.context, name, arguments) if a.context.is_postgres else arguments
+    return adapt_table_arguments(a.context, name, arguments) if a.context.is_postgres else arguments
 
 
 def _analyze_set_returning(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:

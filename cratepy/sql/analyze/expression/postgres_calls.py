@@ -11,11 +11,12 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
+from cratepy.errors import UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.model.plan.expressions import Aggregate, Branch, Call, Case, Cast, Expression, Literal, Parameter, Window
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
-from cratepy.sql.analyze.expression.postgres_casts import require_postgres_functions
+from cratepy.sql.analyze.expression.postgres_casts import may_have_fraction, require_postgres_functions
 from cratepy.sql.analyze.expression.session_zone import with_timestamp_kind
 from cratepy.sql.analyze.expression.time_calls import Bind, build_time_call, is_interval_string
 from cratepy.types.data_types import (
@@ -27,6 +28,7 @@ from cratepy.types.data_types import (
     DOUBLE,
     FLOAT_KINDS,
     INTEGER,
+    JSONB,
     NUMERIC,
     NUMERIC_KINDS,
     REAL,
@@ -76,6 +78,14 @@ def build_postgres_call(context: Context, bind: Bind, name: str, arguments: list
     calls, plain = _Calls(context, bind), name.removeprefix("pg_catalog.")
     adapt = _adapt_extract if plain.startswith("extract_") else _ADAPTERS.get(plain)
     return (adapt and adapt(calls, plain, arguments)) or calls.call(name, *arguments)
+
+
+def adapt_table_arguments(context: Context, name: str, arguments: list[Expression]) -> list[Expression]:
+    """Return the arguments of a table function. Raise UnsupportedFeature for a series that may have fractions."""
+    is_series = name.removeprefix("pg_catalog.") == "generate_series"
+    if is_series and any(one.type.kind == TypeKind.NUMERIC and may_have_fraction(one.type) for one in arguments):
+        raise UnsupportedFeature("generate_series of numerics is not supported. Scale a series of integers instead")
+    return _translate_patterns(context, name, arguments)
 
 
 def numerics_to_doubles(
@@ -193,7 +203,7 @@ def _adapt_match(calls: _Calls, name: str, arguments: list[Expression]) -> Expre
     return calls.call("_postgres_match", text, calls.call("_postgres_pattern", pattern, flags))
 
 
-def adapt_pattern_arguments(context: Context, name: str, arguments: list[Expression]) -> list[Expression]:
+def _translate_patterns(context: Context, name: str, arguments: list[Expression]) -> list[Expression]:
     """Translate the pattern, replacement and flags of a ``regexp_`` function. Other calls keep their arguments."""
     flags_at = _FLAGS_AT.get(name.removeprefix("pg_catalog."))
     if flags_at is None or len(arguments) < 2:
@@ -214,7 +224,7 @@ def adapt_pattern_arguments(context: Context, name: str, arguments: list[Express
 
 
 def _adapt_regexp(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
-    return calls.call(name, *adapt_pattern_arguments(calls.context, name, arguments))
+    return calls.call(name, *_translate_patterns(calls.context, name, arguments))
 
 
 def _adapt_substring(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
@@ -235,6 +245,14 @@ def _adapt_concat(calls: _Calls, name: str, arguments: list[Expression]) -> Expr
 
 def _adapt_decode(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
     return Cast(calls.call(name, *arguments), BYTEA)
+
+
+def _adapt_build_object(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``json_build_object`` and ``jsonb_build_object``, which give JSON and not an object."""
+    if not arguments or len(arguments) % 2:
+        return None
+    document = calls.call("_whole_row", *arguments)
+    return Cast(document, JSONB) if name.startswith("jsonb") else document
 
 
 def _adapt_typeof(_calls: _Calls, _name: str, arguments: list[Expression]) -> Expression | None:
@@ -293,6 +311,7 @@ _ADAPTERS: Final[dict[str, _Adapter]] = {
     **dict.fromkeys(_FLAGS_AT, _adapt_regexp),
     **dict.fromkeys(("substr", "substring"), _adapt_substring),
     **dict.fromkeys(("concat", "concat_ws"), _adapt_concat),
+    **dict.fromkeys(("json_build_object", "jsonb_build_object"), _adapt_build_object),
     "age": _adapt_age,
     "decode": _adapt_decode,
     "log": _adapt_log,

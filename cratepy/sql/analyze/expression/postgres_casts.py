@@ -66,7 +66,7 @@ def adapt_cast_operand(context: Context, operand: Expression, target: DataType) 
     if target.is_integer and source.kind in FLOAT_KINDS:
         return _apply(context, "_postgres_round", (operand if source == DOUBLE else Cast(operand, DOUBLE),), DOUBLE)
     if target.is_integer and source.kind == TypeKind.NUMERIC:
-        return _apply(context, "round", (operand,), NUMERIC) if _may_have_fraction(source) else operand
+        return _apply(context, "round", (operand,), NUMERIC) if may_have_fraction(source) else operand
     if target == BOOLEAN and source.is_integer:
         return _apply(context, "op_<>", (operand, Literal(0, source)), BOOLEAN)
     if target.kind in CHARACTER_KINDS and source.kind in _WITH_OWN_TEXT:
@@ -79,7 +79,8 @@ def adapt_cast_operand(context: Context, operand: Expression, target: DataType) 
     return operand
 
 
-def _may_have_fraction(numeric: DataType) -> bool:
+def may_have_fraction(numeric: DataType) -> bool:
+    """Return True unless all values of a numeric type are whole numbers."""
     if numeric.precision is not None:
         return bool(numeric.scale)
     return numeric.bounds is None or numeric.bounds[1] > 0

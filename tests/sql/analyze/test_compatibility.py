@@ -1,0 +1,65 @@
+"""PostgreSQL's meaning becomes part of the plan, where partitions are still pruned and older nodes are respected."""
+
+import pytest
+
+from cratepy.cluster.metadata.commands import apply
+from cratepy.functions.partition_pruning import remaining_partitions
+from cratepy.model.cluster.commands import CreatePartitions, NewPartition
+from cratepy.model.plan.relations import Scan, children
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.plan.cost.estimates import UNKNOWN
+from cratepy.sql.plan.optimizer import optimize
+from cratepy.sql.session_view import SessionView
+from tests.functions.partitions import CONTEXT
+from tests.sql.analyze.helpers import analysis, error_of, with_tables
+
+AS_POSTGRES = {"compatibility": "postgres"}
+BESIDE_OLDER_NODES = SessionView(settings=AS_POSTGRES, protocol_level=Capability.POSTGRES_COMPATIBILITY - 1)
+STATE = apply(
+    with_tables(
+        "CREATE TABLE t (z timestamptz, year int AS (/* compatibility=postgres */ extract(year FROM z))) "
+        "PARTITIONED BY (year)",
+        "CREATE TABLE plain (d double, s text, year int)",
+    ),
+    CreatePartitions(
+        table_uuid="table-0", partitions=tuple(NewPartition(f"{year}", (f"{year}",)) for year in range(2020, 2025))
+    ),
+)
+
+
+def test_partitions_by_an_extracted_year_are_pruned():
+    session = SessionView(settings=AS_POSTGRES)
+    query = analysis("SELECT 1 FROM t WHERE z > '20230601'", STATE, session=session).statement
+    relation = optimize(query.relation, list, {}, UNKNOWN).relation
+    while not isinstance(relation, Scan):
+        (relation,) = children(relation)
+    assert set(remaining_partitions(STATE, relation, CONTEXT)) == {"2023", "2024"}
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT s ~ 'a' FROM plain",
+        "SELECT d::int FROM plain",
+        "SELECT avg(year) FROM plain",
+        "SELECT regexp_match(s, 'a') FROM plain",
+        "SELECT * FROM regexp_matches('a', 'a')",
+        "CREATE VIEW v AS SELECT 1 AS one",
+        "CREATE TABLE u (n int DEFAULT 1 / 2)",
+        "SET GLOBAL compatibility = 'postgres'",
+        "CREATE USER u WITH (compatibility = 'postgres')",
+    ],
+)
+def test_what_older_nodes_would_misread_is_refused(statement):
+    assert "until all nodes" in error_of(statement, STATE, session=BESIDE_OLDER_NODES)
+
+
+def test_only_functions_that_older_nodes_lack_are_refused():
+    session = SessionView(protocol_level=Capability.NEWEST_FUNCTIONS - 1)
+    assert "until all nodes" in error_of("SELECT regexp_match(s, 'a') FROM plain", STATE, session=session)
+    analysis("SELECT make_date(year, 1, 1) FROM plain", STATE, session=session)
+
+
+def test_a_series_of_fractions_is_refused_and_not_rounded():
+    session = SessionView(settings=AS_POSTGRES)
+    assert "series of integers" in error_of("SELECT generate_series(0.5, 2.5)", STATE, session=session)
