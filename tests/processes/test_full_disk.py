@@ -15,6 +15,7 @@ import psycopg
 import pytest
 
 from harness.processes import Cluster, Node, SqlError, polls
+from tests.effort import choose
 
 STATES = "SELECT DISTINCT state FROM sys.shards WHERE table_name = 'filled'"
 
@@ -174,15 +175,23 @@ def test_snapshots_and_restores_that_do_not_fit_fail_with_the_reason_and_leave_n
     assert node.sql("SELECT state FROM sys.snapshots WHERE repository = 'inside' ORDER BY 1")["rows"][-1] == ["SUCCESS"]
 
 
-def test_a_resize_without_disk_space_is_aborted_and_the_table_keeps_its_rows(small: Cluster) -> None:
+_RESIZE = ("SET (number_of_shards = 2)", "its 1 shards")
+
+
+@pytest.mark.parametrize(
+    ("change", "kept"), choose(short=[_RESIZE], long=[_RESIZE, ("ALTER id TYPE TEXT", "its definition")])
+)
+def test_a_resize_without_disk_space_is_aborted_and_the_table_keeps_its_rows(
+    small: Cluster, change: str, kept: str
+) -> None:
     (node,) = small.nodes
     node.sql("CREATE TABLE filled (id INT PRIMARY KEY, t TEXT) CLUSTERED INTO 1 SHARDS")
     for part in range(6):
         rows = [[100 * part + number, os.urandom(15_000).hex()] for number in range(100)]
         node.sql("INSERT INTO filled VALUES (?, ?)", bulk_args=rows)
         node.sql("OPTIMIZE TABLE filled")
-    with pytest.raises(SqlError, match="keeps its 1 shards and all its rows: a disk is full; make room"):
-        node.sql("ALTER TABLE filled SET (number_of_shards = 2)")
+    with pytest.raises(SqlError, match=f"keeps {kept} and all its rows: a disk is full; make room"):
+        node.sql(f"ALTER TABLE filled {change}")
     assert count(node) == 600
     for _ in polls(30):
         if free_bytes(node.data) > 8_000_000:
