@@ -50,6 +50,7 @@ ENLARGING: dict[str, tuple[Any, ...]] = {
     "array_to_string": (list(range(500)), "a" * SIZE),
     "string_to_array": ("a," * SIZE * 5, ","),
     "format": ("%1$s" * 500, "a" * SIZE),
+    "_postgres_format": ("%1$L" * 500, "a" * SIZE),
     "array_set": ([1], 1_000_000, 1),
     "jsonb_pretty": ("[" * 150 + "1," * 1_500 + "1" + "]" * 150,),
     "regexp_replace": ("a" * 500, "a", "b" * SIZE, "g"),

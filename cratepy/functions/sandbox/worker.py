@@ -34,7 +34,7 @@ _MODULES: Final = (
     "math operator re statistics string struct textwrap unicodedata urllib.parse uuid zlib numpy numpy.ma "
     "numpy.fft numpy.linalg numpy.polynomial numpy.random pyarrow.compute"
 )
-_ZONE_NAME: Final = re.compile(r"""['"]([A-Z][a-z]++(?:/[\w+-]++)++)['"]""")
+_ZONE_NAME: Final = re.compile(r"""['"]([A-Z][a-z]++(?>/[\w+-]++)++)['"]""")
 _EACH_ROW: Final = """(f => rows => JSON.stringify(JSON.parse(rows).map(row => f(...row)), function (key, value) {
     if (this[key] instanceof Date) return this[key].getTime();
     return typeof value === 'bigint' || (typeof value === 'number' && !isFinite(value)) ? String(value) : value;

@@ -51,7 +51,7 @@ from tests.sql.analyze.helpers import EMPTY, TABLES, analysis, error_of, types_o
         ("select ascii()", "UnsupportedFunctionException[Invalid arguments in: ascii(). Valid types: (text)]"),
         ("select length('x') + 'a'", "SQLParseException[Cannot cast `'a'` of type `text` to type `integer`]"),
         ("select case 1 when 'a' then 2 end", "SQLParseException[Cannot cast `'a'` of type `text` to type `integer`]"),
-        ("select true::int", "SQLParseException[Cannot cast expressions from type `boolean` to type `integer`]"),
+        ("select true::real", "SQLParseException[Cannot cast expressions from type `boolean` to type `real`]"),
         ("select 1::nosuch", "SQLParseException[Cannot find data type: nosuch]"),
         (
             "select a, count(*) from t",
