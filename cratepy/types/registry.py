@@ -537,7 +537,7 @@ _FLOAT_VECTOR: Final = TypeDefinition(
     to_json=lambda value: list(map(wire.real_to_json, value)),
     sort_key=_floats_sort_key,
     cast=scalar_casts.to_vector,
-    cast_from_text=_EXPLICIT,
+    cast_from_text=_NEVER,
     cast_to_text=_NEVER,
 )
 

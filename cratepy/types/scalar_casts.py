@@ -223,9 +223,7 @@ def to_point(value: Any, source: DataType, _target: DataType) -> list[float]:
 
 
 def to_vector(value: Any, source: DataType, target: DataType) -> list[float]:
-    """Cast a list or an array literal to a vector of single-precision floats, refusing NULLs and a wrong length."""
-    if source.kind in CHARACTER_KINDS:
-        value = parsing.parse_array(value)
+    """Cast a list to a vector of single-precision floats, refusing NULLs and a wrong length."""
     if not isinstance(value, list):
         raise Unparsable(str(value))
     if any(item is None for item in value):

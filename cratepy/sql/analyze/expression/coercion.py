@@ -282,6 +282,8 @@ def _cast_literal(context: Context, literal: Literal, target: DataType) -> Expre
     """Convert a literal to the target type during analysis, or raise if no implicit cast succeeds."""
     if literal.value is None:
         return Literal(None, target)
+    if literal.type == TEXT and target.kind == TypeKind.FLOAT_VECTOR and literal.value.startswith("{"):
+        return cast_to(context, _cast_literal(context, literal, array_of(REAL)), target)  # A dump writes it so.
     if not registry.can_cast(literal.type, target, explicit=literal.type.kind == TypeKind.TEXT):
         raise _conversion_error(literal, target)
     if target.kind == literal.type.kind == TypeKind.BIT and target.length not in (None, len(literal.value)):
