@@ -12,6 +12,7 @@ from cratepy import limits
 from cratepy.errors import RepositoryFailed
 from cratepy.model.cluster.repositories import Repository
 from cratepy.storage.repository.object_store import ObjectMissing
+from cratepy.storage.repository.remote import _put_bucket_in_host
 from tests.outbound.stores import open_store
 from tests.storage.repository.s3_server import ACCESS_KEY, BUCKET, SECRET_KEY, S3Server
 
@@ -140,3 +141,15 @@ def test_azure_requests_are_signed_with_the_account_key() -> None:
         assert list(server.objects) == ["some/where/data/a"]
         assert store.get("data/a", bytes_max=3) == b"abc"
         assert b"".join(store.pieces("data/a", 3)) == b"abc"
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "expected"),
+    [
+        ("https://store.test:9000", "https://backups.store.test:9000"),
+        ("https://backups.store.test", "https://backups.store.test"),
+        ("http://127.0.0.1:9000", None),
+    ],
+)
+def test_virtual_hosted_endpoint_names_the_bucket_once(endpoint: str, expected: str | None) -> None:
+    assert _put_bucket_in_host(endpoint, "backups") == expected
