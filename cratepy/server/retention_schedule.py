@@ -41,7 +41,7 @@ class RetentionSchedule:
         self._cluster = cluster
         self._services = services
         self._clock = services.clock
-        self._downsampler = Downsampler(services, refresher)
+        self._downsampler = Downsampler(cluster, services, refresher)
 
     async def run(self) -> None:
         """Apply the retention policy of every table once per ``cluster.retention.interval``, until cancelled.

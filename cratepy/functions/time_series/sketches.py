@@ -74,17 +74,18 @@ def merge_sketches(sketch_lists: Any) -> Any:
     if flat.null_count or not lengths.all():
         raise _not_a_sketch_error()
     elements, starts = to_numbers(flat), np.cumsum(lengths) - lengths
-    entries = np.delete(elements, starts)
+    entries: np.ndarray = np.delete(elements, starts)
     if ((entries < 0) | (entries >> (_AMOUNT_BITS + _SLOT_BITS) > 0)).any():
         raise _not_a_sketch_error()
-    owners, headers = (np.repeat(one, lengths - 1) for one in (groups, elements[starts]))
+    owners: np.ndarray = np.repeat(groups, lengths - 1)
+    headers: np.ndarray = np.repeat(elements[starts], lengths - 1)
     return _pack(len(sketch_lists), owners, headers, entries >> _AMOUNT_BITS, entries & _AMOUNT_MAX)
 
 
 def _list_values(lists: Any) -> tuple[np.ndarray, Any, np.ndarray]:
     """Return the group number of each value that is not NULL, those values, and which of all values they are."""
     values = lists.flatten()
-    groups = np.repeat(np.arange(len(lists)), to_numbers(pc.list_value_length(lists).fill_null(0)))
+    groups: np.ndarray = np.repeat(np.arange(len(lists)), to_numbers(pc.list_value_length(lists).fill_null(0)))
     is_valid = to_mask(values.is_valid())
     return groups[is_valid], values.drop_null(), is_valid
 

@@ -131,7 +131,7 @@ def composite_ids(columns: Sequence[pa.StringArray], clustered_position: int | N
         parts += [prefixes, column]
         sizes += lengths.to_numpy() + pc.binary_length(prefixes).to_numpy()
     # With each row filled up to whole groups of three bytes, one call encodes all rows.
-    fill = -sizes % 3
+    fill: np.ndarray = -sizes % 3
     joined = pc.binary_join_element_wise(*parts, pa.array([b"", b"\0", b"\0\0"]).take(fill), b"")
     ends = np.cumsum(sizes + fill) // 3 * 4
     size = int(ends[-1]) // 4 * 3 if len(ends) else 0

@@ -190,8 +190,9 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
 
     def list_relation_names(self, schema: str) -> list[RelationName]:
         """Return the names of the tables, views and foreign tables in a schema."""
-        relations = (table.definition for table in self.tables.values() if table.definition.is_relation)
-        names = (known.name for known in (*relations, *self.views.values(), *self.objects_of_kind(ForeignTable)))
+        names = [table.definition.name for table in self.tables.values() if table.definition.is_relation]
+        names += (view.name for view in self.views.values())
+        names += (table.name for table in self.objects_of_kind(ForeignTable))
         return [name for name in names if name.schema == schema]
 
     def objects_of_kind(self, kind: type[_Object]) -> list[_Object]:

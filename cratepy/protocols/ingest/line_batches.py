@@ -59,7 +59,7 @@ def decode_lines(body: bytes, *, schema: str, unit_ns: int | None, now_ns: int) 
     A measurement has one batch, unless its lines disagree about the type of a field.
     """
     points, outcome = parse_points(body, unit_ns=unit_ns, now_ns=now_ns), Outcome()
-    is_good = np.ones(len(points.numbers), dtype=bool)
+    is_good: np.ndarray = np.ones(len(points.numbers), dtype=bool)
 
     def refuse(lines: np.ndarray, reason: str) -> None:
         if len(lines):
@@ -145,7 +145,8 @@ def _separate_types(points: Points, groups: np.ndarray, series_ids: np.ndarray, 
 
     The table then decides which types it takes. A point's lines keep their order. Return the lines without a group.
     """
-    keys, some_kind = points.keys.indices.to_numpy(), np.empty(len(points.keys.dictionary), np.uint8)
+    keys = points.keys.indices.to_numpy()
+    some_kind: np.ndarray = np.empty(len(points.keys.dictionary), np.uint8)
     some_kind[keys] = points.kinds
     if np.array_equal(some_kind[keys], points.kinds):
         return np.arange(0)
@@ -182,7 +183,7 @@ def _gather_columns(
     """Yield the lines of each group, in the order of the groups, and their fields as columns by name."""
     good = np.flatnonzero(is_good)
     members = {int(groups[lines[0]]): lines for lines in _group_by(groups[good], good)}
-    rows = np.zeros(len(groups), np.int64)
+    rows: np.ndarray = np.zeros(len(groups), np.int64)
     for lines in members.values():
         rows[lines] = np.arange(len(lines))
     fields, keys = np.flatnonzero(is_good[points.field_lines]), points.keys.indices.to_numpy()
@@ -192,7 +193,7 @@ def _gather_columns(
         raise BodyTooLarge("The lines have too many different fields. Send smaller batches.")
     columns: dict[int, dict[str, pa.Array]] = {group: {} for group in members}
     for group, own in zip(owners, parts, strict=True):
-        indexes = np.full(len(members[group]), -1, np.int32)
+        indexes: np.ndarray = np.full(len(members[group]), -1, np.int32)
         indexes[rows[points.field_lines[own]]] = points.value_indexes[own]  # The last value of a repeated field counts.
         kind = FieldKind(points.kinds[own[0]])
         values = points.values[kind].take(pa.array(indexes, mask=indexes < 0) if indexes.min() < 0 else indexes)

@@ -163,7 +163,8 @@ class _Text:
         may_open = (data[opening - 1] == _EQUALS) & (data[opening - 2] != _BACKSLASH)
         may_be_string = may_open & np.isin(data[closing + 1], _AFTER_STRING)
         opening, closing = opening[may_be_string], closing[may_be_string]
-        first_line, last_line = np.searchsorted(self.newlines, opening), np.searchsorted(self.newlines, closing)
+        first_line = np.asarray(np.searchsorted(self.newlines, opening))
+        last_line = np.asarray(np.searchsorted(self.newlines, closing))
         is_in_fields = lines.is_point[first_line] & (opening > lines.series_end[first_line])
         is_string = is_in_fields & (opening != np.roll(closing, 1))
         # The rare others depend on the string before them: its closing quote opens nothing, and its last line goes on
@@ -178,7 +179,7 @@ class _Text:
 
     def slices(self, starts: np.ndarray, ends: np.ndarray) -> pa.BinaryArray:
         """Return the bytes of ascending ranges that do not overlap."""
-        offsets = np.zeros(2 * len(starts) + 1, np.int32)
+        offsets: np.ndarray = np.zeros(2 * len(starts) + 1, np.int32)
         offsets[1::2], offsets[2::2] = starts, ends
         with_gaps = pa.Array.from_buffers(pa.binary(), 2 * len(starts), [None, pa.py_buffer(offsets), self._buffer])
         return pc.take(with_gaps, np.arange(1, 2 * len(starts), 2, dtype=np.int32), boundscheck=False)
@@ -203,7 +204,8 @@ def _outside(positions: np.ndarray, strings: np.ndarray) -> np.ndarray:
 
 def _run_lengths(members: np.ndarray, positions: np.ndarray, *, is_forward: bool) -> np.ndarray:
     """Return how many consecutive positions are among ``members``, from each position on, or from it backwards."""
-    lengths, indexes = np.zeros_like(positions), np.searchsorted(members, positions)
+    lengths = np.zeros_like(positions)
+    indexes = np.asarray(np.searchsorted(members, positions))
     inside = np.flatnonzero(np.append(members, -2)[indexes] == positions)
     indexes = indexes[inside]
     runs = members - np.arange(len(members))  # It is the same for all members of a run.
@@ -218,7 +220,8 @@ def _split(commas: np.ndarray, starts: np.ndarray, ends: np.ndarray) -> tuple[np
     """Split ranges at commas. Return the index of the range, the start and the end of each part."""
     first_comma = np.searchsorted(commas, starts)
     counts = np.searchsorted(commas, ends) - first_comma + 1
-    owners, last_part = np.repeat(np.arange(len(starts)), counts), np.cumsum(counts) - 1
+    owners: np.ndarray = np.repeat(np.arange(len(starts)), counts)
+    last_part = np.cumsum(counts) - 1
     first_part = last_part - counts + 1
     part_ends = np.append(commas, 0)[np.arange(len(owners)) + (first_comma - first_part)[owners]]
     part_ends[last_part] = ends
@@ -232,12 +235,14 @@ def _parse_values(
 ) -> tuple[np.ndarray, np.ndarray, dict[FieldKind, pa.Array], np.ndarray]:
     """Parse the values of fields. Return their kinds, their indexes in the arrays, the arrays, and which are valid."""
     first, last = text.data[starts], text.data[ends - 1]
-    kinds = np.full(len(starts), FieldKind.FLOAT, np.uint8)
+    kinds: np.ndarray = np.full(len(starts), FieldKind.FLOAT, np.uint8)
     kinds[last == ord("i")], kinds[last == ord("u")] = FieldKind.INTEGER, FieldKind.UNSIGNED
     kinds[((first | 0x20) == ord("t")) | ((first | 0x20) == ord("f"))] = FieldKind.BOOLEAN
     kinds[first == _QUOTE] = FieldKind.STRING
     kinds[starts == ends] = FieldKind.FLOAT
-    indexes, is_valid, values = np.empty(len(starts), np.int32), np.empty(len(starts), bool), {}
+    indexes: np.ndarray = np.empty(len(starts), np.int32)
+    is_valid: np.ndarray = np.empty(len(starts), bool)
+    values = {}
     for kind in map(FieldKind, np.flatnonzero(np.bincount(kinds)).tolist()):
         own = np.flatnonzero(kinds == kind)
         start, end = starts[own], ends[own]

@@ -142,7 +142,8 @@ class ResponseBuilder:
             rows = rows[:, np.lexsort((rows[1], rows[0]))]
             # A user's own table without a primary key may hold a sample twice.
             numbers, times, bits = rows[:, np.diff(rows[:2], prepend=-1).any(axis=0)]
-            values, bounds = bits.view(np.float64), np.searchsorted(numbers, np.arange(len(self._numbers) + 1))
+            values = bits.view(np.float64)
+            bounds = np.asarray(np.searchsorted(numbers, np.arange(len(self._numbers) + 1)))
             for labels, number in sorted(self._numbers.items()):
                 series, own = result.timeseries.add(), slice(bounds[number], bounds[number + 1])
                 for name, text in labels:

@@ -34,12 +34,13 @@ from cratepy.errors import (
     StatementTooComplex,
     Unauthorized,
 )
+from cratepy.execution.distributed.rollup_reads import RollupReads
 from cratepy.execution.local_view import JobProgress
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.results import BatchResult, BulkItem, Result
 from cratepy.execution.sequences import Sequences
 from cratepy.functions.catalog.pg_functions import visible_catalog
-from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.temporary_schemas import temporary_schema
 from cratepy.model.masking import split_secrets
@@ -156,6 +157,8 @@ _PLANNING_SETTINGS: Final = frozenset(
 class Execution(Protocol):
     """The subset of ``execution.service.ExecutionService`` that sessions use."""
 
+    rollup_reads: RollupReads
+
     def start(
         self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
     ) -> Answer | Unanswered:
@@ -181,6 +184,9 @@ class Execution(Protocol):
         self, compiled: CompiledStatement, context: StatementContext, batch: pa.RecordBatch, *, timeout_s: float | None
     ) -> BatchResult:
         """Execute an INSERT for the rows of an Arrow batch, and return the rows that failed or were skipped."""
+
+    async def count_rows(self, uuid: str, name: RelationName) -> int:
+        """Return the number of rows of a table or partition as of its last refresh."""
 
     async def describe_files(self, call: FileCall, context: StatementContext, *, timeout_s: float | None) -> FileTable:
         """Infer the columns of the files that a table function such as ``read_csv`` reads."""

@@ -15,9 +15,10 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
+from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, VersionConflict
 from cratepy.execution.engine.constants import fold
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.cluster.commands import AlterTableSettings, DropPartitions, EndRefresh, ExpireRows
 from cratepy.model.cluster.view_dependencies import find_rollups_above
 from cratepy.server.session.session import SessionServices
@@ -33,8 +34,8 @@ WRITE_BLOCK: Final = "blocks.write"
 class Downsampler:
     """Removes the expired rows of relations that have rollups above them, or are rollups."""
 
-    def __init__(self, services: SessionServices, refresher: ViewRefresher) -> None:
-        self._services, self._cluster, self._refresher = services, services.cluster, refresher
+    def __init__(self, cluster: ClusterService, services: SessionServices, refresher: ViewRefresher) -> None:
+        self._services, self._cluster, self._refresher = services, cluster, refresher
 
     async def drop_partitions(self, table: TableDefinition, partitions: Sequence[TableDefinition]) -> None:
         """Drop expired partitions of a table, and keep their buckets in the rollups above it.
@@ -57,7 +58,7 @@ class Downsampler:
                     await self._set_write_block(table, partition, partition.settings.get(WRITE_BLOCK))
 
     async def _set_write_block(self, table: TableDefinition, partition: TableDefinition, value: object) -> None:
-        settings = {WRITE_BLOCK: None if value is None else bool(value)}
+        settings: dict[str, SettingValue] = {WRITE_BLOCK: None if value is None else bool(value)}
         await self._cluster.submit(AlterTableSettings(name=table.name, settings=settings, partition=partition.uuid))
 
     async def drop_buckets(self, view: TableDefinition, bound_ms: int) -> None:
@@ -84,7 +85,7 @@ class Downsampler:
                 session = await stack.enter_async_context(aclosing(MaintenanceSession(self._services, view, view.uuid)))
                 assert view.materialized is not None
                 is_direct = view.materialized.sources[0].name == source.name
-                refresh = IncrementalRefresh(self._services, session, view)
+                refresh = IncrementalRefresh(self._cluster, self._services, session, view)
                 written = await refresh.write(expiring if is_direct else ExpiringRows())
                 progress, ended_ms = written.progress, self._services.clock.wall_ms()
                 if view.oid == source.oid:

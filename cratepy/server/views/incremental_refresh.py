@@ -13,6 +13,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from cratepy import limits
+from cratepy.cluster.service import ClusterService
 from cratepy.errors import NodeUnavailable, ShardUnavailable, StaleRouting
 from cratepy.execution.distributed.rollup_reads import Changes, bind_plan, list_bucketings, to_buckets
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
@@ -78,9 +79,11 @@ class _PreparedInsert:
 class IncrementalRefresh:
     """One refresh of a rollup. ``view`` is its table in a cluster state in which the caller has the claim."""
 
-    def __init__(self, services: SessionServices, session: MaintenanceSession, view: TableDefinition) -> None:
+    def __init__(
+        self, cluster: ClusterService, services: SessionServices, session: MaintenanceSession, view: TableDefinition
+    ) -> None:
         assert view.rollup is not None
-        self._services, self._cluster, self._session = services, services.cluster, session
+        self._services, self._cluster, self._session = services, cluster, session
         self._view, self._progress, self._reads = view, view.rollup, services.execution.rollup_reads
         #: The version of the cluster state that the last insert was planned with.
         self._planned_version = 0

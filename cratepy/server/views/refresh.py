@@ -116,7 +116,7 @@ class ViewRefresher:
             return False
         with suppress(CrateError, StaleRouting):  # The refresh records the error.
             async with aclosing(MaintenanceSession(self._services, view, view.uuid)) as session:
-                return not await IncrementalRefresh(self._services, session, view).is_needed()
+                return not await IncrementalRefresh(self._cluster, self._services, session, view).is_needed()
         return False
 
     @asynccontextmanager
@@ -140,7 +140,7 @@ class ViewRefresher:
     async def _write_generation(self, view: TableDefinition, claim: RefreshClaim) -> int:
         """Recompute the changed buckets of a claimed rollup and publish them. Return the number of rows written."""
         async with aclosing(MaintenanceSession(self._services, view, view.uuid)) as session:
-            written = await IncrementalRefresh(self._services, session, view).write(ExpiringRows())
+            written = await IncrementalRefresh(self._cluster, self._services, session, view).write(ExpiringRows())
         await self._wait_for_copies(view.uuid)
         await self._cluster.submit(
             EndRefresh(view_oid=view.oid, claim_id=claim.id, ended_ms=self._clock.wall_ms(), progress=written.progress)

@@ -63,7 +63,7 @@ def _postgres_name(node: Node) -> str | None:
         case tree.CastNode():
             return _postgres_name(node.operand)
         case tree.CaseNode():
-            return node.default and _postgres_name(node.default)
+            return None if node.default is None else _postgres_name(node.default)
         case tree.Subscript(index=tree.StringLiteral()) | tree.MatchNode():
             return output_name(node)
         case tree.Subscript() | tree.Slice():

@@ -185,8 +185,8 @@ def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -
     if len(table.parts) == 1 and table.parts[0] in scope.with_names:
         return _analyze_with_reference(context, table, scope.with_names[table.parts[0]])
     is_sizes = table.parts == (SIZES.schema, SIZES.name)
-    found = built_in_views()[SIZES] if is_sizes else sequence_view(context, table.parts)
-    found = found or context.catalog.relation(table.parts)
+    implicit_view = built_in_views()[SIZES] if is_sizes else sequence_view(context, table.parts)
+    found = implicit_view or context.catalog.relation(table.parts)
     found = built_in_views().get(found.name, found)
     alias = table.alias if table.alias is not None else found.name.name
     schema = None if table.alias is not None else found.name.schema
