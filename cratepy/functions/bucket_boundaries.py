@@ -12,7 +12,7 @@ from typing import Final
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import evaluate_expression
-from cratepy.functions.time_buckets import as_time_bucket
+from cratepy.functions.time_buckets import as_time_bucket, strip_widening
 from cratepy.functions.volatility import is_foldable
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import NO_STATEMENT
@@ -124,7 +124,8 @@ def as_bucketing(expression: Expression) -> Bucketing | None:
         return None
     unit = bucket.column.type.unit
     zone_name: str | None = None
-    match expression:
+    # The cast of a bucket to a timestamp without a time zone keeps its ticks.
+    match inner := strip_widening(expression):
         case Call("date_trunc", (_, Literal(zone_name), _)) | Call("_date_trunc_in_zone", (_, _, Literal(zone_name))):
             counts_months = bucket.width > 7 * MICROS.per_day
         case Call("date_trunc"):
@@ -133,17 +134,16 @@ def as_bucketing(expression: Expression) -> Bucketing | None:
             counts_months, zone_name = months != 0, last if bucket.has_zone else None
         case Call("date_bin"):
             counts_months = False
-        case Cast() if expression.type.kind == TypeKind.DATE:
+        case Cast() if inner.type.kind == TypeKind.DATE:
             counts_months = False
         case _:
             return None
-    find_zone = (
-        find_iso_zone
-        if isinstance(expression, Call) and expression.function == "date_trunc"
-        else find_zone_or_abbreviation
-    )
+    is_truncation = isinstance(inner, Call) and inner.function == "date_trunc"
+    find_zone = find_iso_zone if is_truncation else find_zone_or_abbreviation
     zone = None if zone_name is None else find_zone(zone_name)
-    if expression.type.unit is not unit or bucket.width % unit.micros or bucket.has_zone != (zone is not None):
+    if expression.type.unit is not unit or inner.type.unit is not unit:
+        return None
+    if bucket.width % unit.micros or bucket.has_zone != (zone is not None):
         return None
     found = Bucketing(
         expression=expression,
@@ -163,7 +163,7 @@ def _is_larger_unit(fine: Expression, coarse: Expression) -> bool:
     """Return True if two calls of ``date_trunc`` differ only in the unit, and the second has whole
     units of the first.
     """
-    match fine, coarse:
+    match strip_widening(fine), strip_widening(coarse):
         case Call(function, (Literal(str(small)), *rest)), Call(other, (Literal(str(large)), *other_rest)):
             is_alike = function == other and rest == other_rest and (function != "date_trunc" or len(rest) == 1)
             return is_alike and large.lower() in _LARGER_UNITS.get(small.lower(), ())

@@ -81,7 +81,7 @@ def as_time_bucket(expression: Expression) -> TimeBucket | None:
     by a constant interval without months or by the offset of a time zone.
     """
     has_zone, linear, unit_micros = False, None, expression.type.unit.micros
-    match inner := _without_widening(expression):
+    match inner := strip_widening(expression):
         case Call("date_trunc", (Literal(str(unit)), *zone, argument)) if all(isinstance(z, Literal) for z in zone):
             width, has_zone = _UNIT_MICROS.get(unit.lower(), 0), bool(zone)
         case Call("_date_trunc_in_zone", (Literal(str(unit)), argument, Literal())):
@@ -112,13 +112,13 @@ def as_time_bucket(expression: Expression) -> TimeBucket | None:
             argument, width, linear = inner, 1, (1, 0)
         case _:
             return None
-    column = _without_widening(argument)
+    column = strip_widening(argument)
     if not width or not isinstance(column, Column) or not column.type.is_timestamp:
         return None
     return TimeBucket(expression, column, width, has_zone, linear)
 
 
-def _without_widening(expression: Expression) -> Expression:
+def strip_widening(expression: Expression) -> Expression:
     """Remove the casts from a timestamp or a date to a timestamp, which keep the time."""
     while isinstance(expression, Cast) and expression.type.is_timestamp:
         source = expression.argument.type

@@ -203,6 +203,18 @@ def test_a_failed_refresh_changes_nothing_and_is_made_up_for(client):
     assert client.run("SELECT * FROM daily") == client.run_on_raw_rows(query) != before
 
 
+def test_a_view_of_timestamps_without_a_zone_is_incremental_with_postgresqls_meaning(client):
+    query = "SELECT date_trunc('{}', ts) AS bucket, sum(v) AS total FROM readings GROUP BY 1"
+    client.run("SET compatibility = postgres", "CREATE TABLE readings (ts TIMESTAMP, v INT) CLUSTERED INTO 1 SHARDS")
+    client.run("INSERT INTO readings VALUES ('2024-01-01 23:59:59.999999', 1), ('2024-01-02', 2)")
+    client.run(f"CREATE MATERIALIZED VIEW daily CLUSTERED INTO 1 SHARDS WITH ({NEVER}) AS {query.format('day')}")
+    assert client.notices == ['materialized view "daily" is incremental']
+    client.run("INSERT INTO readings VALUES ('2024-01-02 01:00', 4), ('2024-02-01', 8)", "REFRESH TABLE readings")
+    assert client.run("SELECT * FROM daily") == client.run_on_raw_rows(query.format("day"))
+    assert client.uses_rollup(query.format("month"))
+    assert client.run(query.format("month")) == client.run_on_raw_rows(query.format("month"))
+
+
 def test_create_says_why_a_view_is_not_incremental(client):
     client.run("CREATE TABLE readings (ts TIMESTAMPTZ, v INT, o OBJECT) CLUSTERED INTO 1 SHARDS")
     for number, (query, words) in enumerate(
