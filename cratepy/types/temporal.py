@@ -20,6 +20,8 @@ import pyarrow as pa
 FLOAT_SECONDS_MAX: Final = 253_402_300_800
 #: Intervals are compared and divided as if every month had this many days.
 DAYS_PER_MONTH: Final = 30
+#: The strings that stand for a time relative to the statement's start, each with its days after today or None for now.
+RELATIVE_TIMES: Final = {"now": None, "today": 0, "tomorrow": 1, "yesterday": -1}
 
 _DAYS_BEFORE_EPOCH: Final = 719_468
 

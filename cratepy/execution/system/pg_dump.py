@@ -25,6 +25,7 @@ from cratepy.model.cluster.state import relation_oid
 from cratepy.types.pg_types import procedure_oid
 from cratepy.types.registry import type_oid
 from cratepy.types.system_relations import PG_CATALOG_OIDS
+from cratepy.types.temporal import RELATIVE_TIMES
 
 _HIDDEN_SCHEMAS: Final = frozenset(map(schema_oid, ("sys", BLOB_SCHEMA)))
 _DATABASE_OWNER: Final = 6171
@@ -37,9 +38,10 @@ _VIEW_RULE: Final = {"rulename": "_RETURN", "ev_type": "1", "ev_enabled": "O", "
 _LANGUAGES: Final = {"javascript": 13_100, "python": 13_101}
 #: The properties of a function for which pg_dump writes no clause.
 _PLAIN_FUNCTION: Final = {"prokind": "f", "provolatile": "v", "proparallel": "u", "procost": 100.0, "prosupport": 0}
-_MUTABLE_FUNCTIONS: Final = frozenset(
+#: The names of the functions, and the strings for times, whose values can change.
+_MUTABLE_WORDS: Final = frozenset(
     name for one in SCALARS if not one.is_immutable for name in (one.name, *one.aliases)
-)
+).union(RELATIVE_TIMES)
 
 
 def adapt_for_dump(table: RelationName, view: SystemView, rows: Iterable[Row]) -> Iterable[Row]:
@@ -104,7 +106,7 @@ def _has_dumped_values(view: SystemView, table: TableDefinition, column: ColumnD
     sql = column.generated_sql
     return sql is not None and (
         column.name in (split_path(path)[0] for path in table.partitioned_by)
-        or not _MUTABLE_FUNCTIONS.isdisjoint(re.findall(r"\w+", sql.lower()))
+        or not _MUTABLE_WORDS.isdisjoint(re.findall(r"\w+", sql.lower()))
         or any(function.sql_name in sql for function in view.state.objects_of_kind(UserFunction))
     )
 

@@ -7,7 +7,6 @@ the same plans as if there were no time zones. Casts and common types also depen
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -31,11 +30,9 @@ from cratepy.types.data_types import (
     innermost,
     with_element,
 )
+from cratepy.types.temporal import RELATIVE_TIMES
 from cratepy.types.time_zones import UTC, TimeZone, unambiguous_name
 from cratepy.types.zoned_casts import depends_on_zone
-
-#: The strings that stand for a time relative to the statement's start, each with its days after today or None for now.
-RELATIVE_TIMES: Final = {"now": None, "today": 0, "tomorrow": 1, "yesterday": -1}
 
 
 def zone_argument(context: Context, *, is_folded: bool = False) -> Literal:

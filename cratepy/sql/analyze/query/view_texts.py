@@ -34,7 +34,8 @@ def format_dumped_view(context: Context, oid: str) -> Literal:
     for table in (one.definition for one in state.tables.values()):
         if str(table.oid) == oid and (stored := table.materialized) is not None:
             view = ViewDefinition(table.name, table.oid, stored.sql, stored.owner, stored.search_path)
-            hint = format_dumped_layout(table)
+            shown = table.columns[: len(stored.output_names)]  # An incremental view has more, which it adds itself.
+            hint = format_dumped_layout(msgspec.structs.replace(table, columns=shown))
     if view is None or not access.sees(view.name.schema, view.name.name):
         return Literal(None, TEXT)
     catalog, text = _catalog_of(view, state), view.sql
