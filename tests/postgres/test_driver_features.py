@@ -73,6 +73,9 @@ def test_only_the_start_of_a_dump_changes_the_compatibility(connect):
     for before, expected in (
         ("SELECT 1", "cratedb"),
         (f"SET dump_mode = off; {empty}", "cratedb"),
+        (f"{empty}; RESET ALL", "cratedb"),
+        (f"{empty}; RESET search_path", "cratedb"),
+        ("BEGIN; SET LOCAL search_path = ''; COMMIT", "cratedb"),
         (empty, "postgres"),
     ):
         session = connect()

@@ -135,6 +135,7 @@ class SessionSettings:
         """Change a setting like :meth:`set`, but only until :meth:`end_local` is called."""
         hidden, before = dict(self._overridden), dict(self._values)
         notice = self.set(name, value)
+        self._has_empty_search_path &= name.lower() != "search_path"  # A dump empties it for the whole session.
         changed = (key for key in before | self._values if before.get(key) != self._values.get(key))
         self._overridden = {key: before.get(key) for key in changed} | hidden
         return notice
@@ -183,6 +184,7 @@ class SessionSettings:
     def reset(self, name: str | None) -> None:
         """Reset a setting to its default, or all settings if ``name`` is None."""
         self._overridden = {key: text for key, text in self._overridden.items() if name and key != name.lower()}
+        self._has_empty_search_path &= name is not None and name.lower() != "search_path"
         if name is None:
             self._values.clear()
         elif name.lower() == "optimizer":
