@@ -42,16 +42,17 @@ _CSV_FORMAT: Final = CopyFormat(name="csv", delimiter=",", null="", has_header=T
 def choose_format(accept: str) -> str:
     """Return the media type of the format that an Accept header prefers, or JSON if it names none (RFC 9110, 12.5.1).
 
-    Among equal weights a named type wins over a wildcard, and then the first.
+    Among equal weights a named type wins over a wildcard, then JSON, which such clients have always got, and then the
+    first.
     """
-    best, best_rank = JSON, (0.0, True)
+    best, best_rank = JSON, (0.0, True, True)
     for item in accept.lower().split(","):
         name, *parameters = (part.strip() for part in item.split(";"))
         try:
             weight = next((float(one[2:]) for one in parameters if one.startswith("q=")), 1.0)
         except ValueError:
             continue
-        if name in _FORMATS and (rank := (weight, "*" not in name)) > best_rank:
+        if name in _FORMATS and (rank := (weight, "*" not in name, name == JSON)) > best_rank:
             best, best_rank = _FORMATS[name], rank
     return best
 

@@ -104,6 +104,7 @@ def failing_after(batches):
     [
         *((other, JSON) for other in ("", "*/*", "text/html, application/xml;q=0.9, */*;q=0.8", "text/*", ";,;q=")),
         ("application/json, text/csv", JSON),
+        ("application/x-ndjson, text/csv, application/json", JSON),
         ("text/csv;q=0", JSON),
         ("text/csv;q=high", JSON),
         ("text/csv;q=0.5, */*", JSON),
