@@ -12,8 +12,13 @@ from cratepy import limits
 
 
 def encode_streams(data: Any) -> Iterator[bytes]:
-    """Yield streams that together hold the rows of the data, and at least one. Raises TypeError if it is no table."""
+    """Yield streams that together hold the rows of the data. Raises TypeError if it is no table.
+
+    Columns without rows give one stream, which creates their table. An empty list has no columns, and gives none.
+    """
     reader = _open_reader(data)
+    if isinstance(data, list) and not data:
+        return
     schema = pa.schema([field.with_type(_expand_type(field.type)) for field in reader.schema])
     batches: list[pa.RecordBatch] = []
     size = 0

@@ -143,6 +143,21 @@ def test_inserts_take_tables_of_every_shape_in_several_requests(db, monkeypatch)
         db.insert("copied", "file.csv")
 
 
+def test_an_insert_belongs_to_the_session_and_keeps_durations(db):
+    waits = [datetime.timedelta(days=1, microseconds=3), datetime.timedelta(microseconds=-1)]
+    db.sql("SET search_path = elsewhere")
+    db.sql("SET compatibility = postgres")
+    assert db.insert("waits", []).rowcount == 0
+    db.insert("waits", {"wait": waits})
+    assert db.sql("SELECT wait FROM elsewhere.waits ORDER BY 1 DESC").rows() == [(wait,) for wait in waits]
+    months = db.sql("SELECT INTERVAL '-1 month 2 days -3.5 seconds' AS wait")
+    db.insert("months", months)
+    assert db.sql("SELECT * FROM months").rows() == months.rows()
+    db.sql("SET default_transaction_read_only = on")
+    with pytest.raises(cratepy.SqlError, match="SQLSTATE 25006"):
+        db.insert("waits", {"wait": waits})
+
+
 def test_errors_have_their_codes_even_after_the_first_rows(db):
     db.sql("SET application_name = 'kept'")
     with pytest.raises(cratepy.SqlError, match=r"unknown\] \(code 4041, SQLSTATE 42P01\)") as early:

@@ -45,7 +45,7 @@ from cratepy.model.plan.walk import subexpressions
 from cratepy.protocols.http import json_numbers
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import OBJECT, TEXT, DataType, TypeKind, is_undetermined
+from cratepy.types.data_types import INTERVAL, OBJECT, TEXT, DataType, TypeKind, is_undetermined
 
 _OPTIONS: Final = parse_copy_options({}, None)
 #: The number of combinations of a struct's values at which their codes are renumbered, so that they cannot overflow.
@@ -89,6 +89,8 @@ def infer_column_type(array: pa.Array) -> DataType:
     if _is_json(array.type):
         texts = (array.dictionary if pa.types.is_dictionary(array.type) else array).storage.cast(pa.large_string())
         return TEXT if pc.all(pc.starts_with(texts, "{")).as_py() is False else OBJECT
+    if pa.types.is_duration(array.type) or pa.types.is_interval(array.type):
+        return INTERVAL
     seen = ParquetValueStats(has_bytes=True, narrows_decimals=True)
     seen.observe(array)
     return column_type(array.type, seen)

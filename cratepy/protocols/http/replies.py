@@ -127,6 +127,11 @@ def error_body(error: CrateError, trace: str | None = None) -> bytes:
     return _dump(body)
 
 
+def sqlstate_header(error: CrateError) -> str:
+    """Return the header line that names the SQLSTATE of an error, which CrateDB's body has no place for."""
+    return f"X-Cratepy-Sqlstate: {error.sqlstate}\r\n"
+
+
 def _duration(milliseconds: float) -> str:
     """Format a duration in milliseconds, rounded to six decimal places."""
     return double_text(round(milliseconds, 6))

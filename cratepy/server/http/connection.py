@@ -19,6 +19,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError, InternalError, NotJoined, Unauthorized
 from cratepy.model.catalog.roles import Access
+from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import (
     BodyRefused,
@@ -225,12 +226,19 @@ class HttpConnection:
         return request.is_kept_alive
 
     async def _handle_agent(self, endpoint: Endpoint, request: Request, user: str, extra: str) -> None:
-        """Serve the request of an agent in a session of its own, which no earlier SET can have changed."""
-        session, settings = self._open_session(request, user), self._settings
+        """Serve the request of an agent. Most get a session of their own, which no earlier SET can have changed."""
+        settings = self._settings
+        if endpoint.uses_sql_session:
+            session = self._get_session(request, user)
+            session.settings.use_request_zone(None)
+        else:
+            session = self._open_session(request, user)
+            session.settings.set(COMPATIBILITY, CRATEDB)  # The statements are ours, whatever the user's default is.
         try:
             reply = await serve(endpoint, request, session, settings.ingest_load, settings.body_bytes_max)
         finally:
-            self._services.sessions.remove(session.id)
+            if session is not self._session:
+                self._services.sessions.remove(session.id)
         self._client.write(reply.encode(request, extra + state_header(self._services)))
 
     # --- pages -------------------------------------------------------------------------------------------------------
@@ -378,7 +386,7 @@ class HttpConnection:
             raise _ResponseAborted from error
         trace = "".join(traceback.format_exception(error)) if has_query_flag(request.query, "error_trace") else None
         body = replies.error_body(error, trace)
-        extra = f"{reply.extra}{state_header(self._services)}X-Cratepy-Sqlstate: {error.sqlstate}\r\n"
+        extra = f"{reply.extra}{state_header(self._services)}{replies.sqlstate_header(error)}"
         self._client.write(replies.reply(error.http_status, body, extra=extra, is_head=reply.is_head))
 
 

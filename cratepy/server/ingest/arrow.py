@@ -86,9 +86,13 @@ def _define_columns(rows: pa.RecordBatch, time_column: str | None) -> str:
 
 
 def _describe_error(_request: Request, status: int, error: CrateError) -> Reply:
-    return Reply(status, replies.error_body(error), _JSON)
+    return Reply(status, replies.error_body(error), _JSON, replies.sqlstate_header(error))
 
 
 INSERT: Final = Endpoint(
-    handle=_insert, describe_error=_describe_error, methods=("POST", "PUT"), body_bytes_max=sys.maxsize
+    handle=_insert,
+    describe_error=_describe_error,
+    methods=("POST", "PUT"),
+    body_bytes_max=sys.maxsize,
+    uses_sql_session=True,
 )

@@ -16,7 +16,6 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge, CrateError, InternalError, TooManyRequests, first_cause
-from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import BodyRefused, Refusal, Request, is_forged
 from cratepy.protocols.ingest.batches import Outcome, TableBatch
@@ -132,13 +131,14 @@ class Endpoint:
     methods: tuple[str, ...] = ("POST",)
     #: The size of a body after decompression, unless ``http.max_content_length`` is smaller.
     body_bytes_max: int = limits.INGEST_BODY_BYTES_MAX
+    #: Whether a request runs in the SQL session of its connection, as the upload of a file does.
+    uses_sql_session: bool = False
 
 
 async def serve(endpoint: Endpoint, request: Request, session: Session, load: IngestLoad, body_bytes_max: int) -> Reply:
-    """Serve an authenticated request in a session of its own, and return its reply or the reply for its error."""
+    """Serve an authenticated request in the session, and return its reply or the reply for its error."""
     if request.method not in endpoint.methods:
         return Reply(405, headers=f"allow: {', '.join(endpoint.methods)}\r\n")
-    session.settings.set(COMPATIBILITY, CRATEDB)  # The statements are ours, whatever the user's default is.
     call = Call(request, session, load, body_bytes_max=min(body_bytes_max, endpoint.body_bytes_max))
     try:
         if is_forged(request.headers):

@@ -175,7 +175,7 @@ def _convert_column(
     """
     data_type = UNDEFINED if column is None else column.type
     try:
-        keeps_micros = with_millis(data_type) != data_type or innermost(data_type).kind == TypeKind.INTERVAL
+        keeps_micros = with_millis(data_type) != data_type
         array = array.cast(_canonical_type(array.type, keeps_micros=keeps_micros), safe=False)
         if pa.types.is_binary(array.type) and data_type.kind not in (TypeKind.BYTEA, TypeKind.UUID):
             array = array.cast(pa.string())
@@ -267,6 +267,8 @@ def _make_converter(
         convert = partial(to_json_value, data_type=data_type) if data_type.has_micros else _to_milliseconds
     elif pa.types.is_duration(arrow_type) and data_type.kind == TypeKind.INTERVAL:
         convert = _format_duration
+    elif pa.types.is_interval(arrow_type):
+        convert = _format_interval
     elif pa.types.is_duration(arrow_type) or isinstance(arrow_type, pa.BaseExtensionType):
         convert = str
     else:
@@ -285,6 +287,11 @@ def _to_milliseconds(micros: int) -> int:
 def _format_duration(duration: datetime.timedelta) -> str:
     """Format a duration as the text of an interval."""
     return f"{duration // datetime.timedelta(microseconds=1)} microseconds"
+
+
+def _format_interval(interval: Any) -> str:
+    """Format Arrow's months, days and nanoseconds as the text of an interval."""
+    return f"{interval.months} months {interval.days} days {interval.nanoseconds // 1000} microseconds"
 
 
 def _format_time(microseconds: int) -> str:
@@ -315,7 +322,7 @@ def _convert_bytes(data_type: DataType, value: bytes) -> str:
 def _canonical_type(arrow_type: pa.DataType, *, keeps_micros: bool = False) -> pa.DataType:
     """Return the canonical form of an Arrow type: no dictionaries, views or large variants.
 
-    Timestamps and durations are in milliseconds, or with ``keeps_micros`` in microseconds if they are finer.
+    Times are in milliseconds. Finer durations are in microseconds, and so are finer timestamps with ``keeps_micros``.
     """
     return _map_types(arrow_type, partial(_canonical_scalar_type, keeps_micros=keeps_micros))
 
@@ -327,7 +334,7 @@ def _canonical_scalar_type(arrow_type: pa.DataType, *, keeps_micros: bool) -> pa
     if pa.types.is_time(arrow_type):
         return pa.time64("us")
     if pa.types.is_duration(arrow_type):
-        return pa.duration("us" if keeps_micros else "ms")
+        return pa.duration("us" if arrow_type.unit in ("us", "ns") else "ms")
     if (
         pa.types.is_large_string(arrow_type)
         or pa.types.is_string_view(arrow_type)
