@@ -437,6 +437,9 @@ TABLE_READERS_WAIT_S: Final = 60.0
 WRITE_BATCH_ROWS: Final = 10_000
 #: Write requests of one statement that are in flight at the same time.
 WRITE_BATCHES_IN_FLIGHT_MAX: Final = 8
+#: INSERT … SELECT writes consecutive batches of at most this size together, up to this many.
+WRITE_SMALL_BATCH_BYTES: Final = 16 * KIB
+WRITE_SMALL_BATCHES_MAX: Final = 64
 #: The bytes of new rows that an UPDATE by predicate holds in memory, and the rows in its first batch.
 UPDATE_BYTES: Final = 16 * MIB
 UPDATE_FIRST_ROWS: Final = 1024

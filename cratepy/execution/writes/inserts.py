@@ -10,10 +10,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import aclosing
 from functools import partial
 from typing import Any
 
+import pyarrow as pa
 import trio
 
 from cratepy import limits
@@ -188,8 +190,8 @@ class InsertExecutor:
             read = 0
             batches = await self._run_query(query, context)
             try:
-                async with trio.open_nursery() as nursery:
-                    while (batch := await batches.receive()) is not None:
+                async with trio.open_nursery() as nursery, aclosing(_combine_small_batches(batches)) as combined:
+                    async for batch in combined:
                         await gate.acquire()
                         if failures:
                             gate.release()
@@ -339,6 +341,22 @@ def _single_batch_unnest(query: QueryPlan, context: StatementContext) -> Unneste
         return None
     arrays = as_unnested_arrays(query.phases[0].relation, context, allows_casts=True)
     return arrays if arrays is not None and 0 < max(arrays.lengths(context)) <= BATCH_ROWS else None
+
+
+async def _combine_small_batches(result: Result) -> AsyncGenerator[pa.RecordBatch, None]:
+    """Yield the batches of a result, with runs of small ones concatenated, because each batch costs a durable write."""
+    held: list[pa.RecordBatch] = []
+    while (batch := await result.receive()) is not None:
+        is_small = batch.get_total_buffer_size() <= limits.WRITE_SMALL_BATCH_BYTES
+        if held and (not is_small or len(held) == limits.WRITE_SMALL_BATCHES_MAX or batch.schema != held[0].schema):
+            yield pa.concat_batches(held)
+            held = []
+        if is_small:
+            held.append(batch)
+        else:
+            yield batch
+    if held:
+        yield pa.concat_batches(held)
 
 
 def _read_given_columns(columns: Sequence[TargetValues], _block: RowBlock) -> Sequence[TargetValues]:

@@ -10,6 +10,7 @@ import pyarrow as pa
 import pytest
 import trio
 
+from cratepy import limits
 from cratepy.errors import (
     CheckViolation,
     ConversionError,
@@ -19,6 +20,7 @@ from cratepy.errors import (
     NotNullViolation,
     SQLParseError,
 )
+from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.model.catalog.schema import CheckConstraint
 from cratepy.model.cluster.routing import shard_of
 from cratepy.model.plan.expressions import Column, Literal, Parameter
@@ -418,6 +420,27 @@ def test_a_query_is_written_batch_by_batch(tmp_path: Path) -> None:
             cluster.first.queries.batches = [batch((1, "x"), (2, None)), batch((3, "z"))]
             assert (await cluster.first.writes.insert(query_plan(cluster), context())).rowcount == 3
             assert cluster.rows() == [(1, "x", None), (2, None, None), (3, "z", None)]
+
+    trio.run(main)
+
+
+def test_small_batches_of_a_query_are_written_together(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes, build = [], BlockWriter.build_and_start_write
+
+    def record_size(self, program, read_columns, count, *arguments, **options):
+        sizes.append(count)
+        return build(self, program, read_columns, count, *arguments, **options)
+
+    monkeypatch.setattr(BlockWriter, "build_and_start_write", record_size)
+
+    async def main() -> None:
+        async with open_cluster(tmp_path) as cluster:
+            texts = ["x" * (limits.WRITE_SMALL_BATCH_BYTES + 1) if key == 70 else "y" for key in range(73)]
+            cluster.first.queries.columns = QUERY.columns
+            cluster.first.queries.batches = [batch(row) for row in enumerate(texts)]
+            assert (await cluster.first.writes.insert(query_plan(cluster), context())).rowcount == 73
+            assert sorted(cluster.rows(("c1", "c2"))) == list(enumerate(texts))
+            assert sorted(sizes) == [1, 2, 6, 64]
 
     trio.run(main)
 
