@@ -174,3 +174,9 @@ def test_parquet_values_arrive_unchanged_through_every_load_path(node, tmp_path)
         status, body = request(node, "POST", "/_upload/uploaded", path.read_bytes())
         assert status == 200, body
     assert stored(node, "uploaded", selected) == [row, row]
+
+
+def test_the_name_in_the_path_of_an_upload_is_unescaped_once(node):
+    status, body = request(node, "POST", "/_upload/a%2541", b'{"k":1}\n')
+    assert status == 200, body
+    assert node.sql('SELECT k FROM "a%41"')["rows"] == [[1]]

@@ -11,7 +11,6 @@ import base64
 import hashlib
 import re
 from typing import Any, Final
-from urllib.parse import unquote
 
 import trio
 
@@ -45,7 +44,7 @@ async def handle_blob_request(services: SessionServices, user: str, request: Req
     session = Session(services, user=user, aborts_transactions=False, protocol="blob")
     status, body, is_read = 405, b"", request.method in ("GET", "HEAD")
     try:
-        found = catalog.relation((BLOB_SCHEMA, unquote(table)), permission="DQL" if is_read else "DML")
+        found = catalog.relation((BLOB_SCHEMA, table), permission="DQL" if is_read else "DML")
         assert isinstance(found, TableDefinition)
         blob = _Blob(session, found, digest)
         if is_read:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from typing import Final
-from urllib.parse import parse_qsl, unquote
+from urllib.parse import parse_qsl
 
 from msgspec.structs import replace
 
@@ -45,7 +45,7 @@ async def upload(session: Session, request: Request) -> Result:
         raise BadRequest("The body of a POST or PUT has to be the file itself: curl --data-binary @file")
     services = session.services
     catalog = CatalogView(services.cluster.state, session.settings.search_path, session.user)
-    parts, warnings = _resolve_table_name(unquote(request.path.removeprefix(UPLOAD_PATH)), catalog)
+    parts, warnings = _resolve_table_name(request.path.removeprefix(UPLOAD_PATH), catalog)
     uri, options = f"upload://{services.clock.new_id()}", dict(parse_qsl(request.query, keep_blank_values=True))
     for name in ("preview", "types"):
         if options.get(name) in ("", "true", "false"):  # These are flags of the request, not options of read_file.
