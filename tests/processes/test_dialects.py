@@ -84,6 +84,8 @@ def test_the_result_matches_that_of_duckdb_or_sqlite(connection, dialect, query)
             "SELECT COUNTIF(x > 0), SAFE_DIVIDE(1, 0), SAFE_CAST('x' AS INT64), [5, 6][OFFSET(0)] FROM `doc.said`",
             (1, None, None, 5),
         ),
+        ("mysql", "SELECT LOG(2, 8), LOG2(8), LOG10(1000), LOG(1)", (3, 3, 3, 0)),
+        ("bigquery", "SELECT LOG(8, 2)", (3,)),
         ("bigquery", "SELECT SUM(n) FROM UNNEST([1, 2]) AS n", (3,)),
         (
             "snowflake",

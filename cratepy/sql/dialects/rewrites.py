@@ -36,6 +36,7 @@ _TEMPLATES: Final[dict[type, str]] = {
     exp.IntDiv: "CAST((:this) / (:expression) AS bigint)",
     exp.ArraySize: "cardinality(:this)",
 }
+_LOGARITHM: Final = "(ln(CAST(:expression AS double)) / ln(CAST(:this AS double)))"
 #: Functions that have another name here than sqlglot gives them.
 _NAMES: Final[dict[type, str]] = {
     exp.Median: "median",
@@ -111,6 +112,9 @@ def _rewrite_node(node: Any, dialect: str) -> exp.Expr | None:
         case exp.DateDiff() if node.text("unit").lower() in ("", "day"):
             seconds = "extract(epoch FROM CAST(:this AS date)) - extract(epoch FROM CAST(:expression AS date))"
             return _fill_template(f"CAST(({seconds}) / 86400 AS bigint)", **given)
+        case exp.Log() if "expression" in given:  # The order of our arguments depends on the session's compatibility.
+            is_decimal = node.this == exp.Literal.number(10)
+            return _call("log", node.expression) if is_decimal else _fill_template(_LOGARITHM, **given)
         case exp.TryCast():
             return exp.Var(this="TRY_" + exp.Cast(this=node.this, to=node.to).sql("postgres", comments=False))
         case exp.Cast() if node.to.is_type(*exp.DataType.INTEGER_TYPES) and dialect not in _TRUNCATING_CASTS:
