@@ -416,7 +416,19 @@ def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode, *, is
 def analyze_table_arguments(a: ExpressionAnalyzer, name: str, node: tree.Function) -> list[Expression]:
     """Analyze the arguments of a table function, and adapt them to the session's time zone and compatibility."""
     arguments = adapt_table_call(a.context, name, [a.analyze(argument) for argument in node.arguments])
+    if name.removeprefix("pg_catalog.") == "generate_series" and _loses_fraction(arguments):
+        raise UnsupportedFeature("generate_series of fractions is not supported. Scale a series of integers instead")
     return adapt_table_arguments(a.context, name, arguments) if a.context.is_postgres else arguments
+
+
+def _loses_fraction(arguments: list[Expression]) -> bool:
+    """Return True if a constant of ``generate_series`` has a fraction without which the series would be another."""
+    start, stop, step = (
+        float(one.value) if isinstance(one, Literal) and one.type.is_numeric and one.value is not None else 1.0
+        for one in (*arguments, *[Literal(1, BIGINT)] * 3)[:3]
+    )
+    # Cutting the fraction off the end moves it towards zero, which adds a value if the series runs towards zero.
+    return start % 1 > 0 or step % 1 > 0 or (stop % 1 > 0 and stop * step < 0)
 
 
 def _analyze_set_returning(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
