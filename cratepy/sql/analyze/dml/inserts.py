@@ -56,6 +56,8 @@ def analyze_insert(context: Context, node: statement_tree.InsertNode) -> Analyze
         row = (tree.DefaultKeyword(),) * len(given)
         node = msgspec.structs.replace(node, columns=given, query=tree.Query(tree.ValuesNode((row,))))
     targets = target_names(table, node.columns)
+    if context.is_postgres and not node.columns:
+        targets = targets[: _count_values(node)]
     if node.rows is not None and needs_analysis(context, [_target_type(table, name) for name in targets], node.rows):
         node = msgspec.structs.replace(node, rows=None, query=to_values_query(node.rows))
     node, targets = _omit_generated_defaults(table, targets, node)
@@ -149,6 +151,14 @@ def _plain_values(query: tree.Query) -> tree.ValuesNode | None:
     ):
         return query.body
     return None
+
+
+def _count_values(node: statement_tree.InsertNode) -> int | None:
+    """Return the number of values in the first row of an INSERT, or None if its rows come from a query."""
+    if node.rows is not None:
+        return len(node.rows.columns)
+    values = None if node.query is None else _plain_values(node.query)
+    return None if values is None else len(values.rows[0])
 
 
 def _omit_generated_defaults(
