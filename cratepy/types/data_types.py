@@ -75,6 +75,7 @@ class TypeKind(enum.StrEnum):
 
 #: The values of ``DataType.policy`` that mark a variant of a kind. They are stored on disk, so they never change.
 _OID_VARIANT, _INET_VARIANT, _CATALOG_VARIANT, _ANY_VARIANT = "oid", "inet", "catalog", "any"
+_VARCHAR_VARIANT = "varchar"
 
 
 class Field(msgspec.Struct, frozen=True, gc=False):
@@ -134,8 +135,8 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
             return f"{self.kind}({self.length})"
         if self.named is not None:
             return self.named.name
-        if self.policy == _INET_VARIANT:
-            return "inet"
+        if self.policy in (_INET_VARIANT, _VARCHAR_VARIANT):
+            return self.policy
         if self.is_any_json:
             return "undefined"
         if self.kind == TypeKind.NUMERIC and self.precision is not None:
@@ -219,6 +220,8 @@ REAL: Final = DataType(TypeKind.REAL)
 DOUBLE: Final = DataType(TypeKind.DOUBLE)
 NUMERIC: Final = DataType(TypeKind.NUMERIC)
 TEXT: Final = DataType(TypeKind.TEXT)
+#: How the catalogs describe a column that was declared as ``varchar`` without a length. No value has this type.
+VARCHAR: Final = DataType(TypeKind.TEXT, policy=_VARCHAR_VARIANT)
 CHARACTER: Final = DataType(TypeKind.CHARACTER, length=1)
 #: Types of PostgreSQL's catalog. They differ from ``character``, ``text`` and ``smallint[]`` in the OID that clients
 #: see. A vector is indexed from 0.

@@ -128,7 +128,7 @@ def _oids_by_type_name() -> dict[str, int]:
 
 def type_oid_of_name(name: str) -> int | None:
     """Return the oid of a type by its PostgreSQL or CrateDB name, or None if it is unknown."""
-    plain = name.strip().lower().removeprefix("pg_catalog.").strip('"')
+    plain = name.strip().lower().removeprefix("pg_catalog.").removeprefix('"pg_catalog".').strip('"')
     return _oids_by_type_name().get(plain)
 
 

@@ -15,7 +15,7 @@ COMMANDS = {
     path.stem.removeprefix("with_"): [INSTALLED / "bin/python", path] for path in sorted(PROGRAMS.glob("*.py"))
 } | {
     name: ["node", PROGRAMS / "with_node.js", name]
-    for name in ("pg", "postgres", "knex", "sequelize", "typeorm", "drizzle")
+    for name in ("pg", "postgres", "knex", "sequelize", "typeorm", "synchronize", "drizzle")
 }
 
 

@@ -19,6 +19,7 @@ def test_the_connection_overrides_the_user_and_the_user_overrides_the_cluster(co
     try:
         assert one(admin, "SHOW compatibility") == "cratedb"
         assert one(connect(), "SHOW compatibility") == "postgres"
+        assert one(admin, "SELECT settings['compatibility'] FROM sys.cluster") == "postgres"
         login = {"user": "conservative", "password": "secret"}
         assert one(connect(**login), "SHOW compatibility") == "cratedb"
         assert one(connect(**login, options=AS_POSTGRES), "SHOW compatibility") == "postgres"
@@ -144,3 +145,46 @@ def test_decimal_literals_still_work_where_only_cratedb_has_them(sessions):
     )
     found = session.execute(query).fetchone()
     assert found == ("1970-01-01 00:00:01.5", 0, {"a": 2.0}, {"b": 1.5}, "double precision", "double precision")
+
+
+def test_varchar_is_told_from_text_only_with_postgresqls_catalog_types(connect):
+    default, session = connect(), connect(1, options="-c catalog_types=postgres")
+    default.execute("""
+        CREATE TABLE spelled (a varchar, b text, c character varying[], d varchar(3)[], e text) CLUSTERED INTO 1 SHARDS;
+        ALTER TABLE spelled ADD COLUMN f varchar; ALTER TABLE spelled ALTER COLUMN e TYPE varchar;
+        CREATE TABLE respelled AS SELECT a, b, upper(a) AS c FROM spelled
+    """)
+    types = (
+        "SELECT array_agg(concat(udt_schema, '.', udt_name, ' ', data_type) ORDER BY column_name) "
+        "FROM information_schema.columns WHERE table_name = %s"
+    )
+    varchar, text = "pg_catalog.varchar character varying", "pg_catalog.text text"
+    arrays = ["pg_catalog._varchar ARRAY"] * 2
+    assert one(session, types, "spelled") == [varchar, text, *arrays, varchar, varchar]
+    assert one(session, types, "respelled") == [varchar, text, text]
+    assert one(default, types, "respelled") == [".text text"] * 3
+    assert '"a" VARCHAR,\n   "b" TEXT,\n   "c" ARRAY(VARCHAR),' in one(session, "SHOW CREATE TABLE spelled")
+    assert '"a" TEXT,\n   "b" TEXT,\n   "c" ARRAY(TEXT),' in one(default, "SHOW CREATE TABLE spelled")
+    attributes = (
+        "SELECT array_agg(format_type(atttypid, atttypmod) ORDER BY attnum) FROM pg_attribute "
+        "WHERE attrelid = 'spelled'::regclass AND attnum < 5"
+    )
+    expected = ["character varying", "text", "character varying[]", "character varying(3)[]"]
+    assert one(connect(options=AS_POSTGRES), attributes) == expected
+    assert one(session, """SELECT '"pg_catalog"."_varchar"'::regtype::text""") == "character varying[]"
+    default.execute("DROP TABLE spelled; DROP TABLE respelled")
+
+
+def test_values_may_leave_out_the_last_columns_of_an_insert_without_a_column_list(connect):
+    session = connect(options=AS_POSTGRES)
+    session.execute("CREATE TABLE short (a int, b text DEFAULT 'x', id serial, c int) CLUSTERED INTO 1 SHARDS")
+    assert session.execute("INSERT INTO short VALUES (1) RETURNING *").fetchone() == (1, "x", 1, None)
+    assert session.execute("INSERT INTO short VALUES (%s + 1, 'y') RETURNING *", [1]).fetchone() == (2, "y", 2, None)
+    for refused_by, rest in (
+        (session, "(a, b) VALUES (1)"),
+        (session, "VALUES (1, 'x', 1, 1, 1)"),
+        (connect(), "VALUES (1)"),
+    ):
+        with pytest.raises(psycopg.Error, match="Number of target columns"):
+            refused_by.execute(f"INSERT INTO short {rest}")
+    session.execute("DROP TABLE short")

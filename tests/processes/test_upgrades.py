@@ -20,6 +20,7 @@ from __future__ import annotations
 import hashlib
 from pathlib import Path
 
+import psycopg
 import pytest
 
 from cratepy.storage.manifest import decode_manifest
@@ -208,3 +209,14 @@ def test_each_timestamp_column_keeps_the_unit_that_it_was_created_with(tmp_path:
         ]
         assert node.sql("SELECT _id FROM t WHERE ts = '2026-01-01 00:00:00.000101'")["rows"] == [["1767225600000101"]]
         assert node.sql("SELECT v FROM p WHERE ts > '2026-01-01 00:00:00.000001'")["rows"] == [[2]]
+
+
+def test_an_earlier_string_column_has_no_postgresql_type_until_its_type_is_restated(tmp_path: Path) -> None:
+    """TypeORM drops a column that has the wrong one of ``text`` and ``varchar``, but stops at a NULL."""
+    cluster, _ = _cluster_of(FIXTURES / "nodes_7.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    query = "SELECT udt_schema || '.' || udt_name FROM information_schema.columns WHERE table_name = 't' ORDER BY 1"
+    with cluster, psycopg.connect(cluster.nodes[0].dsn, autocommit=True, options="-c catalog_types=postgres") as db:
+        assert db.execute(query).fetchall()[1:] == [(None,)]
+        db.execute("ALTER TABLE t ALTER COLUMN s TYPE varchar")
+        assert db.execute(query).fetchall()[1:] == [("pg_catalog.varchar",)]

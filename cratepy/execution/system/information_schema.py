@@ -26,8 +26,7 @@ from cratepy.model.catalog.system_tables import required_system_columns, system_
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.partitions import partition_ident, typed_values
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.settings.session_settings import CATALOG_TYPES, POSTGRES
-from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.data_types import VARCHAR, DataType, TypeKind, innermost
 from cratepy.types.pg_names import format_type, short_type_name
 from cratepy.types.registry import postgres_type_oid
 from cratepy.types.temporal import MILLIS
@@ -237,18 +236,27 @@ def _sub_column_default(definition: TableDefinition | None, path: str) -> str | 
     return next((part.sql for part in definition.part_defaults if part.path == path), None)
 
 
-def _describe_type(view: SystemView, data_type: DataType) -> Row:
-    """Return the fields of ``information_schema.columns`` that name a type, in the way that the session asks for."""
+def _describe_type(view: SystemView, data_type: DataType, column: ColumnDefinition | None) -> Row:
+    """Return the fields of ``information_schema.columns`` that name a type, in the way that the session asks for.
+
+    A column that may be either ``text`` or ``varchar`` has no ``udt_schema``. That stops TypeORM, which would drop the
+    column if it were given the wrong one.
+    """
+    if column is not None and view.has_postgres_types:
+        data_type = column.declared_type
     name, named = type_name(data_type), innermost(data_type).named
     general = name
     if data_type.kind in (TypeKind.ENUM, TypeKind.COMPOSITE):
         general = "USER-DEFINED"
-    elif view.is_postgres:
-        general = "ARRAY" if data_type.element else str(format_type(postgres_type_oid(data_type), None))
-    if view.context.settings.get(CATALOG_TYPES) != POSTGRES:
+    elif data_type.element is not None and (view.is_postgres or view.has_postgres_types):
+        general = "ARRAY"
+    elif view.is_postgres or data_type == VARCHAR:
+        general = str(format_type(postgres_type_oid(data_type), None))
+    if not view.has_postgres_types:
         return {"data_type": general, "udt_schema": data_type.named and data_type.named.schema, "udt_name": name}
     schema = "pg_catalog" if named is None else named.schema
-    return {"data_type": general, "udt_schema": schema, "udt_name": short_type_name(data_type)}
+    is_unknown = column is not None and column.may_be_varchar
+    return {"data_type": general, "udt_schema": None if is_unknown else schema, "udt_name": short_type_name(data_type)}
 
 
 def _column_row(
@@ -277,7 +285,7 @@ def _column_row(
         "table_name": table.name,
         "column_name": printed,
         "ordinal_position": ordinal,
-        **_describe_type(view, data_type),
+        **_describe_type(view, data_type, column),
         "is_nullable": "YES" if is_nullable else "NO",
         "is_generated": "ALWAYS" if is_generated else "NEVER",
         "generation_expression": column.generated_shown or column.generated_sql if column is not None else None,

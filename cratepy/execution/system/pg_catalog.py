@@ -6,7 +6,7 @@ a provider exist and are empty.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cache, partial
 from typing import Any, Final
 
@@ -33,7 +33,7 @@ from cratepy.model.catalog.sequences import shown_default
 from cratepy.model.catalog.subcolumns import get_key_column, split_path
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
 from cratepy.model.catalog.temporary_schemas import is_temporary
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import DataType, TypeKind, innermost
 from cratepy.types.pg_names import type_modifier
 from cratepy.types.pg_types import procedure_oid
 from cratepy.types.registry import definition_of, postgres_type_oid, type_oid
@@ -149,7 +149,8 @@ def _class_row(oid: int, name: RelationName, kind: str, columns: int, *, has_ind
 
 
 def _pg_attribute(view: SystemView) -> Iterator[Row]:
-    attribute_row = partial(_attribute_row, oid_of=postgres_type_oid if view.is_postgres else type_oid)
+    attribute_row = partial(_attribute_row, view)
+    declared: dict[tuple[int, str], DataType] = {}
     required: dict[int, frozenset[str]] = {}
     defaulted: dict[int, frozenset[str]] = {}
     generated: dict[int, frozenset[str]] = {}
@@ -162,6 +163,8 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
             c.name for c in columns if shown_default(definition, c)
         }
         identities |= {(definition.oid, c.name): _IDENTITIES[c.identity.kind] for c in columns if c.identity}
+        if view.has_postgres_types:
+            declared |= {(definition.oid, c.name): c.declared_type for c in columns if c.is_varchar}
     nothing: frozenset[str] = frozenset()
     for table, table_oid in system_relation_oids().items():
         required[table_oid] = required_system_columns()[table]
@@ -171,7 +174,7 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
                 oid,
                 number,
                 name,
-                data_type,
+                declared.get((oid, name), data_type),
                 is_required=name in required.get(oid, nothing),
                 has_default=name in defaulted.get(oid, nothing),
                 is_generated=name in generated.get(oid, nothing),
@@ -187,12 +190,12 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
 
 
 def _attribute_row(
+    view: SystemView,
     oid: int,
     number: int,
     name: str,
     data_type: DataType,
     *,
-    oid_of: Callable[[DataType], int],
     is_required: bool,
     has_default: bool,
     is_generated: bool,
@@ -203,13 +206,13 @@ def _attribute_row(
     return {
         "attrelid": oid,
         "attname": name,
-        "atttypid": oid_of(data_type),
+        "atttypid": postgres_type_oid(data_type) if view.is_postgres else type_oid(data_type),
         "attstattarget": -1,
         "attlen": definition_of(data_type).postgres.length,
         "attnum": number,
         "attndims": 1 if is_array else 0,
         "attcacheoff": -1,
-        "atttypmod": type_modifier(data_type),
+        "atttypmod": type_modifier(innermost(data_type) if view.has_postgres_types else data_type),
         "attbyval": False,
         "attalign": "i",
         "attstorage": "p",

@@ -14,7 +14,7 @@ from cratepy.model.catalog.sql_text import show_view_query
 from cratepy.model.catalog.stored_compatibility import show_query, show_table
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.settings.session_settings import COMPATIBILITY, POSTGRES
+from cratepy.model.settings.session_settings import CATALOG_TYPES, COMPATIBILITY, POSTGRES
 from cratepy.records import dataclass
 from cratepy.types.data_types import DataType
 
@@ -50,6 +50,11 @@ class SystemView:
     def is_postgres(self) -> bool:
         """True if the session has PostgreSQL's compatibility, in which a string without a length is a ``text``."""
         return self.context.settings.get(COMPATIBILITY) == POSTGRES
+
+    @property
+    def has_postgres_types(self) -> bool:
+        """True if the session has asked for PostgreSQL's types in the catalogs."""
+        return self.context.settings.get(CATALOG_TYPES) == POSTGRES
 
     def show_table(self, table: TableDefinition) -> TableDefinition:
         """Return a table with its SQL as the session would have to write it."""

@@ -24,7 +24,7 @@ from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.sql_text import strip_line_comments
-from cratepy.types.data_types import INET, DataType, Field, TypeKind, array_of, innermost, is_undetermined
+from cratepy.types.data_types import INET, VARCHAR, DataType, Field, TypeKind, array_of, innermost, is_undetermined
 from cratepy.types.pg_names import format_type, type_modifier
 from cratepy.types.registry import type_oid
 from cratepy.types.temporal import MICROS, MILLIS
@@ -61,11 +61,12 @@ def read_hints(sql: str) -> dict[str, str]:
 
 def format_dumped_column(table: TableDefinition, column: ColumnDefinition) -> str:
     """Return what a dump has in the place of a column's type: PostgreSQL's type, and the hints."""
-    text, clauses = _postgres_type(column.type), table_text.storage_clauses(column)
+    text, clauses = _postgres_type(column.declared_type), table_text.storage_clauses(column)
     if column.generated_sql is not None:
         clauses += f" GENERATED ALWAYS AS {strip_line_comments(column.generated_sql)}"
     if clauses or _is_own_type(column.type):
-        native = table_text.type_text(spell_out_type(column.type), 1, column.name, *table_text.subcolumn_clauses(table))
+        kind = spell_out_type(column.declared_type)
+        native = table_text.type_text(kind, 1, column.name, *table_text.subcolumn_clauses(table))
         text += format_hint("column", (text if is_undetermined(column.type) else native) + clauses)
     if guessed := ((),) * column.is_guessed + column.guessed_keys:
         text += format_hint("guessed", msgspec.json.encode(guessed).decode())
@@ -105,7 +106,7 @@ def _postgres_type(data_type: DataType) -> str:
         return "json" if is_sent_as_json else f"{_postgres_type(element)}[]"
     if data_type.named is not None and data_type.named.schema != "pg_catalog":
         return format_identifier(data_type.named.schema, data_type.named.name)
-    if data_type.kind in (TypeKind.TEXT, TypeKind.UNDEFINED) and data_type.length is None:
+    if data_type.kind in (TypeKind.TEXT, TypeKind.UNDEFINED) and data_type.length is None and data_type != VARCHAR:
         return "text"
     modifier = type_modifier(spell_out_type(data_type))
     is_default = data_type.is_timestamp and modifier == MICROS.digits

@@ -18,7 +18,7 @@ from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.temporary_schemas import is_temporary
-from cratepy.types.data_types import BIGINT, OBJECT, REAL, TEXT, DataType, TypeKind
+from cratepy.types.data_types import BIGINT, OBJECT, REAL, TEXT, VARCHAR, DataType, TypeKind, innermost, with_element
 
 #: Values a table setting can have.
 SettingValue = bool | int | float | str | None
@@ -72,6 +72,20 @@ class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit
     large_integers: tuple[Keys, ...] = ()
     identity: Identity | None = None
     comment: str = ""
+    #: For strings without a length, True if they were declared as ``varchar`` and False if as ``text``. Only the
+    #: catalogs tell the two apart. It is None for other types, and in columns of earlier versions.
+    is_varchar: bool | None = None
+
+    @property
+    def declared_type(self) -> DataType:
+        """The type as PostgreSQL's catalog would have it, where ``varchar`` is not ``text``."""
+        return with_element(self.type, VARCHAR) if self.is_varchar else self.type
+
+    @property
+    def may_be_varchar(self) -> bool:
+        """True for a stored string column of which it is unknown whether it was declared as ``text`` or ``varchar``."""
+        is_declared = not self.is_guessed and self.generated_sql is None
+        return self.is_varchar is None and is_declared and innermost(self.type) == TEXT
 
 
 class CheckConstraint(msgspec.Struct, frozen=True, gc=False):

@@ -31,6 +31,7 @@ class Capability(IntEnum):
     POSTGRES_COMPATIBILITY = 7  # Has the setting ``compatibility``, and reads stored SQL that names it.
     MATERIALIZED_VIEWS = 7  # Knows the tables that store materialized views, and the commands that refresh them.
     TABLE_REWRITES = 7  # Rewrites tables to another schema, and answers ``table/earlier_writes``.
+    DECLARED_VARCHAR = 7  # Keeps ``ColumnDefinition.is_varchar`` in the cluster state.
 
 
 #: The protocol level of this node.

@@ -49,6 +49,54 @@ const clients = {
     await db.getRepository(Item).save({ ...row });
     deepEqual(await db.getRepository(Item).find(), stored);
   },
+  // TypeORM drops and adds a column whose type in the catalog is not that of the entity.
+  async synchronize() {
+    const { DataSource, EntitySchema } = require("typeorm");
+    const typed = {
+      name: [{ type: String }, "Ada"],
+      code: [{ type: "varchar", length: 5 }, "abc"],
+      note: [{ type: "text" }, "long"],
+      names: [{ type: "varchar", array: true }, ["a"]],
+      codes: [{ type: "varchar", length: 5, array: true }, ["b"]],
+      notes: [{ type: "text", array: true }, ["c"]],
+      counts: [{ type: "int", array: true }, [1]],
+      letter: [{ type: "char", length: 2 }, "ab"],
+      flag: [{ type: Boolean }, true],
+      big: [{ type: "bigint" }, "5"],
+      ratio: [{ type: "double precision" }, 0.5],
+      price: [{ type: "decimal", precision: 6, scale: 2 }, "1.25"],
+      token: [{ type: "uuid" }, "00000000-0000-0000-0000-000000000001"],
+      address: [{ type: "inet" }, "::1"],
+      day: [{ type: "date" }, "2024-01-02"],
+      hour: [{ type: "time" }, "01:02:03"],
+      plain: [{ type: "json" }, { a: 1 }],
+      mood: [{ type: "enum", enum: ["ok", "sad"] }, "ok"],
+      small: [{ type: "smallint" }, 1],
+      single: [{ type: "real" }, 0.5],
+      exact: [{ type: "numeric" }, "1.5"],
+      span: [{ type: "int4range" }, "[1,3)"],
+      bits: [{ type: "bit", length: 2 }, "10"],
+      local: [{ type: Date }, row.seen],
+      gap: [{ type: "interval", nullable: true }, null],
+      data: [{ type: "jsonb" }, row.data],
+      raw: [{ type: "bytea" }, row.raw],
+      seen: [{ type: "timestamptz" }, row.seen],
+    };
+    const part = (index) => Object.fromEntries(Object.entries(typed).map(([name, pair]) => [name, pair[index]]));
+    for (const setting of ["catalog_types", "compatibility"]) {
+      const id = { type: "int", primary: true, generated: true };
+      const Item = new EntitySchema({ name: `by_${setting}`, columns: { id, ...part(0) } });
+      const extra = { options: `-c ${setting}=postgres` };
+      const db = new DataSource({ type: "postgres", url, entities: [Item], synchronize: true, poolSize: 1, extra });
+      await db.initialize();
+      await db.getRepository(Item).save(part(1));
+      const { upQueries } = await db.driver.createSchemaBuilder().log();
+      deepEqual(upQueries.map((one) => one.query).filter((sql) => sql.includes("DROP")), []);
+      await db.synchronize();
+      await db.synchronize();
+      deepEqual(await db.getRepository(Item).find(), [{ id: 1, ...part(1) }]);
+    }
+  },
   async drizzle() {
     const { pgTable, serial, jsonb } = require("drizzle-orm/pg-core");
     const db = require("drizzle-orm/node-postgres").drizzle({ connection: { connectionString: url, max: 1 } });

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from msgspec.structs import replace
 
 from cratepy.errors import (
@@ -24,7 +22,7 @@ from cratepy.sql.analyze.expression.stored_expressions import as_written, to_sto
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import NUMERIC, DataType, Field, TypeKind, innermost, object_of
+from cratepy.types.data_types import NUMERIC, TEXT, DataType, Field, TypeKind, innermost, object_of
 
 
 def resolve_column_type(context: Context, written: statement_tree.ColumnDef) -> DataType:
@@ -43,22 +41,23 @@ def resolve_column_type(context: Context, written: statement_tree.ColumnDef) -> 
         context.require(Capability.NEWEST_FUNCTIONS, "A NUMERIC column without a precision")
     if written.collation not in ("default", "C", "POSIX", "ucs_basic"):
         context.notices.append(f"COLLATE {written.collation} has no effect: strings are compared by code point")
-    if context.dump_mode == RESTORE:
-        context.notices += _describe_changes(written.name, written.type, result)
+    if context.dump_mode == RESTORE and _is_open(result):
+        context.notices.append(
+            f"Column {written.name} is a NUMERIC without a precision, which keeps no trailing zeros after the point"
+        )
     return result
+
+
+def is_declared_varchar(context: Context, written: tree.TypeName | None, kind: DataType) -> bool | None:
+    """Return ``ColumnDefinition.is_varchar`` for a column of the type ``kind``, whose name was ``written``."""
+    if written is None or innermost(kind) != TEXT or not context.all_nodes_have(Capability.DECLARED_VARCHAR):
+        return None
+    return written.name.lower() in ("varchar", "_varchar", "character varying")
 
 
 def _is_open(kind: DataType) -> bool:
     """Return True for NUMERIC without a precision, and for arrays of it."""
     return innermost(kind) == NUMERIC
-
-
-def _describe_changes(name: str, written: tree.TypeName, kind: DataType) -> Iterator[str]:
-    """Yield a notice if a column of a dump does not keep its type, or the spelling of its values."""
-    if _is_open(kind):
-        yield f"Column {name} is a NUMERIC without a precision, which keeps no trailing zeros after the point"
-    if written.name == "character varying" and not written.arguments:
-        yield f"Column {name} is a VARCHAR without a length, which becomes TEXT"
 
 
 def analyze_default_sql(context: Context, name: str, default: tuple[tree.Node, str], kind: DataType) -> str:

@@ -27,7 +27,7 @@ from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.column_definitions import column_at, resolve_column_type, with_column
+from cratepy.sql.analyze.ddl.column_definitions import column_at, is_declared_varchar, resolve_column_type, with_column
 from cratepy.sql.analyze.ddl.table_definitions import analyze_key_columns, check_key_column
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -148,6 +148,7 @@ def change_type(
     assert node.type is not None
     column = column_at(table, node.paths[0])
     new = resolve_column_type(context, statement_tree.ColumnDef(name=column.name, type=node.type))
+    column = replace(column, is_varchar=is_declared_varchar(context, node.type, new))
     old, itself = column.type, tree.Name((column.name,))
     is_plain = node.using is None or _is_cast_of(node.using, column.name, node.type)
     is_longer = new.length is None or (old.length is not None and old.length <= new.length)

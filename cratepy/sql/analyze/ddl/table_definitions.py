@@ -37,7 +37,7 @@ from cratepy.model.plan.relations import ExternalScan, OutputColumn, Project, Re
 from cratepy.model.plan.walk import subexpressions
 from cratepy.sql.analyze.admin.settings import table_settings
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, resolve_column_type
+from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, is_declared_varchar, resolve_column_type
 from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
 from cratepy.sql.analyze.ddl.indexes import column_index, custom_analyzers, named_indexes, nested_indexes
 from cratepy.sql.analyze.ddl.like_tables import like_definition
@@ -170,6 +170,7 @@ def column_definition(
         has_columnstore=has_columnstore,
         is_guessed=() in written.guessed,
         guessed_keys=tuple(keys for keys, _ in types_by_keys(kind) if keys and keys in written.guessed),
+        is_varchar=is_declared_varchar(context, written.type, kind),
     )
 
 
@@ -472,7 +473,12 @@ def define_query_table(
         check_new_column_name(column.name)
         defined = ColumnDefinition(oid=oid, name=column.name, type=to_column_type(column.type))
         if (origin := guessed.get(column.id)) is not None:
-            defined = msgspec.structs.replace(defined, is_guessed=origin.is_guessed, guessed_keys=origin.guessed_keys)
+            defined = msgspec.structs.replace(
+                defined, is_guessed=origin.is_guessed, guessed_keys=origin.guessed_keys, is_varchar=origin.is_varchar
+            )
+        else:
+            is_varchar = is_declared_varchar(context, tree.TypeName("text"), defined.type)
+            defined = msgspec.structs.replace(defined, is_varchar=is_varchar)
         columns.append(defined)
     definition = TableDefinition(name=name, uuid=context.new_uuid(), oid=0, columns=tuple(columns))
     definition = msgspec.structs.replace(definition, clustered_by=_clustered_by(node, definition, ()))

@@ -17,6 +17,7 @@ from cratepy.model.catalog.table_text import create_table_text
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import ShowPlan
 from cratepy.model.plan.relations import OutputColumn, Values
+from cratepy.model.settings.session_settings import CATALOG_TYPES, POSTGRES
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedQuery, AnalyzedStatement
@@ -114,6 +115,8 @@ def _show_create_table(context: Context, node: statement_tree.ShowStatement) -> 
         )
     column = OutputColumn(context.next_id(), f"SHOW CREATE TABLE {found.name}", TEXT)
     shown = show_table(found, is_postgres=context.is_postgres)
+    if context.session.settings.get(CATALOG_TYPES) == POSTGRES:
+        shown = replace(shown, columns=tuple(replace(one, type=one.declared_type) for one in shown.columns))
     if context.is_postgres:  # A timestamp without a precision would get microseconds.
         shown = replace(shown, columns=tuple(replace(one, type=spell_out_type(one.type)) for one in shown.columns))
     values = Values(rows=((Literal(create_table_text(shown), TEXT),),), columns=(column,))
