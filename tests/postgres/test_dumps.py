@@ -146,3 +146,24 @@ def test_postgresql_restores_the_rows_of_types_that_it_lacks(postgres, cluster, 
     with pytest.raises(AssertionError, match="has a closed partition"):
         dump(cluster.nodes[0].dsn, "lacking")
     session.execute("DROP SCHEMA lacking CASCADE")
+
+
+def test_stored_dump_of_an_earlier_version_is_restored_with_its_hints(cluster, connect):
+    restore(cluster.nodes[0].dsn, (DUMPS / "stored_1.sql").read_bytes())
+    session = connect(dbname="kept")
+    session.execute("INSERT INTO events (ts, name, body, extra) VALUES ('2024-02-01', 'ac', {n = 1.5}, 2.5)")
+    with pytest.raises(psycopg.errors.CheckViolation):
+        session.execute("INSERT INTO events (ts, name) VALUES ('2024-02-01', 'abc')")
+    session.execute("REFRESH TABLE events")
+    answers = {
+        "SELECT id, extract(month FROM month), body['n'], extra FROM events ORDER BY id": [
+            (1, 1, 1, 7),
+            (34, 2, 1.5, 2.5),
+        ],
+        "SELECT body['a*/b'], pg_typeof(tiny), amount FROM events WHERE match(note, 'fox')": [("x", "byte", 0.25)],
+        "SELECT bool_or(is_whole), total(1) FROM matching": [(False, 2)],
+        "SELECT n FROM daily": [(1,), (1,)],
+        "SELECT count(*) FROM information_schema.table_partitions WHERE table_schema = 'kept'": [(2,)],
+    }
+    assert {query: session.execute(query).fetchall() for query in answers} == answers
+    session.execute("DROP SCHEMA kept CASCADE")

@@ -13,6 +13,8 @@ All fixtures were made by killing the nodes.
   values.
 - ``nodes_9``: a translog of format 2, with compressed records and a tuple row that holds an object.
 - ``nodes_10``: timestamps with microseconds and intervals, beside a table that release 0.1 made with ``TIMESTAMP(6)``.
+- ``nodes_11``: materialized views, one of them a rollup with sketches, an expired day and a row that it has not seen; a
+  finished and a running rewrite; columns and SQL of ``compatibility = postgres``; and a snapshot with the views.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ import pytest
 from cratepy.storage.manifest import decode_manifest
 from harness.processes import Cluster, Node, SqlError
 from tests.archives import unpack
-from tests.processes.waiting import wait_until_green
+from tests.processes.waiting import wait_for, wait_until_green
 from tests.processes.web import request
 
 FIXTURES = Path(__file__).parent / "fixtures"
@@ -220,3 +222,50 @@ def test_an_earlier_string_column_has_no_postgresql_type_until_its_type_is_resta
         assert db.execute(query).fetchall()[1:] == [(None,)]
         db.execute("ALTER TABLE t ALTER COLUMN s TYPE varchar")
         assert db.execute(query).fetchall()[1:] == [("pg_catalog.varchar",)]
+
+
+def _check_rollup(node: Node, expected: list[list[float]]) -> None:
+    """Compare the days of ``daily`` with the expected ones, before and after a refresh of the view."""
+    query = "SELECT n, mean, distinct_count(seen), round(approx_percentile(1, spread)) FROM daily ORDER BY day"
+    node.sql("REFRESH TABLE readings")
+    assert node.sql(query)["rows"] == expected
+    node.sql("REFRESH MATERIALIZED VIEW daily")
+    assert node.sql(query)["rows"] == expected
+
+
+def test_views_rewrites_and_postgresqls_meanings_survive_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_11.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    node.settings = (*node.settings, f"path.repo={tmp_path / 'repos'}")
+    with cluster, psycopg.connect(node.dsn, autocommit=True, options="-c compatibility=postgres") as session:
+        types = "SELECT DISTINCT data_type FROM information_schema.columns WHERE table_name = 'rewritten'"
+        wait_for(node, types, [["integer"]])
+        wait_until_green(node)
+        node.sql("REFRESH TABLE rewritten")
+        assert node.sql("SELECT count(*) FROM rewritten WHERE n = 2 * id")["rows"] == [[20]]
+
+        # Each day got the values 1 to 10. The first has expired, the second got 22 too, and the third lost its 10.
+        _check_rollup(node, [[10, 5.5, 10, 10], [11, 7, 11, 22], [9, 5, 9, 9]])
+        node.sql("INSERT INTO readings (ts, v) VALUES ('2000-01-01', 1), ('2000-01-01', 16), ('2200-01-03', 3)")
+        node.sql("DELETE FROM readings WHERE v = 9 AND ts > '2200-01-02'")
+        _check_rollup(node, [[12, 6, 11, 16], [11, 7, 11, 22], [8, 4.5, 8, 8], [1, 3, 1, 3]])
+
+        ((number,),) = node.sql("INSERT INTO people (name, code) VALUES ('Ron', 9) RETURNING id")["rows"]
+        for values, error in (("(7, 'Bob')", "CHECK"), ("(5, 'Ben')", "same primary key")):
+            with pytest.raises(SqlError, match=error):
+                node.sql(f"INSERT INTO people (id, name) OVERRIDING SYSTEM VALUE VALUES {values}")
+        node.sql("REFRESH TABLE people")
+        assert node.sql("SELECT id, amount::text, code, half FROM people ORDER BY id")["rows"] == [
+            [5, "12345678901234567890123456789012345678901.5", 7, 3],
+            [6, "0.001", 8, 3],
+            [number, None, 9, 3],
+        ]
+        assert node.sql("SELECT * FROM matching ORDER BY 1")["rows"] == [["Jon"], ["Ron"]]
+        assert node.sql("SELECT * FROM names ORDER BY 1")["rows"] == [["Ann"], ["Jon"]]
+        ((definition,),) = session.execute("SHOW CREATE TABLE people")
+        assert '"name" VARCHAR,\n   "note" TEXT,' in definition
+
+        node.sql("DROP TABLE readings CASCADE")
+        node.sql("RESTORE SNAPSHOT r.first TABLE readings, daily WITH (wait_for_completion = true)")
+        _check_rollup(node, [[10, 5.5, 10, 10], [10, 5.5, 10, 10], [9, 5, 9, 9]])
