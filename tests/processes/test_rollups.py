@@ -147,6 +147,21 @@ def test_queries_of_the_table_use_the_view_where_they_can_be_derived_from_it(hou
     assert hourly.run(DERIVED[1]) == hourly.run_on_raw_rows(DERIVED[1])
 
 
+def test_hours_are_split_where_a_time_zone_was_half_an_hour_off(hourly):
+    """Caracas was four and a half hours behind UTC from 2007 to 2016."""
+    hourly.run(
+        "INSERT INTO readings VALUES (-2, '2010-01-01 04:10', 'h1', 1), (-3, '2010-01-01 04:40', 'h1', 2)",
+        "REFRESH MATERIALIZED VIEW hourly",
+    )
+    day = "date_trunc('day', 'America/Caracas', ts)"
+    for text in (
+        f"SELECT {day}, sum(v) FROM readings GROUP BY 1",
+        f"SELECT date_trunc('hour', ts), host, sum(v) FROM readings WHERE {day} > '2009-01-01' GROUP BY 1, 2",
+    ):
+        assert hourly.uses_rollup(text)
+        assert hourly.run(text) == hourly.run_on_raw_rows(text)
+
+
 def test_cached_plans_and_templates_find_the_changes_each_time(hourly):
     text = "SELECT host, sum(v) FROM readings WHERE ts >= {} GROUP BY 1"
     for step in range(4):

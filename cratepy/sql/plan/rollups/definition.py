@@ -61,7 +61,8 @@ class StoredValue:
     """A group key or an aggregate of the base table's rows, and the hidden column that stores it."""
 
     expression: Expression
-    #: The name without the type, which a widening of the base table's columns does not change.
+    #: The name without the type, which a widening of the base table's columns does not change. It is empty for a longer
+    #: time bucket that a query needs, which is not stored but computed from the stored bucket.
     stem: str
 
     @property
@@ -124,6 +125,11 @@ class Rollup:
         names = (*self.table.partitioned_by, self.table.clustered_by)
         pairs = zip(self.table.columns, self.outputs, strict=False)
         return {column.name: output for column, output in pairs if column.name in names}
+
+    def apply_to_bucket(self, expression: Expression, bucket: Column) -> Expression:
+        """Return an expression of the source's time with the start of the bucket in place of that time."""
+        time = self.bucketing.column
+        return substitute(expression, {time.id: cast_if_needed(bucket, time.type)})
 
 
 def canonical_key(expression: Expression) -> bytes:

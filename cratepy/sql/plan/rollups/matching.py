@@ -21,7 +21,7 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.plan.rollup_reads import TimeBound
 from cratepy.model.plan.walk import column_ids, has_columns, replace_subexpressions, substitute
 from cratepy.records import dataclass
-from cratepy.sql.plan.rollups.definition import GroupedScan, Rollup, StoredValue, canonical_key, cast_if_needed
+from cratepy.sql.plan.rollups.definition import GroupedScan, Rollup, StoredValue, canonical_key
 from cratepy.types.data_types import FLOAT_KINDS, TypeKind, innermost
 from cratepy.types.time_spans import EARLIEST, NULL_TIME
 
@@ -57,6 +57,15 @@ class GroupInputs:
                 return None
             self.columns[key] = value, Column(self.new_id(), value.label, expression.type)
         return self.columns[key][1]
+
+    def add_coarse_bucket(self, expression: Expression) -> Column:
+        """Return a column for a longer time bucket, by which the table's rows are grouped in addition to the keys.
+
+        This is needed where one of the rollup's buckets may have rows of two such buckets.
+        """
+        value = StoredValue(expression, "")
+        column = Column(self.new_id(), value.label, expression.type)
+        return self.columns.setdefault(canonical_key(expression), (value, column))[1]
 
     def renumber(self) -> GroupInputs:
         """Return the same inputs with other column ids."""
@@ -115,7 +124,8 @@ def match_rollup(query: GroupedScan, rollup: Rollup, new_id: Callable[[], int]) 
             return None
         found.keys.append(replace(key, expression=derived))
     has_all_keys = rollup.stored_keys.keys() <= {canonical_key(key.expression) for key in query.keys}
-    if has_all_keys and all(canonical_key(item.expression) in rollup.stored_aggregates for item in query.aggregates):
+    is_stored = all(canonical_key(item.expression) in rollup.stored_aggregates for item in query.aggregates)
+    if has_all_keys and is_stored and found.usable_from == NULL_TIME:
         found.has_same_groups = True
         found.results = [replace(item, expression=found.inputs.find(item.expression)) for item in query.aggregates]
         return found
@@ -154,9 +164,10 @@ def _derive(expression: Expression, found: Match) -> Expression | None:
         coarse = as_bucketing(node) if column_ids(node) == {own.column.id} else None
         start = None if coarse is None else own.find_start_of_nesting(coarse)
         if start is not None and (inputs.bucket.type == own.column.type or own.column.type.precision in (None, 3, 6)):
-            if start > EARLIEST:
-                found.usable_from = max(found.usable_from, start)
-            return substitute(node, {own.column.id: cast_if_needed(inputs.bucket, own.column.type)})
+            if start <= EARLIEST:
+                return inputs.rollup.apply_to_bucket(node, inputs.bucket)
+            found.usable_from = max(found.usable_from, start)
+            return inputs.add_coarse_bucket(node)
         is_complete &= not isinstance(node, Column)
         return None
 

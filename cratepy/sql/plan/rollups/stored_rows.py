@@ -63,6 +63,8 @@ class StoredRows:
 
     def _read_value(self, value: StoredValue) -> Expression:
         """Return a stored value. Rows from before a column of the base table was widened have it in another column."""
+        if not value.stem:
+            return self._rollup.apply_to_bucket(value.expression, self._read_named(BUCKET_COLUMN))
         wanted = value.expression.type
         current = {other.column_name for other in self._rollup.stored_values} - {value.column_name}
         found = [
