@@ -6,6 +6,7 @@ at random moments, and ``test_full_disk.py`` fills the disk.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 
 import psycopg
@@ -137,6 +138,28 @@ def test_the_table_is_resized_restored_and_truncated(node):
     node.sql(f"RESTORE SNAPSHOT store.ten TABLES WITH ({WAIT})")
     insert(node, 0, 13)
     check_hourly(node, 11)
+
+
+def test_a_table_and_its_view_from_different_snapshots_count_no_row_twice(node):
+    node.sql("CREATE TABLE p (ts TIMESTAMPTZ, day AS date_trunc('day', ts)) PARTITIONED BY (day)")
+    node.sql("INSERT INTO p (ts) VALUES (0)")
+    node.sql("CREATE MATERIALIZED VIEW daily AS SELECT date_trunc('day', ts) AS d, count(*) AS n FROM p GROUP BY 1")
+    node.sql(f"CREATE SNAPSHOT store.raw TABLE p WITH ({WAIT})")
+    node.sql("SET GLOBAL cluster.retention.interval = '1s'")
+    node.sql("""ALTER TABLE p SET ("retention.column" = 'ts', "retention.period" = '1 day')""")
+    wait_for(node, "SELECT count(*) FROM information_schema.table_partitions WHERE table_name = 'p'", [[0]])
+    node.sql("""ALTER TABLE p RESET ("retention.period")""")
+    node.sql("INSERT INTO p (ts) VALUES (1)")
+    node.sql(f"CREATE SNAPSHOT store.late TABLE p, daily WITH ({WAIT})")
+    for first, second in itertools.permutations(("raw TABLE p", "late TABLE daily")):
+        node.sql("DROP TABLE p CASCADE")
+        node.sql(f"RESTORE SNAPSHOT store.{first} WITH ({WAIT})")
+        with pytest.raises(SqlError, match="would count them twice"):
+            node.sql(f"RESTORE SNAPSHOT store.{second} WITH ({WAIT})")
+    node.sql("DROP MATERIALIZED VIEW daily")
+    node.sql(f"RESTORE SNAPSHOT store.late TABLES WITH ({WAIT})")
+    assert node.sql("SELECT n FROM daily")["rows"] == [[2]]
+    node.sql("DROP TABLE p CASCADE")
 
 
 def test_a_query_that_begins_to_fail_stops_neither_ingest_nor_the_stored_rows(node):

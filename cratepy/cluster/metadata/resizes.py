@@ -32,7 +32,7 @@ from cratepy.model.cluster.commands import AdvanceResize, BeginResize, BeginRewr
 from cratepy.model.cluster.partitions import partitions_of
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
-from cratepy.model.cluster.view_dependencies import refuse_broken_views
+from cratepy.model.cluster.view_dependencies import find_broken_views, refuse_broken_views
 
 replace = msgspec.structs.replace
 
@@ -306,6 +306,8 @@ def _find_rewrite_failure(state: ClusterState, table: TableDefinition) -> str:
     """Describe a change to the table that its running rewrite cannot follow, or return an empty string."""
     if (name := find_disturbed_column(table)) is not None:
         return f'another statement has changed the definition of column "{name}"; try again'
+    for _, name in find_broken_views(state, table, apply_rewrite(table)):
+        return f'a new materialized view reads column "{name}"'
     if any(entry.running_resize is None for entry in _with_partitions(state, table)):
         return "a partition was restored into the table; try again"
     return ""

@@ -25,7 +25,11 @@ from cratepy.model.cluster.commands import BeginRestore, RestoredTable
 from cratepy.model.cluster.partitions import partition_ident, partitions_of
 from cratepy.model.cluster.snapshots import RunningRestore
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
-from cratepy.model.cluster.view_dependencies import refuse_expired_partitions
+from cratepy.model.cluster.view_dependencies import (
+    check_not_expired,
+    list_materialized_views,
+    refuse_expired_partitions,
+)
 
 replace = msgspec.structs.replace
 
@@ -104,7 +108,19 @@ def _add_restored_tables(
         next_oid=state.next_oid + len(made),
     )
     relations = tuple(uuid for uuid, definition in made.items() if definition.partition is None)
+    _refuse_rows_counted_twice(state, relations)
     return state, replace(restore, relations=relations)
+
+
+def _refuse_rows_counted_twice(state: ClusterState, restored: Collection[str]) -> None:
+    """Raise DependentObjects if a rollup or its table is restored alone, and both have the rows of a partition.
+
+    If they are restored together, such a partition has only the late rows that arrived after it had expired.
+    """
+    for view, record in list_materialized_views(state):
+        source = None if record.rollup is None else state.table(record.sources[0].name)
+        if source is not None and (view.uuid in restored) != (source.definition.uuid in restored):
+            check_not_expired(view, partitions_of(state, source.definition.uuid).by_values)
 
 
 def _attach_partition(state: ClusterState, partition: TableDefinition, table_uuid: str) -> TableDefinition:

@@ -60,26 +60,34 @@ def find_rollups_above(state: ClusterState, name: RelationName) -> list[TableDef
 def refuse_expired_partitions(
     state: ClusterState, name: RelationName, partitions: Collection[tuple[str | None, ...]]
 ) -> None:
-    """Raise DependentObjects if a table is to get back partitions whose expired rows a rollup has kept."""
+    """Raise DependentObjects if a table is to have partitions whose expired rows a rollup has kept."""
     for table in find_rollups_above(state, name):
-        assert table.rollup is not None
-        for values in filter(partitions.__contains__, table.rollup.expired_partitions):
-            raise DependentObjects(
-                f"Partition '{partition_ident(values)}' cannot be brought back to '{name}': its rows have expired into "
-                f"materialized view '{table.name}', which would count them twice. Keep it in a table with another name"
-            )
+        check_not_expired(table, partitions)
+
+
+def check_not_expired(view: TableDefinition, partitions: Collection[tuple[str | None, ...]]) -> None:
+    """Raise DependentObjects if a rollup has the expired rows of one of these partitions of its table."""
+    assert view.materialized is not None
+    assert view.rollup is not None
+    for values in filter(partitions.__contains__, view.rollup.expired_partitions):
+        raise DependentObjects(
+            f"Partition '{partition_ident(values)}' cannot be in '{view.materialized.sources[0].name}': its rows have "
+            f"expired into materialized view '{view.name}', which would count them twice. Keep it in a table with "
+            "another name"
+        )
 
 
 def find_broken_views(
     state: ClusterState, old: TableDefinition, new: TableDefinition
 ) -> Iterator[tuple[RelationName, str]]:
     """Yield the name of each materialized view that reads a column of ``old`` which ``new`` lacks or has with another
-    type, and the name of that column.
+    type, and the name of that column. If both define the same table, an object must also keep its keys and their types.
     """
+    is_kept = _keeps_all_keys if old.uuid == new.uuid else has_same_shape
     for table, view in list_materialized_views(state):
         for name in (name for source in view.sources if source.name == old.name for name in source.columns):
             before, after = old.column(name), new.column(name)
-            if before is not None and (after is None or not has_same_shape(before.type, after.type)):
+            if before is not None and (after is None or not is_kept(before.type, after.type)):
                 yield table.name, name
 
 
@@ -97,3 +105,11 @@ def refuse_broken_views(state: ClusterState, old: TableDefinition, new: TableDef
 def has_same_shape(first: DataType, second: DataType) -> bool:
     """Return True if two types are equal except for the sub-columns of objects, which writes can add at any time."""
     return first == second or (first.name == second.name and innermost(first).kind == TypeKind.OBJECT)
+
+
+def _keeps_all_keys(before: DataType, after: DataType) -> bool:
+    """Return True if a type differs from an earlier one only by additional sub-columns."""
+    fields = {field.name: field.type for field in innermost(after).fields}
+    return has_same_shape(before, after) and all(
+        field.name in fields and _keeps_all_keys(field.type, fields[field.name]) for field in innermost(before).fields
+    )
