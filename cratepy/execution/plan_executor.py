@@ -10,7 +10,7 @@ import trio
 
 from cratepy.clock import Clock
 from cratepy.cluster.service import lowest_protocol_level
-from cratepy.errors import UnsupportedFeature
+from cratepy.errors import StaleRouting, UnsupportedFeature, VersionConflict
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.passwords import run_role_command
 from cratepy.execution.commands.resizes import run_resize, run_rewrite
@@ -169,14 +169,13 @@ class PlanExecutor:
 
                 await trio.to_thread.run_sync(check_function, function, abandon_on_cancel=True)
                 return await run_command(plan.command, self._cluster)
+            case CommandPlan() if plan.awaits_writes_to:
+                return await self._add_constraint(plan)
             case CommandPlan():
                 table_uuid = table_required_empty(plan.command)
                 if table_uuid is not None:
                     await self._check_empty(table_uuid, context)
-                result = await run_command(plan.command, self._cluster)
-                if plan.awaits_writes_to and lowest_protocol_level(self._cluster) >= Capability.TABLE_REWRITES:
-                    await wait_for_earlier_writes(self._cluster, plan.awaits_writes_to)
-                return result
+                return await run_command(plan.command, self._cluster)
             case CreateTableAsPlan():
                 return await self._create_table_as(plan, context)
             case CreateMaterializedViewPlan():
@@ -274,6 +273,19 @@ class PlanExecutor:
         await self._writes.refresh(refresh)
         result = await self._writes.delete(plan, context)
         await self._writes.refresh(refresh)
+        return result
+
+    async def _add_constraint(self, plan: CommandPlan) -> Result:
+        """Run a command that adds a constraint, and wait for the writes that began without it.
+
+        Raise VersionConflict if another statement has changed the table first. The constraint was then not added.
+        """
+        try:
+            result = await run_command(plan.command, self._cluster)
+        except StaleRouting as stale:
+            raise VersionConflict(str(stale)) from stale
+        if lowest_protocol_level(self._cluster) >= Capability.TABLE_REWRITES:
+            await wait_for_earlier_writes(self._cluster, plan.awaits_writes_to)
         return result
 
     async def _check_empty(self, table_uuid: str, context: StatementContext) -> None:

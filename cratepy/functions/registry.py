@@ -294,6 +294,8 @@ def resolve_aggregate(
     binding = _bind_or_raise(declaration.name, declaration.signatures, tuple(argument_types), shown)
     if declaration.name in _MEASURE_MILLISECONDS and binding.parameters[0].has_micros:
         return Resolution(declaration.name, (DOUBLE,), binding.result)
+    if declaration.name in ("min", "max") and binding.result.kind == TypeKind.CHARACTER:
+        return Resolution(declaration.name, binding.parameters, binding.parameters[0])  # A column needs the length.
     result = bounded_result(declaration.name, binding.parameters, binding.result)
     return Resolution(declaration.name, binding.parameters, result)
 

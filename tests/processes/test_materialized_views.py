@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import psycopg
@@ -138,6 +139,47 @@ def test_what_a_view_reads_cannot_be_taken_away(connect):
     assert rows(db, "SELECT * FROM top") == [(9,)]
     db.execute("DROP TABLE t CASCADE")
     assert status(db, "table_name") == []
+
+
+def test_the_keys_of_an_object_that_a_view_reads_stay(connect):
+    db = connect()
+    db.execute("ALTER TABLE t ADD COLUMN o OBJECT AS (a INTEGER)")
+    db.execute(f"CREATE MATERIALIZED VIEW m {ONE_SHARD} AS SELECT o['a'] AS a FROM t")
+    for action in "DROP COLUMN o['a']", "RENAME o['a'] TO o['b']", "ALTER o TYPE OBJECT AS (a TEXT)":
+        with pytest.raises(errors.DependentObjectsStillExist):
+            db.execute(f"ALTER TABLE t {action}")
+    db.execute("ALTER TABLE t ADD COLUMN o['c'] TEXT")
+
+
+def test_a_view_stores_the_maximum_of_padded_strings(connect):
+    db = connect()
+    db.execute(f"CREATE MATERIALIZED VIEW m {ONE_SHARD} AS SELECT max(k::char(3)) FROM t")
+    assert rows(db, "SELECT * FROM m") == [("b  ",)]
+
+
+def test_a_rewrite_gives_way_to_a_new_view_and_a_new_constraint_waits_for_it(cluster, connect, schema):
+    """A running write keeps both rewrites from ending."""
+    db, writer, node = connect(), connect(), cluster.nodes[0]
+    write = "INSERT INTO t (v) SELECT 1 FROM generate_series(1, 1) WHERE pg_sleep(600) IS NULL"
+    running = "SELECT count(*) > 0 FROM sys.jobs WHERE stmt LIKE '{}%'"
+    copying = f"SELECT count(*) FROM sys.resizes WHERE table_schema = '{schema}' AND state <> 'FAILED'"
+    with ThreadPoolExecutor(3) as pool:
+        pool.submit(writer.execute, write)
+        try:
+            wait_for(node, running.format("INSERT INTO t (v)"), [[True]])
+            refused = pool.submit(connect().execute, "ALTER TABLE t ALTER v TYPE text")
+            wait_for(node, copying, [[1]])
+            db.execute(f"CREATE MATERIALIZED VIEW m {ONE_SHARD} AS {TOTALS}")
+            assert 'a new materialized view reads column "v"' in str(refused.exception())
+            rewrite = pool.submit(connect().execute, "ALTER TABLE t ALTER spare TYPE int USING spare::int")
+            wait_for(node, copying, [[1]])
+            constraint = pool.submit(connect().execute, "ALTER TABLE t ALTER k SET NOT NULL")
+            wait_for(node, running.format("ALTER TABLE t ALTER k"), [[True]])
+        finally:
+            writer.cancel()
+        assert (rewrite.exception(), constraint.exception()) == (None, None)
+    with pytest.raises(errors.NotNullViolation):
+        db.execute("INSERT INTO t (v) VALUES (1)")
 
 
 @pytest.mark.parametrize("layout", ["CLUSTERED INTO 3 SHARDS", f"{ONE_SHARD} PARTITIONED BY (k)"])

@@ -21,6 +21,7 @@ from cratepy.errors import (
     SQLParseError,
     TooManyRequests,
     TypeMismatch,
+    VersionConflict,
 )
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
@@ -143,23 +144,34 @@ async def add_constraint(session: Session, compiled: CompiledStatement, _paramet
             await collect_rows(await run_text(session, f"SELECT 1 FROM {table} WHERE NOT ({plan.condition}\n) LIMIT 1"))
         )
 
-    async def add(current: ConstraintPlan) -> Result | None:
-        step = CommandPlan(command=current.command, awaits_writes_to=current.command.definition.uuid)
-        is_verified = False
-        try:
-            result = await session.execute(replace(compiled, plan=step, may_recompile=False))
-            is_verified = not await is_violated()
-        finally:
-            if not is_verified and current.undo:
-                with trio.move_on_after(limits.ALTER_UNDO_S, shield=True), contextlib.suppress(SQLParseError):
-                    await run_text(session, f"ALTER TABLE {table} {current.undo}")
-        return result if is_verified else None
-
-    if not await is_violated():
+    async def add() -> Result | None:
         # Writers may have added columns during the check.
         current = await session.compile(compiled.text)
-        result = await (add(current.plan) if isinstance(current.plan, ConstraintPlan) else session.execute(current))
-        if result is not None:
+        if not isinstance(current.plan, ConstraintPlan):
+            return await session.execute(current)
+        command, undo = current.plan.command, current.plan.undo
+        step = CommandPlan(command=command, awaits_writes_to=command.definition.uuid)
+        try:
+            result = await session.execute(replace(compiled, plan=step, may_recompile=False))
+            if await is_violated():
+                return None
+            undo = ""
             return result
+        except VersionConflict:
+            undo = ""  # If the table has such a constraint, another statement has added it.
+            raise
+        finally:
+            if undo:
+                with trio.move_on_after(limits.ALTER_UNDO_S, shield=True), contextlib.suppress(SQLParseError):
+                    await run_text(session, f"ALTER TABLE {table} {undo}")
+
+    async def add_after_other_changes() -> Result | None:
+        for _ in range(limits.ROUTING_RETRIES_MAX):
+            with contextlib.suppress(VersionConflict):
+                return await add()
+        return await add()
+
+    if not await is_violated() and (result := await add_after_other_changes()) is not None:
+        return result
     error = NotNullViolation if plan.is_not_null else CheckViolation
     raise error(f"Some rows of {plan.table} do not satisfy {plan.condition}")
