@@ -28,8 +28,8 @@ _FIRST_ROWS: Final = 16_384
 _GROWTH: Final = 4
 #: The number of slots per row when the table is full.
 _SLOTS_PER_ROW: Final = 2
-#: The last few hashes of a batch are probed one by one, because a numpy round costs as much as a dozen single probes.
-_FEW: Final = 12
+#: The last few hashes of a batch are probed one by one, because a numpy round costs dozens of single probes.
+_FEW: Final = 32
 #: The average memory per row (hash, link to the older row, slots), assuming that the table is half full.
 ROW_BYTES: Final = (8 + 4 + 4 * _SLOTS_PER_ROW) * _GROWTH // 2
 
@@ -141,7 +141,7 @@ def _insert(table: _Table, hashes: np.ndarray, rows: np.ndarray) -> None:
     """Insert rows into the table. They must be ascending and newer than the rows already in it."""
     mask = np.int64(len(table.slots) - 1)
     slots = (hashes >> np.uint64(table.shift)).astype(np.int64)
-    while len(rows):
+    while len(rows) > _FEW:
         there = table.slots[slots]
         free, taken = np.flatnonzero(there == _EMPTY), np.flatnonzero(there != _EMPTY)
         is_same = table.hashes[there[taken]] == hashes[taken]
@@ -160,6 +160,19 @@ def _insert(table: _Table, hashes: np.ndarray, rows: np.ndarray) -> None:
             taken = np.concatenate((taken, lost[~is_behind]))
             taken.sort()
         rows, hashes, slots = rows[taken], hashes[taken], (slots[taken] + 1) & mask
+    for row, id_hash, slot in zip(rows.tolist(), hashes.tolist(), slots.tolist(), strict=True):
+        _insert_one(table, row, id_hash, slot)
+
+
+def _insert_one(table: _Table, row: int, id_hash: int, slot: int) -> None:
+    """Insert a row that is newer than all others with its hash, probing from ``slot`` on."""
+    slots = table.slot_view
+    while (there := slots[slot]) != _EMPTY:
+        if table.hash_view[there] == id_hash:
+            table.older_view[row] = there
+            break
+        slot = (slot + 1) % len(slots)
+    slots[slot] = row
 
 
 def _push_onto_chains(table: _Table, slots: np.ndarray, rows: np.ndarray) -> None:
