@@ -145,10 +145,10 @@ def _separate_types(points: Points, groups: np.ndarray, series_ids: np.ndarray, 
 
     The table then decides which types it takes. A point's lines keep their order. Return the lines without a group.
     """
-    keys = points.keys.indices.to_numpy()
+    keys = points.keys.indices.to_numpy().astype(np.intp)
     some_kind: np.ndarray = np.empty(len(points.keys.dictionary), np.uint8)
     some_kind[keys] = points.kinds
-    if np.array_equal(some_kind[keys], points.kinds):
+    if np.array_equal(some_kind.take(keys), points.kinds):
         return np.arange(0)
     fields = np.flatnonzero(is_good[points.field_lines])
     lines, keys, kinds = points.field_lines[fields], keys[fields], points.kinds[fields]
@@ -186,29 +186,38 @@ def _gather_columns(
     rows: np.ndarray = np.zeros(len(groups), np.int64)
     for lines in members.values():
         rows[lines] = np.arange(len(lines))
-    fields, keys = np.flatnonzero(is_good[points.field_lines]), points.keys.indices.to_numpy()
-    parts = _group_by(((groups * len(points.keys.dictionary))[points.field_lines] + keys)[fields], fields)
-    owners = [int(groups[points.field_lines[own[0]]]) for own in parts]
-    if sum(len(members[group]) for group in owners) > limits.INGEST_CELLS_MAX:
+    fields = slice(None) if len(good) == len(groups) else np.flatnonzero(is_good[points.field_lines])
+    lines, key_count = points.field_lines[fields], len(points.keys.dictionary)
+    pairs, codes = _number_distinct((groups * key_count).take(lines) + points.keys.indices.to_numpy()[fields])
+    owners, keys = np.divmod(pairs, key_count)
+    bounds = np.cumsum([0, *(len(members[group]) for group in owners.tolist())])
+    if bounds[-1] > limits.INGEST_CELLS_MAX:
         raise BodyTooLarge("The lines have too many different fields. Send smaller batches.")
+    # These are the cells of all columns, one column after the other. The last value of a repeated field counts.
+    cells: np.ndarray = np.full(bounds[-1], -1, np.int32)
+    kinds: np.ndarray = np.empty(len(pairs), np.uint8)
+    cells[bounds.take(codes) + rows.take(lines)], kinds[codes] = points.value_indexes[fields], points.kinds[fields]
     columns: dict[int, dict[str, pa.Array]] = {group: {} for group in members}
-    for group, own in zip(owners, parts, strict=True):
-        indexes: np.ndarray = np.full(len(members[group]), -1, np.int32)
-        indexes[rows[points.field_lines[own]]] = points.value_indexes[own]  # The last value of a repeated field counts.
-        kind = FieldKind(points.kinds[own[0]])
+    for code, key in enumerate(points.keys.dictionary.take(keys).to_pylist()):
+        kind, indexes = FieldKind(kinds[code]), cells[bounds[code] : bounds[code + 1]]
         values = points.values[kind].take(pa.array(indexes, mask=indexes < 0) if indexes.min() < 0 else indexes)
-        name = _ESCAPE_IN_NAME.sub("", points.keys.dictionary[keys[own[0]]].as_py().decode())
-        columns[group][_column_name(name)] = values.cast(_UNSIGNED) if kind == FieldKind.UNSIGNED else values
+        name = _column_name(_ESCAPE_IN_NAME.sub("", key.decode()))
+        columns[int(owners[code])][name] = values.cast(_UNSIGNED) if kind == FieldKind.UNSIGNED else values
     return ((members[group], columns[group]) for group in sorted(members))
 
 
 def _group_by(keys: np.ndarray, items: np.ndarray) -> list[np.ndarray]:
     """Return the items of each key, in the order in which the keys first occur. Raises BodyTooLarge for too many."""
+    codes: np.ndarray = _number_distinct(keys)[1].astype(np.uint16)  # NumPy sorts these in linear time.
+    return np.split(items[np.argsort(codes, kind="stable")], np.cumsum(np.bincount(codes)))[:-1]
+
+
+def _number_distinct(keys: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the distinct keys by first occurrence, and each key's index there. Raises BodyTooLarge for too many."""
     encoded = pa.array(keys).dictionary_encode()
     if len(encoded.dictionary) > limits.INGEST_COLUMNS_MAX:
         raise BodyTooLarge(f"The lines have more than {limits.INGEST_COLUMNS_MAX:,} different fields in all")
-    codes = encoded.indices.to_numpy().astype(np.uint16)  # NumPy sorts these in linear time.
-    return np.split(items[np.argsort(codes, kind="stable")], np.cumsum(np.bincount(codes)))[:-1]
+    return encoded.dictionary.to_numpy(), encoded.indices.to_numpy().astype(np.intp)
 
 
 def _column_name(key: str) -> str:

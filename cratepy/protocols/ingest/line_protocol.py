@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from typing import Final
 
@@ -24,6 +25,7 @@ from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 
 _NEWLINE, _SPACE, _COMMA, _EQUALS, _QUOTE, _BACKSLASH, _HASH = b'\n ,="\\#'
+_IS_BLANK: Final = np.isin(np.arange(256), list(b" \t\r"))
 _AFTER_STRING: Final = list(b", \t\r\n")
 _TRUE: Final = (b"t", b"T", b"true", b"True", b"TRUE")
 _FALSE: Final = (b"f", b"F", b"false", b"False", b"FALSE")
@@ -76,9 +78,12 @@ def parse_points(body: bytes, *, unit_ns: int | None, now_ns: int) -> Points:
     lines = lines.take(np.flatnonzero(lines.is_point))
     fields_start = np.minimum(text.skip_blanks(lines.series_end), lines.end)
     fields_end = np.minimum(_next(_outside(text.spaces, strings), fields_start), lines.end)
-    field_lines, starts, ends = _split(_outside(text.find_unescaped(_COMMA), strings), fields_start, fields_end)
-    equals = np.minimum(_next(text.find_unescaped(_EQUALS), starts), ends)
+    commas, equals = text.find_within(fields_start, fields_end, (_COMMA, _EQUALS))
+    field_lines, starts, ends = _split(_outside(commas, strings), fields_start, fields_end)
+    if len(equals) != len(starts) or not ((starts <= equals) & (equals < ends)).all():
+        equals = np.minimum(_next(equals, starts), ends)  # Some field has no equals sign, or more than one.
     kinds, value_indexes, values, is_valid = _parse_values(text, np.minimum(equals + 1, ends), ends, strings)
+    invalid = np.flatnonzero(~is_valid)
     has_time = np.flatnonzero(fields_end < lines.end)
     times = np.full(len(fields_end), now_ns)
     times[has_time], is_time = _parse_times(text, text.skip_blanks(fields_end[has_time]), lines.end[has_time], unit_ns)
@@ -96,7 +101,7 @@ def parse_points(body: bytes, *, unit_ns: int | None, now_ns: int) -> Points:
             (np.flatnonzero(fields_start == lines.end), "missing fields"),
             (field_lines[equals == starts], "missing field key"),
             (field_lines[equals + 1 >= ends], "missing field value"),
-            *((field_lines[~is_valid & (kinds == kind)], f"invalid {kind.name.lower()} value") for kind in values),
+            *((field_lines[invalid[kinds[invalid] == kind]], f"invalid {kind.name.lower()} value") for kind in values),
             (has_time[~is_time], "invalid timestamp, or a time outside the years 1678 to 2261"),
         ],
     )
@@ -121,32 +126,49 @@ class _Text:
     """The bytes of a body with a final newline, and the ascending positions of its separators."""
 
     def __init__(self, body: bytes) -> None:
-        self._buffer = pa.py_buffer(body + b"\n")
+        self._body, self._buffer = body, pa.py_buffer(body + b"\n")
         self.data = data = np.frombuffer(self._buffer, np.uint8)
         self._has_backslashes = b"\\" in body
         controls = _positions(data <= _SPACE)
         found = data[controls]
         self.newlines = controls[found == _NEWLINE]
-        self._blanks = controls[(found == _SPACE) | (found == ord("\t")) | (found == ord("\r"))]
+        self._blanks = controls[_IS_BLANK.take(found)]
         self.spaces = self._drop_escaped(controls[found == _SPACE])
         if len(self.newlines) > limits.INGEST_LINES_MAX + 2:
             raise BodyTooLarge(f"The body has more than {limits.INGEST_LINES_MAX:,} lines. Send smaller batches.")
+        if len(body) > limits.INGEST_SEPARATORS_MAX:  # The separators of tags count too, though they are found later.
+            _check_count(data == _COMMA)
+            _check_count(data == _EQUALS)
 
-    def find_unescaped(self, byte: int) -> np.ndarray:
-        """Return the positions of a byte that do not follow a backslash."""
-        return self._drop_escaped(_positions(self.data == byte))
+    def find_within(self, starts: np.ndarray, ends: np.ndarray, wanted: Sequence[int]) -> Iterator[np.ndarray]:
+        """Yield the positions of each wanted byte that lie in the given ranges and do not follow a backslash."""
+        _, bounds, contents = self.slices(starts, ends).buffers()
+        offsets = np.frombuffer(bounds, np.int32, len(starts) + 1)
+        data = np.frombuffer(contents, np.uint8, offsets[-1])
+        for byte in wanted:
+            found = _positions(data == byte)
+            found += np.repeat(starts - offsets[:-1], np.diff(np.searchsorted(found, offsets)))
+            yield self._drop_escaped(found)
 
     def _drop_escaped(self, positions: np.ndarray) -> np.ndarray:
         return positions[self.data[positions - 1] != _BACKSLASH] if self._has_backslashes else positions
 
     def skip_blanks(self, positions: np.ndarray) -> np.ndarray:
         """Return, for each position, the first one from there on that holds no blank."""
-        return positions + _run_lengths(self._blanks, positions, is_forward=True)
+        return positions + self._count_blanks(positions, step=1)
+
+    def _count_blanks(self, positions: np.ndarray, *, step: int) -> np.ndarray:
+        """Return the number of consecutive blanks from each position on, or with a step of -1 from it backwards."""
+        counts: np.ndarray = _IS_BLANK.take(self.data.take(positions)).astype(np.int64)
+        several = np.flatnonzero(_IS_BLANK.take(self.data.take(positions + step * counts)))
+        if len(several):
+            counts[several] = _run_lengths(self._blanks, positions[several], is_forward=step > 0)
+        return counts
 
     def find_lines(self, newlines: np.ndarray) -> _Lines:
         """Return the lines that end at these newlines."""
         start = self.skip_blanks(np.concatenate(([0], newlines[:-1] + 1)))
-        end = np.maximum(newlines - _run_lengths(self._blanks, newlines - 1, is_forward=False), start)
+        end = np.maximum(newlines - self._count_blanks(newlines - 1, step=-1), start)
         is_point = (start < end) & (self.data[start] != _HASH)
         return _Lines(start, np.minimum(_next(self.spaces, start), end), end, is_point)
 
@@ -155,9 +177,9 @@ class _Text:
 
         A string starts after an equals sign among the fields, and ends at the next quote if a separator follows that.
         """
+        if _QUOTE not in self._body:
+            return np.arange(0)
         data, quotes = self.data, _positions(self.data == _QUOTE)
-        if not len(quotes):
-            return quotes
         quotes = quotes[_run_lengths(_positions(data == _BACKSLASH), quotes - 1, is_forward=False) % 2 == 0]
         opening, closing = quotes[:-1], quotes[1:]
         may_open = (data[opening - 1] == _EQUALS) & (data[opening - 2] != _BACKSLASH)
@@ -187,9 +209,14 @@ class _Text:
 
 def _positions(is_found: np.ndarray) -> np.ndarray:
     """Return the positions at which a mask is true. Raises BodyTooLarge if they would take too much memory."""
-    if np.count_nonzero(is_found) > limits.INGEST_SEPARATORS_MAX:
-        raise BodyTooLarge("The body has too many fields, tags or words. Send smaller batches.")
+    _check_count(is_found)
     return np.flatnonzero(is_found)
+
+
+def _check_count(is_found: np.ndarray) -> None:
+    """Raise BodyTooLarge if a mask of separators has too many."""
+    if len(is_found) > limits.INGEST_SEPARATORS_MAX and np.count_nonzero(is_found) > limits.INGEST_SEPARATORS_MAX:
+        raise BodyTooLarge("The body has too many fields, tags or words. Send smaller batches.")
 
 
 def _next(separators: np.ndarray, positions: np.ndarray) -> np.ndarray:
@@ -217,24 +244,23 @@ def _run_lengths(members: np.ndarray, positions: np.ndarray, *, is_forward: bool
 
 
 def _split(commas: np.ndarray, starts: np.ndarray, ends: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Split ranges at commas. Return the index of the range, the start and the end of each part."""
-    first_comma = np.searchsorted(commas, starts)
-    counts = np.searchsorted(commas, ends) - first_comma + 1
-    owners: np.ndarray = np.repeat(np.arange(len(starts)), counts)
-    last_part = np.cumsum(counts) - 1
-    first_part = last_part - counts + 1
-    part_ends = np.append(commas, 0)[np.arange(len(owners)) + (first_comma - first_part)[owners]]
-    part_ends[last_part] = ends
-    part_starts = np.roll(part_ends, 1) + 1
-    part_starts[first_part] = starts
-    return owners, part_starts, part_ends
+    """Split ranges at commas, which all lie in them. Return the index of the range, start and end of each part."""
+    first_comma, end_comma = np.searchsorted(commas, starts), np.searchsorted(commas, ends)
+    ranges = np.arange(len(starts))
+    is_inner: np.ndarray = np.ones(len(commas) + len(starts), bool)
+    is_inner[end_comma + ranges] = False
+    part_starts, part_ends = np.empty((2, len(is_inner)), np.int64)
+    part_ends[is_inner], part_ends[end_comma + ranges] = commas, ends
+    np.add(part_ends[:-1], 1, out=part_starts[1:])
+    part_starts[first_comma + ranges] = starts
+    return np.repeat(ranges, end_comma - first_comma + 1), part_starts, part_ends
 
 
 def _parse_values(
     text: _Text, starts: np.ndarray, ends: np.ndarray, strings: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray, dict[FieldKind, pa.Array], np.ndarray]:
     """Parse the values of fields. Return their kinds, their indexes in the arrays, the arrays, and which are valid."""
-    first, last = text.data[starts], text.data[ends - 1]
+    first, last = text.data.take(starts), text.data.take(ends - 1)
     kinds: np.ndarray = np.full(len(starts), FieldKind.FLOAT, np.uint8)
     kinds[last == ord("i")], kinds[last == ord("u")] = FieldKind.INTEGER, FieldKind.UNSIGNED
     kinds[((first | 0x20) == ord("t")) | ((first | 0x20) == ord("f"))] = FieldKind.BOOLEAN
@@ -243,8 +269,11 @@ def _parse_values(
     indexes: np.ndarray = np.empty(len(starts), np.int32)
     is_valid: np.ndarray = np.empty(len(starts), bool)
     values = {}
-    for kind in map(FieldKind, np.flatnonzero(np.bincount(kinds)).tolist()):
-        own = np.flatnonzero(kinds == kind)
+    for kind in FieldKind:
+        is_own = kinds == kind.value
+        if not (count := np.count_nonzero(is_own)):
+            continue
+        own = slice(None) if count == len(kinds) else np.flatnonzero(is_own)
         start, end = starts[own], ends[own]
         if kind == FieldKind.FLOAT:
             array = _parse_floats(text.slices(start, end))
@@ -254,8 +283,8 @@ def _parse_values(
             array = _parse_strings(text, start, end, strings)
         else:
             array = _parse_integers(text, start, end - 1, pa.int64() if kind == FieldKind.INTEGER else pa.uint64())
-        values[kind], indexes[own] = array, np.arange(len(own))
-        is_valid[own] = array.is_valid().to_numpy(zero_copy_only=False)
+        values[kind], indexes[own] = array, np.arange(count, dtype=np.int32)
+        is_valid[own] = array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else True
     return kinds, indexes, values, is_valid
 
 
