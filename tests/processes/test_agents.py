@@ -261,6 +261,15 @@ def test_later_streams_widen_and_add_columns_but_change_no_value(node: Node) -> 
     ]
 
 
+def test_structs_that_differ_in_any_one_field_stay_different(node: Node) -> None:
+    node.sql("CREATE TABLE agents.structs (id INT, o OBJECT AS (a TEXT, b TEXT, n BIGINT)) CLUSTERED INTO 1 SHARDS")
+    first = {"a": "x", "b": "y", "n": 1}
+    changed = [first | {key: value} for key, other in (("a", "y"), ("b", "x"), ("n", 2)) for value in (other, None)]
+    objects = [first, *changed, dict.fromkeys(first), None] * 3
+    assert upload(node, "structs", {"id": range(len(objects)), "o": objects})[0] == 200
+    assert query(node, "SELECT o FROM agents.structs ORDER BY id") == [[one] for one in objects]
+
+
 def test_on_conflict_decides_about_existing_keys(node: Node) -> None:
     node.sql(
         "CREATE TABLE agents.keyed (id INT PRIMARY KEY, a TEXT, o OBJECT(STRICT) AS (n INT)) CLUSTERED INTO 2 SHARDS"

@@ -48,8 +48,6 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import INTERVAL, OBJECT, TEXT, DataType, TypeKind, is_undetermined
 
 _OPTIONS: Final = parse_copy_options({}, None)
-#: The number of combinations of a struct's values at which their codes are renumbered, so that they cannot overflow.
-_CODES_MAX: Final = 2**31
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -174,11 +172,11 @@ class _ColumnReader:
     def _encode_structs(self, name: str, array: pa.StructArray) -> EncodedObjects | None:
         """Return the stored texts of structs of scalars, or None if one of them needs the general path."""
         known = self.known[name]
-        if known.column.type.kind != TypeKind.OBJECT or (codes := _number_structs(array)) is None:
+        if known.column.type.kind != TypeKind.OBJECT or (groups := _group_structs(array)) is None:
             return None
-        _, first_rows, indices = np.unique(codes, return_index=True, return_inverse=True)
+        examples, indices = groups
         errors: dict[int, CrateError] = {}
-        given = self._convert(pa.record_batch({name: array.take(first_rows)}), errors)[name]
+        given = self._convert(pa.record_batch({name: array.take(examples)}), errors)[name]
         if errors or not isinstance(given, list):
             return None
         values, others = known.convert_all(given)
@@ -202,23 +200,32 @@ def _decode_all(name: str, texts: Sequence[bytes]) -> list[Any]:
         raise ConversionError(f"A value of column {name} is not JSON: {error}") from None
 
 
-def _number_structs(array: pa.StructArray) -> np.ndarray | None:
-    """Return a number for each struct that only equal structs share, or None if a field is not a plain scalar."""
-    codes, combinations = array.is_valid().to_numpy(zero_copy_only=False).astype(np.int64), 2
-    for part in array.flatten():
-        if pa.types.is_floating(part.type):
-            return None  # They rarely repeat, and Arrow's hashing need not tell 0.0 from -0.0.
+def _group_structs(array: pa.StructArray) -> tuple[np.ndarray, np.ndarray] | None:
+    """Return a row of each distinct struct and each row's index among them, or None if a field is not a plain scalar.
+
+    A field is hashed only if the earlier ones do not decide it, as the name of a host decides its other tags.
+    """
+    parts = array.flatten()
+    for kind in (part.type for part in parts):
+        # Floats rarely repeat, and Arrow need not tell 0.0 from -0.0.
+        if pa.types.is_floating(kind) or pa.types.is_nested(kind) or isinstance(kind, pa.BaseExtensionType):
+            return None
+    examples: np.ndarray = np.zeros(1, np.int64)
+    indices: np.ndarray = np.zeros(len(array), np.int64)
+    example_of_row = pa.array(indices)
+    for part in (array.is_valid(), *parts):
+        if len(examples) == len(array) or part.take(example_of_row).equals(part):
+            continue
         try:
             encoded = part.dictionary_encode()
         except pa.ArrowNotImplementedError:
             return None
-        if combinations > _CODES_MAX:
-            distinct, codes = np.unique(codes, return_inverse=True)
-            combinations = len(distinct)
-        size = len(encoded.dictionary) + 1
-        codes = codes * size + encoded.indices.cast(pa.int64()).fill_null(size - 1).to_numpy()
-        combinations *= size
-    return codes
+        codes = encoded.indices.cast(pa.int64()).fill_null(len(encoded.dictionary)).to_numpy()
+        pairs = pa.array(codes * len(examples) + indices).dictionary_encode()
+        examples, indices = np.empty(len(pairs.dictionary), np.int64), pairs.indices.to_numpy().astype(np.int64)
+        examples[indices] = np.arange(len(array))
+        example_of_row = pa.array(examples.take(indices))
+    return examples, indices
 
 
 def _fill_nulls(values: TargetValues, expression: Expression, context: StatementContext) -> TargetValues:

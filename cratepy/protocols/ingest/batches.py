@@ -55,7 +55,8 @@ class TableBatch:
     """Rows for one table. Their columns are matched by name, and converted like those of a Parquet file."""
 
     table: RelationName
-    template: TableTemplate
+    #: Returns the layout of the table. It runs on a worker thread, and only if the table is missing.
+    build_template: Callable[[], TableTemplate]
     rows: pa.RecordBatch
     on_duplicate: OnDuplicate
     #: The number by which an error names each row, such as its line. By default the rows count from 1.

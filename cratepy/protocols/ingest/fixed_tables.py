@@ -98,7 +98,7 @@ class RecordCollector:
         return [
             TableBatch(
                 table=table_name(self._schema, table.name),
-                template=table.build_template(),
+                build_template=table.build_template,
                 rows=_build_batch(table, rows),
                 on_duplicate=table.on_duplicate,
                 positions=np.array(positions),

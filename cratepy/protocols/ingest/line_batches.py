@@ -94,7 +94,7 @@ def decode_lines(body: bytes, *, schema: str, unit_ns: int | None, now_ns: int) 
         }
         batch = TableBatch(
             table=table_name(schema, names[used[0]]),
-            template=TEMPLATE,
+            build_template=lambda: TEMPLATE,
             rows=pa.record_batch(columns | fields),
             on_duplicate=OnDuplicate.MERGE,
             positions=points.numbers[lines],

@@ -47,8 +47,9 @@ async def _insert(call: Call) -> Reply:
     policy = call.query.get("on_conflict", OnDuplicate.FAIL)
     if policy not in tuple(OnDuplicate):
         raise BadRequest(f"on_conflict has to be one of {', '.join(OnDuplicate)}")
-    rows, template, warnings = await call.decode(partial(_decode, call=call))
-    batch = TableBatch(table=name, template=template, rows=rows, on_duplicate=OnDuplicate(policy))
+    rows, warnings = await call.decode(partial(_decode, call=call))
+    build_template = partial(_build_template, rows, call.query.get("time_column"))
+    batch = TableBatch(table=name, build_template=build_template, rows=rows, on_duplicate=OnDuplicate(policy))
     outcome = await call.write([batch])
     if has_query_flag(call.request.query, "refresh") and (table := find_table(session, name)) is not None:
         await session.services.execution.refresh_best_effort([table.uuid])
@@ -60,19 +61,18 @@ async def _insert(call: Call) -> Reply:
     return Reply(200, body, _JSON)
 
 
-def _decode(body: bytes, *, call: Call) -> tuple[pa.RecordBatch, TableTemplate, list[str]]:
-    """Return the rows of a stream, the template for their table, and warnings about digits that no column stores."""
+def _decode(body: bytes, *, call: Call) -> tuple[pa.RecordBatch, list[str]]:
+    """Return the rows of a stream, and warnings about digits that no column stores."""
     rows = read_stream(body, bytes_max=call.body_bytes_max)
     time_column = call.query.get("time_column")
     if time_column is not None:
         if time_column not in rows.schema.names or not pa.types.is_timestamp(rows.schema.field(time_column).type):
             raise BadRequest("time_column has to name a timestamp column of the stream")
-    template = TableTemplate(columns=_define_columns(rows, time_column), time_column=time_column)
-    return rows, template, [f'The nanoseconds of column "{name}" are cut off' for name in find_nanoseconds(rows)]
+    return rows, [f'The nanoseconds of column "{name}" are cut off' for name in find_nanoseconds(rows)]
 
 
-def _define_columns(rows: pa.RecordBatch, time_column: str | None) -> str:
-    """Return the column definitions for the rows. A column that can only be NULL is left for a later stream to add."""
+def _build_template(rows: pa.RecordBatch, time_column: str | None) -> TableTemplate:
+    """Return the layout of a table for the rows. A column that can only be NULL is left for a later stream to add."""
     from cratepy.execution.external.batch_inserts import infer_column_type
 
     definitions = []
@@ -82,7 +82,7 @@ def _define_columns(rows: pa.RecordBatch, time_column: str | None) -> str:
         elif not is_undetermined(kind := infer_column_type(array)):
             paths = msgspec.json.encode([keys for keys, _ in types_by_keys(kind)]).decode()
             definitions.append(f"{quoted_name(name)} {format_dumped_type(kind)}{format_hint('guessed', paths)}")
-    return ", ".join(definitions)
+    return TableTemplate(columns=", ".join(definitions), time_column=time_column)
 
 
 def _describe_error(_request: Request, status: int, error: CrateError) -> Reply:

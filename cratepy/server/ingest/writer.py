@@ -116,7 +116,8 @@ def _positions(batch: TableBatch) -> np.ndarray:
 async def _write_batch(session: Session, batch: TableBatch, outcome: Outcome) -> None:
     """Write one batch to its table, which is created if it is missing."""
     try:
-        table = find_table(session, batch.table) or await create_table(session, batch.table, batch.template)
+        if (table := find_table(session, batch.table)) is None:
+            table = await create_table(session, batch.table, await trio.to_thread.run_sync(batch.build_template))
         blocks, refused = await trio.to_thread.run_sync(_prepare_blocks, batch, table)
     except CrateError as error:
         _refuse(outcome, _positions(batch), error)

@@ -188,7 +188,8 @@ def _convert_column(
     except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
         pass  # Some value does not fit, so convert them one by one.
     convert = _make_converter(array.type, data_type, column, ())
-    array = array.cast(_map_types(array.type, _time_as_timestamp)).cast(_map_types(array.type, _time_as_integer))
+    if (as_integers := _map_types(array.type, _time_as_integer)) != array.type:
+        array = array.cast(_map_types(array.type, _time_as_timestamp)).cast(as_integers)
     values = _python_values(array)
     for row, value in enumerate(values):
         try:
@@ -250,6 +251,8 @@ def _make_converter(
             part.name: _make_converter(part.type, data_type.field(part.name) or UNDEFINED, column, (*keys, part.name))
             for part in arrow_type
         }
+        if all(of_part is _unchanged for of_part in of_parts.values()):
+            return _unchanged
 
         def convert(parts: Any) -> Any:
             return {name: of_parts[name](part) for name, part in parts.items()}
