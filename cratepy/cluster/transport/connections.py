@@ -79,7 +79,9 @@ def encode_error(error: CrateError | Condition) -> bytes:
         return _encode(WireError(*error_to_wire(error)))
     if isinstance(error, PeerUnavailable):
         return _encode(WireError(NodeUnavailable.__name__, str(error)))
-    return _encode(WireError(type(error).__name__, str(error)))
+    # The peer knows only these names, so a subclass travels as its nearest known base.
+    known = (kind.__name__ for kind in type(error).__mro__ if kind.__name__ in _REMOTE_CONDITIONS)
+    return _encode(WireError(next(known, type(error).__name__), str(error)))
 
 
 def decode_error(body: bytes) -> CrateError | Condition:

@@ -32,6 +32,10 @@ from harness.processes import free_ports
 BATCH = pa.record_batch({"c1": pa.array([1, 2, 3]), "c2": pa.array(["x", None, "z" * 30], pa.string_view())})
 
 
+class Moved(StaleRouting):
+    """A subclass whose name the requesting node does not know."""
+
+
 class Text(msgspec.Struct, frozen=True):
     text: str = ""
     data: bytes = b""
@@ -70,7 +74,7 @@ def _register_handlers(transport: Transport) -> None:
         await trio.sleep_forever()
 
     def fail(_: str, request: Text) -> None:
-        raise {"known": RelationUnknown("Relation 't' unknown"), "stale": StaleRouting("moved")}.get(
+        raise {"known": RelationUnknown("Relation 't' unknown"), "stale": Moved("moved")}.get(
             request.text, ValueError("a bug")
         )
 
