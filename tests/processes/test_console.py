@@ -350,7 +350,8 @@ def test_the_console_reports_a_killed_node(page, tmp_path):
 
 
 def test_the_failed_refresh_of_a_materialized_view_is_shown(page, node):
-    node.sql("CREATE MATERIALIZED VIEW shares CLUSTERED INTO 1 SHARDS AS SELECT 1 / 0 AS share WITH NO DATA")
+    query = "SELECT 1 / n AS share FROM generate_series(0, 1) AS numbers (n)"
+    node.sql(f"CREATE MATERIALIZED VIEW shares CLUSTERED INTO 1 SHARDS AS {query} WITH NO DATA")
     with pytest.raises(SqlError):
         node.sql("REFRESH MATERIALIZED VIEW shares")
     page.goto(f"{node.url}/#tables")

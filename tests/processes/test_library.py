@@ -28,7 +28,8 @@ from tests.processes.examples import ROOT, find_examples
 EXAMPLES = find_examples((ROOT / "docs/python.md").read_text())
 #: Starts a cluster in a thread that ends, forks a child that outlives it, and then waits to be interrupted or killed.
 PARENT = """
-import cratepy, os, sys, threading
+import cratepy, os, signal, sys, threading
+signal.signal(signal.SIGINT, signal.default_int_handler)  # A shell's background job inherits an ignored SIGINT.
 started = []
 thread = threading.Thread(target=lambda: started.append(cratepy.start()))
 thread.start()

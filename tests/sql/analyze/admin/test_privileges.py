@@ -24,7 +24,12 @@ from tests.sql.analyze.helpers import TABLES, analysis, with_tables
 
 USER = "eve"
 VIEW = ViewDefinition(name=RelationName("doc", "v"), oid=9, sql="SELECT id FROM t", owner="crate")
-_WITH_ANALYZER = with_tables("CREATE ANALYZER a (TOKENIZER standard)", "CREATE TYPE e AS ENUM ()", state=TABLES)
+_WITH_ANALYZER = with_tables(
+    "CREATE ANALYZER a (TOKENIZER standard)",
+    "CREATE TYPE e AS ENUM ()",
+    "CREATE MATERIALIZED VIEW m AS SELECT 1 AS n",
+    state=TABLES,
+)
 REPOSITORY = Repository(name="r", type="fs", settings={"location": "r"})
 SUBSCRIPTION = Subscription(
     id="1", name="s", owner=USER, address=parse_publisher_address("crate://localhost?user=u"), publications=("p",)
@@ -51,6 +56,8 @@ NEEDS = {
     "CREATE VIEW n AS SELECT * FROM t": "DDL doc, DQL doc.t",
     "CREATE SCHEMA n": "DDL",
     "DROP TABLE t": "DDL doc.t",
+    "CREATE MATERIALIZED VIEW n AS SELECT id FROM t": "DDL doc, DQL doc.t",
+    "REFRESH MATERIALIZED VIEW m": "DDL doc.m",
     "DROP VIEW v": "DDL doc.v",
     "DROP SCHEMA IF EXISTS n": "DDL n",
     "CREATE ANALYZER a (TOKENIZER standard)": "DDL",
