@@ -28,6 +28,12 @@ def test_a_restored_view_trusts_no_bucket_and_no_later_generation():
     assert progress.generation > 1_000_000
 
 
+def test_buckets_that_are_replaced_again_are_listed_once():
+    progress = RollupProgress(replaced=((2, ((0, 30),)), (3, ((20, 30),)), (4, ((20, 40),))))
+    listed = [(rows.last_generation, rows.buckets) for rows in progress.list_obsolete_rows(())]
+    assert listed == [(1, ((0, 30),)), (3, ((20, 40),))]
+
+
 def test_replaced_rows_stay_readable_for_a_moment():
     progress = RollupProgress(generation=3, started=3, readable_from=2).with_replaced(((0, 10),), 50_000)
     assert progress.start_generation(50_001).readable_from == 2

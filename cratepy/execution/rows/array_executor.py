@@ -319,8 +319,8 @@ def _number_values(values: pa.Array) -> tuple[int, np.ndarray]:
 def _aggregate(aggregate: Aggregate, argument: pa.Array | None, groups: np.ndarray, sizes: np.ndarray) -> pa.Array:
     """Compute an aggregate for each group, given each row's group number and each group's number of rows.
 
-    ``argument`` is None for ``count(*)``. Except for a count, raise Declined for NaN, infinities, -0.0, and sums that
-    could overflow or lose integer precision.
+    ``argument`` is None for ``count(*)``. Except for a count, raise Declined for NaN, infinities, a result of zero
+    in a group with -0.0, and sums that could overflow or lose integer precision.
     """
     count, is_valid = len(sizes), None
     if argument is not None and argument.null_count:
@@ -333,8 +333,6 @@ def _aggregate(aggregate: Aggregate, argument: pa.Array | None, groups: np.ndarr
     low, high = numbers.min(initial=1).item(), numbers.max(initial=0).item()
     if numbers.dtype.kind == "f" and not (-np.inf < low and high < np.inf):
         raise Declined
-    if numbers.dtype.kind == "f" and low <= 0 and np.signbit(numbers[numbers == 0]).any():
-        raise Declined
     if aggregate.function in ("min", "max"):
         found = np.zeros(count, numbers.dtype)
         found[groups] = numbers
@@ -346,5 +344,7 @@ def _aggregate(aggregate: Aggregate, argument: pa.Array | None, groups: np.ndarr
         if aggregate.function == "avg":
             found = found / np.maximum(sizes, 1)
         found = found.astype(np.int64 if aggregate.type.is_integer else np.float64)
+    if numbers.dtype.kind == "f" and low <= 0 and not found[groups[(numbers == 0) & np.signbit(numbers)]].all():
+        raise Declined
     validity = None if sizes.all() else pa.py_buffer(np.packbits(sizes > 0, bitorder="little"))
     return pa.Array.from_buffers(arrow_type(aggregate.type), count, [validity, pa.py_buffer(found)])

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.types.time_spans import ALL_TIMES, EARLIEST, Spans
+from cratepy.types.time_spans import ALL_TIMES, EARLIEST, Spans, subtract
 
 #: The names of the columns of a rollup's table that statements do not see begin with this.
 HIDDEN_PREFIX: Final = "_rollup_"
@@ -105,7 +105,10 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
     def list_obsolete_rows(self, failed: tuple[tuple[int, int], ...]) -> list[ObsoleteRows]:
         """Return the rows that were replaced, were removed by retention, or are of the ``failed`` generations."""
         obsolete = [ObsoleteRows(first, last, ALL_TIMES, False) for first, last in failed]
-        obsolete += (ObsoleteRows(0, generation - 1, buckets, True) for generation, buckets in self.replaced)
+        for later, (generation, buckets) in enumerate(self.replaced, 1):
+            # Every reader tests each entry, so one that a later generation covers is left out.
+            if all(subtract(buckets, others) for _, others in self.replaced[later:]):
+                obsolete.append(ObsoleteRows(0, generation - 1, buckets, True))
         if self.kept_from > EARLIEST:
             obsolete.append(ObsoleteRows(0, self.generation, ((EARLIEST, self.kept_from),), False))
         return obsolete
