@@ -21,7 +21,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Final
 
-from cratepy.model.settings.access_paths import normalize_closed_paths
+from cratepy.model.settings.access_paths import AccessPath, normalize_closed_paths
 from tests.chaos.clients import Clients
 from tests.chaos.copies import differing_copies
 from tests.chaos.faults import KINDS, REPLICAS, Round, first_ready, make_plan, run_round, wait_green
@@ -53,7 +53,9 @@ def main() -> int:
     )
     parser.add_argument("--closed-paths", nargs="+", default=[], help="access paths that no client uses, or all")
     options = parser.parse_args()
-    closed_paths = normalize_closed_paths(",".join(options.closed_paths))
+    # The checks need reads by key, because a scan sees a write only after a refresh.
+    named = normalize_closed_paths(",".join(options.closed_paths)).split(", ")
+    closed_paths = ", ".join(name for name in named if name != AccessPath.KEY_READS)
     reason = unavailable()
     if reason is not None:
         print(reason)

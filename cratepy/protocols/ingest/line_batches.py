@@ -199,7 +199,7 @@ def _gather_columns(
     cells[bounds.take(codes) + rows.take(lines)], kinds[codes] = points.value_indexes[fields], points.kinds[fields]
     columns: dict[int, dict[str, pa.Array]] = {group: {} for group in members}
     for code, key in enumerate(points.keys.dictionary.take(keys).to_pylist()):
-        kind, indexes = FieldKind(kinds[code]), cells[bounds[code] : bounds[code + 1]]
+        kind, indexes = FieldKind(int(kinds[code])), cells[bounds[code] : bounds[code + 1]]
         values = points.values[kind].take(pa.array(indexes, mask=indexes < 0) if indexes.min() < 0 else indexes)
         name = _column_name(_ESCAPE_IN_NAME.sub("", key.decode()))
         columns[int(owners[code])][name] = values.cast(_UNSIGNED) if kind == FieldKind.UNSIGNED else values

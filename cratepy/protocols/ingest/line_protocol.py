@@ -249,7 +249,8 @@ def _split(commas: np.ndarray, starts: np.ndarray, ends: np.ndarray) -> tuple[np
     ranges = np.arange(len(starts))
     is_inner: np.ndarray = np.ones(len(commas) + len(starts), bool)
     is_inner[end_comma + ranges] = False
-    part_starts, part_ends = np.empty((2, len(is_inner)), np.int64)
+    part_starts: np.ndarray = np.empty(len(is_inner), np.int64)
+    part_ends = np.empty_like(part_starts)
     part_ends[is_inner], part_ends[end_comma + ranges] = commas, ends
     np.add(part_ends[:-1], 1, out=part_starts[1:])
     part_starts[first_comma + ranges] = starts
