@@ -1054,6 +1054,12 @@ EAGER_SCAN_ROWS_MAX: Final = 65_536
 #: A scan tests simple conditions itself, on one thread, if that means comparing at most this many numbers, or sixteen
 #: times as many dictionary codes.
 ROW_SELECTION_ROWS_MAX: Final = 4_194_304
+#: A scan is aggregated block by block, on one thread, if its rows have at most this many keys and aggregated values,
+#: and its blocks have at most the second number of groups in total.
+BLOCK_GROUPS_VALUES_MAX: Final = 12_582_912
+BLOCK_GROUPS_MAX: Final = 65_536
+#: The generated partition columns whose analysis a node keeps for pruning.
+PARTITION_EXPRESSIONS_CACHED_MAX: Final = 256
 #: Strings are looked up in a block's dictionary if it has at most this many values.
 ROW_SELECTION_DICTIONARY_VALUES_MAX: Final = 4_096
 #: Rows of a pre-execution step. The step is abandoned if it returns more.

@@ -11,16 +11,15 @@ Modelled on CrateDB's ``PartitionResolver`` and ``GeneratedColumnExpander``.
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import reduce
 from typing import Any, Final
 
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import NO_COLUMNS
 from cratepy.functions.evaluate import evaluate_expression as evaluated
-from cratepy.functions.registry import declaration_of
+from cratepy.functions.generated_partitions import describe_generated
 from cratepy.functions.scalar.arrays import flatten_array
-from cratepy.functions.scalar.datetimes import offset_change_ms
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.functions.volatility import is_foldable, is_volatile
@@ -31,7 +30,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Call, Cast, Column, Expression, InList, Literal
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import PartitionColumn, Scan
-from cratepy.model.plan.walk import column_ids, has_columns, subexpressions
+from cratepy.model.plan.walk import column_ids, has_columns
 from cratepy.types.cast_rules import keeps_ticks
 from cratepy.types.data_types import (
     BOOLEAN,
@@ -47,8 +46,6 @@ Pruner = Callable[[Sequence[PartitionEntry]], Sequence[PartitionEntry]]
 
 #: The type kinds that Python compares as SQL does, and whose equal values behave alike in every function.
 _PLAIN: Final = INTEGER_KINDS | DATETIME_KINDS | {TypeKind.TEXT, TypeKind.BOOLEAN}
-#: Earlier versions gave other results for some calls of these functions, and rows may be in partitions of those values.
-_REDEFINED: Final = frozenset({"to_char", "timezone", "_number_to_char", "_interval_times"})
 _COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "op_=": operator.eq,
     "op_<": operator.lt,
@@ -111,12 +108,10 @@ def partitions_before(
     """
     bounds, ticks = {}, bound_ms * time.type.unit.per_millisecond
     for index, column in enumerate(columns):
-        generated = column.generated
         if column.source == f"c{time.oid}":
             bounds[index] = ticks
-        elif generated is not None and _is_monotone(generated):
-            if column_ids(generated) == {time.oid}:
-                bounds[index] = _partition_bound(generated, ticks, is_lower=True)
+        elif (derived := describe_generated(column)) is not None and derived.column.id == time.oid:
+            bounds[index] = derived.bound(ticks, is_lower=True)
     if not bounds:
         return None
     return [
@@ -240,16 +235,16 @@ class _PrunerBuilder:
         """
         choices: list[Pruner | None] = []
         for index, partition in enumerate(self._columns):
-            generated = partition.generated
-            if generated is None or not self._is_generated_from(generated, column):
+            derived = describe_generated(partition)
+            if derived is None or not derived.is_stable or f"c{derived.column.id}" != self._sources.get(column.id):
                 continue
             if function == "op_=":
-                image = _evaluate_generated(generated, value)
+                image = derived.evaluate(value)
                 choices.append(None if image is None else _keep_equal(index, image[0]))
-            elif _is_monotone(generated):
+            else:
                 # Even a strict bound may share its partition with matching values, so the comparison is inclusive.
                 is_lower = function in ("op_>", "op_>=")
-                bound = _partition_bound(generated, value, is_lower=is_lower)
+                bound = derived.bound(value, is_lower=is_lower)
                 if bound is not None:
                     choices.append(_keep_compared(index, operator.ge if is_lower else operator.le, bound))
         return _combine_and(choices)
@@ -275,7 +270,7 @@ class _PrunerBuilder:
         Return None unless the expression reads at least one column, reads only partition columns and can be computed
         now.
         """
-        named = column_ids(expression)
+        named = column_ids(expression) if self._places else frozenset()
         if not named or not named <= self._places.keys() or not _is_computable(expression, self._context):
             return None
         places = {column_id: self._places[column_id] for column_id in named}
@@ -288,13 +283,6 @@ class _PrunerBuilder:
                 return True  # Keep the partition, so that the error is raised only if it has rows.
 
         return lambda entries: [entry for entry in entries if may_be_true(entry)]
-
-    def _is_generated_from(self, generated: Expression, column: Column) -> bool:
-        """Return True if the generated expression is a deterministic function of this column alone."""
-        named = {f"c{part.id}" for part in subexpressions(generated) if isinstance(part, Column)}
-        if any(isinstance(part, Call) and part.function in _REDEFINED for part in subexpressions(generated)):
-            return False
-        return named == {self._sources.get(column.id)} and is_foldable(generated)
 
 
 def constant_value(expression: Expression, context: StatementContext | None) -> tuple[Any] | None:
@@ -315,38 +303,6 @@ def _is_computable(expression: Expression, context: StatementContext | None) -> 
     While a statement runs it must not be volatile. At compile time, without a context, it must be foldable.
     """
     return is_foldable(expression) if context is None else not is_volatile(expression)
-
-
-def _evaluate_generated(generated: Expression, value: Any) -> tuple[Any] | None:
-    """Return the generated value for this value of its column, in a tuple; None if computing it fails."""
-    row = {part.id: value for part in subexpressions(generated) if isinstance(part, Column)}
-    try:
-        return (evaluated(generated, row, NO_STATEMENT),)
-    except CrateError:
-        return None
-
-
-def _partition_bound(generated: Expression, value: Any, *, is_lower: bool) -> Any:
-    """Return the least partition value of the rows from ``value`` on, or the greatest of those up to it; None if
-    unknown.
-
-    ``date_trunc`` in a time zone decreases when clocks go back over midnight or over a full hour. Near a change of the
-    zone's offset the bound therefore also covers the rows within twice that change.
-    """
-    per_ms = next(part for part in subexpressions(generated) if isinstance(part, Column)).type.unit.per_millisecond
-    margin = 2 * per_ms * max((offset_change_ms(zone, value // per_ms) for zone in _zones(generated)), default=0)
-    points = [value, value - margin if is_lower else value + margin] if margin else [value]
-    images: list[Any] = [image[0] if (image := _evaluate_generated(generated, point)) else None for point in points]
-    return None if None in images else (min if is_lower else max)(images)
-
-
-def _zones(generated: Expression) -> Iterator[str]:
-    """Yield the time zones that the date_trunc calls in an expression use."""
-    for part in subexpressions(generated):
-        if isinstance(part, Call) and part.function == "date_trunc" and len(part.arguments) == 3:
-            zone = _evaluate_generated(part.arguments[1], None)
-            if zone is not None and zone[0] is not None:
-                yield zone[0]
 
 
 def _combine_and(choices: Iterable[Pruner | None]) -> Pruner | None:
@@ -404,27 +360,3 @@ def _is_directly_comparable(column: Column, one: Expression, other: Expression) 
     return column.type.length is None and (
         kinds <= INTEGER_KINDS or kinds <= DATETIME_KINDS or (len(kinds) == 1 and kinds <= _PLAIN)
     )
-
-
-def _is_monotone(generated: Expression) -> bool:
-    """Return True if the expression is non-decreasing in its column, and NULL only where the column is.
-
-    Changes of a time zone's offset are the exception, which :func:`_partition_bound` allows for.
-    """
-    match generated:
-        case Column():
-            return True
-        case Cast(argument=argument, is_try=False):
-            kinds = {generated.type.kind, argument.type.kind}
-            keeps_order = kinds <= INTEGER_KINDS | DATETIME_KINDS or kinds <= INTEGER_KINDS | {TypeKind.DOUBLE}
-            return keeps_order and _is_monotone(argument)
-        case Call(function="op_/", arguments=(argument, Literal(value=int(divisor)))) if divisor > 0:
-            return argument.type.kind in INTEGER_KINDS | DATETIME_KINDS and _is_monotone(argument)
-        case Call(function=function, arguments=arguments) if (
-            index := declaration_of(function).monotonic_argument
-        ) is not None:
-            changing = arguments[index]
-            others = [argument for argument in arguments if argument is not changing]
-            return all(not has_columns(other) and is_foldable(other) for other in others) and _is_monotone(changing)
-        case _:
-            return False

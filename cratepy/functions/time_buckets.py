@@ -49,6 +49,17 @@ class TimeBucket:
     #: Set if the expression only rescales and shifts the column: the length of its unit, and what it adds.
     linear: tuple[int, int] | None = None
 
+    @property
+    def regular_ticks(self) -> int | None:
+        """Return the length of the buckets in the column's unit, or None unless they all have the same length."""
+        match self.expression:
+            case Call("date_trunc" | "date_bin" as function) if not self.has_zone:
+                unit = self.column.type.unit
+                is_calendar_unit = function == "date_trunc" and self.width > _UNIT_MICROS["week"]
+                if unit is self.expression.type.unit and not self.width % unit.micros and not is_calendar_unit:
+                    return self.width // unit.micros
+        return None
+
     def column_bounds(self, operator: str, value: Any) -> tuple[int | None, int | None]:
         """Return inclusive bounds of the column in the rows where ``bucket <operator> value``. None is unbounded.
 

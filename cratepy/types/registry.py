@@ -126,7 +126,14 @@ def _timestamp_codec(data_type: DataType) -> Codec:
 
 
 def _timestamp_form(unit: TimeUnit) -> ArrowForm:
-    return ArrowForm(unit.arrow, to_values=lambda array: array.cast(pa.int64()).to_pylist())
+    return ArrowForm(unit.arrow, to_values=_to_ticks)
+
+
+def _to_ticks(timestamps: pa.Array | pa.ChunkedArray) -> list[int | None]:
+    """Return timestamps as integers. Viewing them as integers avoids the fixed cost of Arrow's cast kernel."""
+    ticks = timestamps.view(pa.int64()) if isinstance(timestamps, pa.TimestampArray) else timestamps.cast(pa.int64())
+    values: list[int | None] = ticks.to_pylist()
+    return values
 
 
 def _interval_to_arrow(interval: list[int]) -> Any:

@@ -9,11 +9,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cratepy.execution.engine.constants import fold
+from cratepy.execution.rows.array_groups import encode_buckets
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.time_buckets import TimeBucket, as_time_bucket
 from cratepy.model.plan.expressions import Call
 from cratepy.model.plan.plans import NO_STATEMENT
+from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.temporal import TICKS_PER_DAY, TICKS_PER_HOUR
 from tests.functions.partitions import CONTEXT, partitioned_scan
 from tests.sql.analyze.helpers import with_tables
@@ -69,6 +71,17 @@ def test_a_matching_row_is_within_the_bounds(bucket: TimeBucket, time: int, othe
 )
 def test_other_expressions_are_no_buckets(text: str) -> None:
     assert _bucket(text) is None
+
+
+@given(bucket=st.sampled_from(BUCKETS), times=st.lists(TIMES, min_size=1, max_size=4))
+@settings(max_examples=200, deadline=None)
+def test_the_codes_of_a_bucket_stand_for_its_values(bucket: TimeBucket, times: list[int]) -> None:
+    codes = encode_buckets(bucket, to_arrow(times, bucket.column.type))
+    if len(times) == 1:
+        assert (codes is not None) == any(bucket is BUCKETS[index] for index in (0, 1, 2, 3, 4, 11))
+    if codes is not None:
+        wanted = [evaluate_expression(bucket.expression, {bucket.column.id: time}, NO_STATEMENT) for time in times]
+        assert from_arrow(codes.decode(), bucket.expression.type) == wanted
 
 
 def test_a_bucket_bounds_the_blocks_of_its_column() -> None:

@@ -19,11 +19,22 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.execution.batches import batch_of, batch_of_rows, distinct_values
+from cratepy.execution.batches import batch_of, batch_of_rows
 from cratepy.execution.engine.direct_kernels import evaluate_with_kernels
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.rows.array_groups import (
+    GROUPED_KINDS,
+    NUMBER_KINDS,
+    WHOLE_KINDS,
+    aggregate_groups,
+    divide_by_counts,
+    encode_buckets,
+    encode_values,
+    group_rows,
+    is_plain_aggregate,
+)
 from cratepy.execution.rows.executor import Declined, limit_slice, try_run_in_python
-from cratepy.functions.kernel_utils import to_mask, to_numbers
+from cratepy.functions.kernel_utils import to_mask
 from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal, SortKey
 from cratepy.model.plan.plans import StatementContext
@@ -44,19 +55,12 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import expressions_of, operators
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.storage.segment.column_cache import take_rows, to_numpy
+from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.types import lazy_compute as pc
-from cratepy.types.arrow import arrow_schema, arrow_type
-from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER_KINDS, TypeKind
+from cratepy.types.arrow import arrow_schema
+from cratepy.types.data_types import BIGINT, DOUBLE, TypeKind
 
-#: Kinds whose values are equal and ordered exactly as the integers that represent them.
-_WHOLE: Final = INTEGER_KINDS | {TypeKind.TIMESTAMP, TypeKind.TIMESTAMPTZ, TypeKind.DATE}
-_NUMBERS: Final = _WHOLE | {TypeKind.REAL, TypeKind.DOUBLE}
-_GROUPED_KINDS: Final = _WHOLE | {TypeKind.TEXT, TypeKind.BOOLEAN}
-_SORTED_KINDS: Final = _NUMBERS | {TypeKind.TEXT}
-#: Integers are summed as doubles, which is exact up to here.
-_EXACT_SUM_MAX: Final = 2**53
-#: Runs of equal keys are worth finding if they have this many rows on average.
-_RUN_ROWS_MIN: Final = 4
+_SORTED_KINDS: Final = NUMBER_KINDS | {TypeKind.TEXT}
 _SLICES_MAX: Final = 8
 _COMPARISONS: Final = {"op_=": eq, "op_<": lt, "op_<=": le, "op_>": gt, "op_>=": ge}
 
@@ -85,8 +89,8 @@ def _is_supported(relation: Relation) -> bool:
         case SetOperation(kind="union_all"):
             return all(map(_is_supported, relation.children))
         case Aggregation():
-            is_plain = all(key.expression.type.kind in _GROUPED_KINDS for key in relation.keys) and all(
-                _is_plain_aggregate(item.expression) for item in relation.aggregates
+            is_plain = all(key.expression.type.kind in GROUPED_KINDS for key in relation.keys) and all(
+                is_plain_aggregate(item.expression) for item in relation.aggregates
             )
         case Sort():
             is_plain = all(key.expression.type.kind in _SORTED_KINDS for key in relation.keys)
@@ -129,23 +133,8 @@ def _is_plain_condition(condition: Expression) -> bool:
         case Column() | Call("op_not" | "op_isnull", (Column(),)) | Call("op_not", (Call("op_isnull", (Column(),)),)):
             return True
         case Call(operator, (Column(type=kind), Literal(int()) as value)) if operator in _COMPARISONS:
-            return kind == value.type and kind.kind in _WHOLE - {TypeKind.DATE}
+            return kind == value.type and kind.kind in WHOLE_KINDS - {TypeKind.DATE}
     return False
-
-
-def _is_plain_aggregate(aggregate: Expression) -> bool:
-    """Return True if the aggregate is a count, min, max, sum or avg of a supported type, without modifiers."""
-    match aggregate:
-        case Aggregate(function, arguments, is_distinct=False, filter=None, order_by=()) if len(arguments) < 2:
-            kinds = (*(argument.type.kind for argument in arguments), aggregate.type.kind)
-        case _:
-            return False
-    if function in ("min", "max"):
-        return kinds[0] in _NUMBERS and kinds[0] == kinds[1]
-    if function in ("sum", "avg"):
-        of_integers = TypeKind.BIGINT if function == "sum" else TypeKind.DOUBLE
-        return kinds == (TypeKind.DOUBLE, TypeKind.DOUBLE) or (kinds[0] in INTEGER_KINDS and kinds[1] == of_integers)
-    return function == "count" and not any(kind in (TypeKind.UNDEFINED, TypeKind.COMPOSITE) for kind in kinds)
 
 
 def try_run_on_arrays(
@@ -191,6 +180,11 @@ def _execute(relation: Relation, given: Iterator[FragmentInput], context: Statem
     def evaluate(expression: Expression) -> pa.Array:
         return _evaluate(expression, batch, relation.child, context)
 
+    def encode_key(key: Expression) -> Codes:
+        bucket = None if isinstance(key, Column) else as_time_bucket(key)
+        codes = None if bucket is None else encode_buckets(bucket, evaluate(bucket.column))
+        return codes or encode_values(evaluate(key))
+
     match relation:
         case Limit():
             return batch[limit_slice(relation, context)]
@@ -201,20 +195,18 @@ def _execute(relation: Relation, given: Iterator[FragmentInput], context: Statem
             if batch.num_rows > limits.ARRAY_EXECUTOR_SORTED_ROWS_MAX:
                 raise Declined
             keys = [part for key in relation.keys for part in _sort_keys(evaluate(key.expression), key)]
-            return _take(batch, np.lexsort(keys[::-1]))
+            is_sorted = len(keys) == 1 and not (keys[0][1:] < keys[0][:-1]).any()
+            return batch if is_sorted else _take(batch, np.lexsort(keys[::-1]))
         case Project():
             arrays, rows = [evaluate(item.expression) for item in relation.items], batch.num_rows
         case Aggregation():
-            keys = [evaluate(item.expression) for item in relation.keys]
-            groups, rows = _number_groups(keys, batch.num_rows)
-            members: np.ndarray = np.zeros(rows, np.intp)
-            members[groups] = np.arange(len(groups))
-            arrays = [take_rows(key, members) for key in keys]
-            sizes = np.bincount(groups, minlength=rows)
+            groups = group_rows([encode_key(item.expression) for item in relation.keys], batch.num_rows)
+            arrays, rows = list(groups.keys), len(groups.used)
             for item in relation.aggregates:
-                assert isinstance(item.expression, Aggregate)
-                argument = next(map(evaluate, item.expression.arguments), None)
-                arrays.append(_aggregate(item.expression, argument, groups, sizes))
+                aggregate = item.expression
+                assert isinstance(aggregate, Aggregate)
+                argument = next(map(evaluate, aggregate.arguments), None)
+                arrays.append(aggregate_groups(aggregate.function, aggregate.type, argument, groups))
     return batch_of(arrow_schema(output_columns(relation)), arrays, rows)
 
 
@@ -246,11 +238,8 @@ def _evaluate(expression: Expression, batch: pa.RecordBatch, source: Relation, c
     if isinstance(expression, Column):
         return batch.column(f"c{expression.id}")
     if (merged := _as_merged_result(expression)) is not None:
-        total, counts = merged[0], batch.column(f"c{merged[1].id}").fill_null(0)
-        if total is None:
-            return counts
-        divisors = to_numbers(counts)
-        return pc.divide(batch.column(f"c{total.id}"), pa.array(divisors.astype(np.float64), mask=divisors == 0))
+        total, counts = merged[0], batch.column(f"c{merged[1].id}")
+        return counts.fill_null(0) if total is None else divide_by_counts(batch.column(f"c{total.id}"), counts)
     item = Item(0, "", expression)
     if (arrays := evaluate_with_kernels([item], batch, context)) is not None:
         return arrays[0]
@@ -283,68 +272,3 @@ def _sort_keys(values: pa.Array, key: SortKey) -> list[np.ndarray]:
     if key.is_descending:
         numbers = -numbers if numbers.dtype.kind == "f" else ~numbers
     return [numbers] if is_valid is None else [is_valid if key.nulls_first else ~is_valid, numbers]
-
-
-def _number_groups(keys: Sequence[pa.Array], rows: int) -> tuple[np.ndarray, int]:
-    """Return the number of each row's group, and the number of groups. Without keys there is one, even of no rows."""
-    groups: np.ndarray = np.zeros(rows, np.intp)
-    count = 1
-    for key in keys:
-        size, codes = _number_values(key)
-        if count > 1 and count * size <= rows:
-            pairs = groups * size + codes
-            numbers = np.cumsum(np.bincount(pairs) > 0)
-            size, codes = int(numbers[-1]), (numbers - 1)[pairs]
-        elif count > 1:
-            size, codes = _number_values(pa.array(groups * size + codes))
-        groups, count = codes, size
-    return groups, count
-
-
-def _number_values(values: pa.Array) -> tuple[int, np.ndarray]:
-    """Return the number of distinct values, and each value's index among them.
-
-    Of a run of equal times or integers, such as the buckets of rows in the order of time, only the first is hashed.
-    """
-    if values and not values.null_count and (pa.types.is_temporal(values.type) or pa.types.is_integer(values.type)):
-        numbers = to_numpy(values)[0]
-        starts = np.flatnonzero(np.concatenate(([True], numbers[1:] != numbers[:-1])))
-        if len(starts) * _RUN_ROWS_MIN <= len(numbers):
-            distinct, codes = distinct_values(pa.array(numbers[starts]))
-            return len(distinct), np.repeat(codes.astype(np.intp), np.diff(starts, append=len(numbers)))
-    distinct, codes = distinct_values(values)
-    return len(distinct), codes.astype(np.intp)
-
-
-def _aggregate(aggregate: Aggregate, argument: pa.Array | None, groups: np.ndarray, sizes: np.ndarray) -> pa.Array:
-    """Compute an aggregate for each group, given each row's group number and each group's number of rows.
-
-    ``argument`` is None for ``count(*)``. Except for a count, raise Declined for NaN, infinities, a result of zero
-    in a group with -0.0, and sums that could overflow or lose integer precision.
-    """
-    count, is_valid = len(sizes), None
-    if argument is not None and argument.null_count:
-        is_valid = argument.is_valid().to_numpy(zero_copy_only=False)
-        groups = groups[is_valid]
-        sizes = np.bincount(groups, minlength=count)
-    if argument is None or aggregate.function == "count":
-        return pa.array(sizes)
-    numbers = to_numpy(argument)[0] if is_valid is None else to_numpy(argument)[0][is_valid]
-    low, high = numbers.min(initial=1).item(), numbers.max(initial=0).item()
-    if numbers.dtype.kind == "f" and not (-np.inf < low and high < np.inf):
-        raise Declined
-    if aggregate.function in ("min", "max"):
-        found = np.zeros(count, numbers.dtype)
-        found[groups] = numbers
-        (np.minimum if aggregate.function == "min" else np.maximum).at(found, groups, numbers)
-    else:
-        if max(-low, high) * len(numbers) >= (np.inf if numbers.dtype.kind == "f" else _EXACT_SUM_MAX):
-            raise Declined
-        found = np.bincount(groups, numbers, count)
-        if aggregate.function == "avg":
-            found = found / np.maximum(sizes, 1)
-        found = found.astype(np.int64 if aggregate.type.is_integer else np.float64)
-    if numbers.dtype.kind == "f" and low <= 0 and not found[groups[(numbers == 0) & np.signbit(numbers)]].all():
-        raise Declined
-    validity = None if sizes.all() else pa.py_buffer(np.packbits(sizes > 0, bitorder="little"))
-    return pa.Array.from_buffers(arrow_type(aggregate.type), count, [validity, pa.py_buffer(found)])

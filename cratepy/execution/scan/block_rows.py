@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 
@@ -19,7 +20,7 @@ from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.column_index import IndexSearch
 from cratepy.storage.read.scanning import LiveBlock
-from cratepy.storage.segment.column_cache import VIEW_BYTES
+from cratepy.storage.segment.column_cache import VIEW_BYTES, from_numpy
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.storage.segment.encoding import ColumnChunk, is_fixed_width
 from cratepy.storage.shard import Shard
@@ -38,9 +39,11 @@ CELL_ROWS_MAX: Final = 128
 _SHORT_BATCH_ROWS: Final = 8_192
 
 
-@dataclass(frozen=True, slots=True)
-class BlockRows:
-    """A selection of rows and columns of one block that has not been read yet."""
+class BlockRows(msgspec.Struct, frozen=True):
+    """A selection of rows and columns of one block that has not been read yet.
+
+    A scan makes several for each block, and a Struct is much cheaper to create than a frozen dataclass.
+    """
 
     block: LiveBlock
     columns: tuple[ScanColumn, ...]
@@ -159,7 +162,7 @@ class UnsearchedRows:
 
 
 def row_count(blocks: Sequence[BlockRows]) -> int:
-    return sum(block.row_count for block in blocks)
+    return sum([block.row_count for block in blocks])
 
 
 def read_all(blocks: Sequence[BlockRows]) -> list[pa.RecordBatch]:
@@ -175,11 +178,10 @@ def _read_column(blocks: Sequence[BlockRows], column: ScanColumn, kind: pa.DataT
     """Read one column of the selected rows of several blocks into one array."""
     if is_fixed_width(kind) and not column.source.startswith("_"):
         parts = [block.block.numbers(column.source, block.positions) for block in blocks]
-        validity = None
-        if any(is_valid is not None for _, is_valid in parts):
-            masks = [np.ones(len(numbers), bool) if is_valid is None else is_valid for numbers, is_valid in parts]
-            validity = pa.py_buffer(np.packbits(np.concatenate(masks), bitorder="little"))
-        return pa.Array.from_buffers(kind, rows, [validity, pa.py_buffer(np.concatenate([part[0] for part in parts]))])
+        is_valid = None
+        if [mask for _, mask in parts if mask is not None]:
+            is_valid = np.concatenate([np.ones(len(own), bool) if mask is None else mask for own, mask in parts])
+        return from_numpy(np.concatenate([own for own, _ in parts]), kind, is_valid)
     if rows <= CELL_ROWS_MAX and all(block.positions is not None for block in blocks):
         return to_arrow([value for block in blocks for value in block.values(column)], column.type)
     return pa.concat_arrays([block.column(column.source) for block in blocks])

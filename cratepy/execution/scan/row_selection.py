@@ -11,6 +11,7 @@ If many rows pass, the engine filters faster because it uses all threads. The se
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import compress
 from typing import Any, Final
 
 import numpy as np
@@ -60,20 +61,20 @@ class RowSelection:
         Once ``limit`` such rows are found, the remaining blocks are left out, so the result may have more than
         ``limit`` rows.
         """
-        undecided = [self._undecided_ranges(block) for block in blocks]
-        total = sum(block.row_count for block, ranges in zip(blocks, undecided, strict=True) if ranges)
+        undecided = list(map(self._undecided_ranges, blocks))
+        total = row_count(list(compress(blocks, undecided)))
         if total > limits.ROW_SELECTION_ROWS_MAX * (_CODES_PER_NUMBER if self.uses_codes else 1):
             return None
         found, kept, tested, passed = [], 0, 0, 0
         for block, ranges in zip(blocks, undecided, strict=True):
             selected = self._select(block, ranges)
-            kept += selected.row_count
-            if selected.row_count:
+            if count := selected.row_count:
                 found.append(selected)
+            kept += count
             if limit is not None and kept >= limit:
                 break
             if ranges and total > _ALWAYS_TESTED_ROWS:
-                tested, passed = tested + block.row_count, passed + selected.row_count
+                tested, passed = tested + block.row_count, passed + count
                 expected = passed if tested < _SAMPLE_ROWS else max(passed, passed * total // (2 * tested))
                 if expected > limits.SMALL_FRAGMENT_ROWS_MAX:
                     return None
@@ -89,7 +90,7 @@ class RowSelection:
 
     def _undecided_ranges(self, block: BlockRows) -> list[ColumnRange]:
         """Return the ranges that the block's statistics do not prove for all its rows, without the proven bounds."""
-        return [one for wanted in self.ranges if (one := _undecided(block, wanted))]
+        return [one for wanted in self.ranges if (one := wanted if wanted.values else _undecided(block, wanted))]
 
     def _select(self, block: BlockRows, ranges: Sequence[ColumnRange]) -> BlockRows:
         positions = block.positions
@@ -169,7 +170,7 @@ def _has_dictionary(block: LiveBlock, source: str) -> bool:
 
 def _undecided(block: BlockRows, wanted: ColumnRange) -> ColumnRange | None:
     """Return the range without the bounds that the block's statistics satisfy, or None if all its rows are in it."""
-    chunk: Any = None if wanted.values else block.statistics(wanted.source)
+    chunk: Any = block.statistics(wanted.source)
     # A chunk with NaN has no maximum.
     if chunk is None or chunk.null_count or chunk.minimum is None or not isinstance(chunk.maximum, int | float):
         return wanted
@@ -202,7 +203,7 @@ def _test_strings(block: LiveBlock, positions: np.ndarray | None, wanted: Column
     if _has_dictionary(block, wanted.source) and (coded := block.codes_by_value(wanted.source)) is not None:
         numbers, codes = coded
         found = [codes[value] for value in wanted.values if value in codes]
-        return _is_among(numbers if positions is None else numbers.take(positions), found)
+        return _is_among(numbers if positions is None else numbers[positions], found)
     strings = block.column(wanted.source, positions).cast(pa.large_string())
     flags: np.ndarray = pc.is_in(strings, pa.array(wanted.values, strings.type)).to_numpy(zero_copy_only=False)
     return flags

@@ -394,13 +394,15 @@ Relation = (
 
 def children(relation: Relation) -> tuple[Relation, ...]:
     """Return the direct inputs of an operator, from left to right."""
-    match relation:
-        case Scan() | KeyRead() | RowCount() | SystemScan() | TableFunction() | Values():
+    match relation:  # The most frequent operators come first, because each class that does not match takes time.
+        case Scan():
             return ()
-        case RecursiveReference() | ExchangeInput():
-            return ()
-        case Filter() | Project() | ProjectSet() | Aggregation() | WindowCalculation() | Sort() | Limit():
+        case Project() | Aggregation() | Sort() | Limit() | Filter() | ProjectSet() | WindowCalculation():
             return (relation.child,)
+        case ExchangeInput() | KeyRead() | RowCount() | SystemScan() | TableFunction() | Values():
+            return ()
+        case RecursiveReference():
+            return ()
         case Join() | Apply():
             return (relation.left, relation.right)
         case SetOperation():
@@ -436,7 +438,7 @@ def output_columns(relation: Relation) -> tuple[OutputColumn, ...]:
     """Return the output columns of an operator, in order."""
     match relation:
         case Scan() | KeyRead() | SystemScan():
-            return tuple(OutputColumn(c.id, c.name, c.type) for c in relation.columns)
+            return tuple([OutputColumn(c.id, c.name, c.type) for c in relation.columns])
         case TableFunction() | Values() | SetOperation() | RecursiveQuery() | RecursiveReference() | ExchangeInput():
             return relation.columns
         case RowCount():

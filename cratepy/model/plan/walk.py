@@ -214,7 +214,7 @@ def subexpressions(expression: Expression) -> Iterator[Expression]:
         node = stack.pop()
         yield node
         if type(node) not in _LEAVES:
-            stack.extend(reversed(child_expressions(node)))
+            stack += child_expressions(node)[::-1]
 
 
 def count_nodes(expression: Expression, *, up_to: float = math.inf) -> int:
@@ -342,7 +342,7 @@ def operators(relation: Relation) -> Iterator[Relation]:
         spend(1)
         operator = stack.pop()
         yield operator
-        stack.extend(reversed(children(operator)))
+        stack += children(operator)[::-1]
 
 
 def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:

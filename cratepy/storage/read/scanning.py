@@ -9,8 +9,9 @@ cell), ``_uid``, ``_docid`` and ``_score`` (always 1.0, as in CrateDB).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeVar
 
@@ -134,11 +135,14 @@ class LiveBlock:
         """
         if positions is None:
             return to_numpy(self.column(source))
-        numbers, table, is_valid = self.cache.get(self._cache_key(source, "numbers"), lambda: self._lookup(source))
-        numbers = numbers.take(positions)
-        if is_valid is not None:
-            is_valid = is_valid.take(positions if table is None else numbers)
-        return numbers if table is None else table.take(numbers), is_valid
+        key = self._cache_key(source, "numbers")
+        numbers, table, is_valid = self.cache.find(key) or self.cache.get(key, partial(self._lookup, source))
+        # Unlike ``take``, indexing does not hand the interpreter's lock to another thread for a few rows.
+        numbers = numbers[positions]
+        if table is None:
+            return numbers, None if is_valid is None else is_valid[positions]
+        codes = numbers.astype(np.intp)
+        return table[codes], None if is_valid is None else is_valid[codes]
 
     def _lookup(self, source: str) -> tuple[tuple[np.ndarray, np.ndarray | None, np.ndarray | None], int]:
         """Return what :meth:`numbers` picks from, and its size: the values or codes of the rows, the value of each
@@ -147,10 +151,10 @@ class LiveBlock:
         if (codes := self.codes(source)) is None:
             numbers, is_valid = to_numpy(self.column(source))
             return (numbers, None, is_valid), numbers.nbytes + len(numbers) + _ENTRY_BYTES
-        table, is_valid = to_numpy(replace(codes, numbers=np.arange(codes.count)).decode())
+        table, is_valid = to_numpy(codes.with_numbers(np.arange(codes.count)).decode())
         return (codes.numbers, table, is_valid), codes.numbers.nbytes + table.nbytes + _ENTRY_BYTES
 
-    def _cache_key(self, source: str, name: str) -> tuple[Any, ...]:
+    def _cache_key(self, source: str, name: Hashable) -> tuple[Any, ...]:
         """Return the cache key of something that is derived from the live rows of a column."""
         generation = 0 if self.selection is None else self.live.generation
         # Scans from before and after a widening read the same stored column as different types.
@@ -172,7 +176,7 @@ class LiveBlock:
         positions = self.selection.searchsorted(stored).clip(max=len(self.selection) - 1)
         return positions[self.selection[positions] == stored].astype(np.uint16)
 
-    def compute_cached(self, source: str, name: str, make: Callable[[], tuple[T, int]]) -> T:
+    def compute_cached(self, source: str, name: Hashable, make: Callable[[], tuple[T, int]]) -> T:
         """Return a value computed from a column, cached under ``name`` in the node's column cache.
 
         ``make`` returns it and its size.
@@ -208,12 +212,14 @@ def live_blocks(
     blocks = []
     first = 0
     for live in segments:
-        for index, block in enumerate(live.segment.blocks):
-            selection = _selection(live, index, cache)
-            count = block.row_count if selection is None else len(selection)
-            if count and live.segment.may_match(index, ranges):
-                blocks.append(LiveBlock(live, index, selection, count, first, layout, cache, on_corrupt))
-            first += count
+        starts, deletes = live.segment.starts, live.deletes
+        for index in live.segment.matching_blocks(ranges):
+            selection, start = _selection(live, index, cache), starts[index]
+            count = starts[index + 1] - start if selection is None else len(selection)
+            if count:
+                preceding = first + start - (0 if deletes is None else deletes.range_cardinality(0, start))
+                blocks.append(LiveBlock(live, index, selection, count, preceding, layout, cache, on_corrupt))
+        first += starts[-1] - (0 if deletes is None else len(deletes))
     return blocks
 
 

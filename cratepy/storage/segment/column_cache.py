@@ -67,10 +67,10 @@ class ColumnCache:
     def find(self, key: Any) -> Any:
         """Return the cached value for ``key``, or None."""
         with self._lock:
-            if key not in self._entries:
+            if (found := self._entries.get(key)) is None:
                 return None
             self._entries.move_to_end(key)
-            return self._entries[key][0]
+            return found[0]
 
     def schedule_build(self, key: Any, make: Callable[[], tuple[Any, int]]) -> None:
         """Queue a cache entry to be built later by :meth:`build_next`. Drop the request if the queue is full."""
@@ -120,6 +120,12 @@ def to_numpy(array: pa.Array) -> tuple[np.ndarray, np.ndarray | None]:
     return numbers, array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else None
 
 
+def from_numpy(numbers: np.ndarray, kind: pa.DataType, is_valid: np.ndarray | None = None) -> pa.Array:
+    """Return contiguous NumPy values as an array of a type with the same width. This reverses :func:`to_numpy`."""
+    validity = None if is_valid is None else pa.py_buffer(np.packbits(is_valid, bitorder="little"))
+    return pa.Array.from_buffers(kind, len(numbers), [validity, pa.py_buffer(numbers)])
+
+
 def take_rows(array: pa.Array, positions: np.ndarray) -> pa.Array:
     """Return the rows at ``positions`` of an array in execution representation."""
     kind = array.type
@@ -131,7 +137,7 @@ def take_rows(array: pa.Array, positions: np.ndarray) -> pa.Array:
         return array.take(positions)
     # Arrow's take kernel has a fixed overhead of 20 µs.
     values = np.frombuffer(array.buffers()[1], f"u{kind.byte_width}", len(array), array.offset * kind.byte_width)
-    return pa.Array.from_buffers(kind, len(positions), [None, pa.py_buffer(values.take(positions))], 0)
+    return from_numpy(values.take(positions), kind)
 
 
 def _take_lists(array: pa.Array, positions: np.ndarray) -> pa.Array:

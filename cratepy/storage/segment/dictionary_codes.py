@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.records import dataclass
-from cratepy.storage.segment.column_cache import take_rows
+from cratepy.storage.segment.column_cache import from_numpy, take_rows
 from cratepy.storage.segment.decoding import read_indices_and_values
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding, SectionReader, is_fixed_width
 
@@ -32,7 +32,11 @@ class Codes:
 
     def take(self, positions: np.ndarray) -> Codes:
         """Return the rows at the given positions, still as codes: indexes into a dictionary or offsets from a base."""
-        return Codes(self.numbers.take(positions), self.count, self.type, self.dictionary, self.base)
+        return self.with_numbers(self.numbers.take(positions))
+
+    def with_numbers(self, numbers: np.ndarray) -> Codes:
+        """Return other rows, whose codes stand for the same values as these."""
+        return Codes(numbers, self.count, self.type, self.dictionary, self.base)
 
     def decode(self) -> pa.Array:
         """Return the value of every row as an Arrow array."""
@@ -40,7 +44,7 @@ class Codes:
             return take_rows(self.dictionary, self.numbers)
         values: np.ndarray = self.numbers.astype(f"i{self.type.byte_width}")
         values += values.dtype.type(self.base)
-        return pa.Array.from_buffers(self.type, len(values), [None, pa.py_buffer(values)], 0)
+        return from_numpy(values, self.type)
 
 
 def has_codes(chunk: ColumnChunk, storage_type: pa.DataType) -> bool:

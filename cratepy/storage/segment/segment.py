@@ -119,6 +119,7 @@ class Segment:
         "_sizes",
         "_spread",
         "_starts",
+        "_statistics",
         "blocks",
         "codec",
         "entry",
@@ -178,7 +179,8 @@ class Segment:
         #: By source: the numeric column reader and a flag per block for a verified checksum, or None if the column is
         #: not numeric.
         self._numbers: dict[str, tuple[NumberColumn, np.ndarray] | None] = {}
-        #: The results of :meth:`bounds` so far, by source.
+        #: The results of :meth:`statistics` and of :meth:`bounds` so far, by source.
+        self._statistics: dict[str, list[BlockStatistics] | None] = {}
         self._bounds: dict[str, Bounds | None] = {}
         #: The numeric column whose values, as strings, are the ids of all rows, if there is one.
         self.key_source = self._key_source()
@@ -235,8 +237,13 @@ class Segment:
 
     # --- statistics --------------------------------------------------------------------------------------------------
 
-    def statistics(self, source: str) -> list[BlockStatistics] | None:
+    def statistics(self, source: str) -> Sequence[BlockStatistics] | None:
         """Return a column's min/max and NULL count for each block, or None if they are unknown."""
+        if source not in self._statistics:
+            self._statistics[source] = self._read_statistics(source)
+        return self._statistics[source]
+
+    def _read_statistics(self, source: str) -> list[BlockStatistics] | None:
         position = self._columns.column_indexes.get(source)
         if position is not None:
             chunks = [(block.chunks[position], block.row_count) for block in self.blocks]
@@ -257,19 +264,18 @@ class Segment:
             self._bounds[source] = None if blocks is None else combine_bounds(blocks)
         return self._bounds[source]
 
+    def matching_blocks(self, ranges: Iterable[ColumnRange]) -> Sequence[int]:
+        """Return the indexes of the blocks for which :meth:`may_match` is True."""
+        found: Sequence[int] = range(len(self.blocks))
+        for wanted in ranges:
+            if found and (blocks := self.statistics(wanted.source)) is not None:
+                found = [index for index in found if may_match(blocks[index], wanted)]
+        return found
+
     def may_match(self, index: int, ranges: Iterable[ColumnRange]) -> bool:
         """Return False if the statistics prove that no row of block ``index`` is in all the ranges, otherwise True."""
-        block = self.blocks[index]
         for wanted in ranges:
-            position = self._columns.column_indexes.get(wanted.source)
-            if position is not None:
-                chunk = block.chunks[position]
-                known = BlockStatistics(chunk.minimum, chunk.maximum, chunk.null_count, block.row_count)
-            elif _IS_TABLE_COLUMN(wanted.source):
-                known = BlockStatistics(None, None, block.row_count, block.row_count)
-            else:
-                continue
-            if not may_match(known, wanted):
+            if (blocks := self.statistics(wanted.source)) is not None and not may_match(blocks[index], wanted):
                 return False
         return True
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Final
 
 import numpy as np
@@ -66,7 +65,7 @@ def _values_to_hash(array: pa.Array, chunk: ColumnChunk, data: pa.Buffer) -> pa.
     if not has_codes(chunk, array.type):
         return array.drop_null()
     codes = read_codes(chunk, data, len(array), array.type)
-    return replace(codes, numbers=np.bincount(codes.numbers).nonzero()[0]).decode()
+    return codes.with_numbers(np.bincount(codes.numbers).nonzero()[0]).decode()
 
 
 def _register_minimums(hashes: np.ndarray) -> np.ndarray:

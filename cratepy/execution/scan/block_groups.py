@@ -1,0 +1,153 @@
+"""Aggregates a large scan block by block, if it is grouped by time buckets and dictionary-encoded columns.
+
+::
+
+  SELECT date_trunc('hour', ts), host, avg(load) FROM metrics WHERE ts >= … GROUP BY 1, 2
+
+The engine hashes and compares every row's keys. Within one block, the bucket's number and the dictionary code give a
+row's group by arithmetic. The few groups of each block are merged afterwards.
+
+The groups of a whole block are kept in the column cache. A dashboard that repeats its query for a moving time range
+therefore reads only the blocks at both ends of that range.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.execution.batches import batch_of
+from cratepy.execution.rows.array_groups import (
+    GROUPED_KINDS,
+    Groups,
+    aggregate_groups,
+    divide_by_counts,
+    encode_buckets,
+    encode_values,
+    group_rows,
+    is_plain_aggregate,
+)
+from cratepy.execution.rows.executor import Declined
+from cratepy.execution.scan.block_rows import BlockRows, row_count
+from cratepy.functions.time_buckets import as_time_bucket
+from cratepy.model.plan.expressions import Aggregate, Column, Expression
+from cratepy.model.plan.relations import Aggregation, output_columns
+from cratepy.model.plan.walk import expression_key, substitute
+from cratepy.storage.segment.dictionary_codes import Codes
+from cratepy.types.arrow import arrow_schema
+from cratepy.types.data_types import BIGINT, DataType
+
+#: The memory of an Arrow array as a Python object, beyond its buffers.
+_ARRAY_BYTES: Final = 512
+
+
+def can_group_blocks(step: Aggregation, blocks: Sequence[BlockRows], *, is_forced: bool) -> bool:
+    """Return True if the keys and aggregates are plain enough for :func:`group_blocks`, and the size of the scan suits.
+
+    The engine is as fast for a single column as the key, unless ``is_forced`` says that speed does not matter.
+    """
+    keys = [item.expression for item in step.keys]
+    # The virtual columns of a block, such as its row numbers, may differ from one statement to the next.
+    if any(column.source.startswith("_") for column in blocks[0].columns):
+        return False
+    if not keys or (len(keys) == 1 and isinstance(keys[0], Column) and not is_forced):
+        return False
+    return (
+        row_count(blocks) * (len(keys) + len(step.aggregates)) <= limits.BLOCK_GROUPS_VALUES_MAX
+        and all(map(_is_plain_key, keys))
+        and all(is_plain_aggregate(one) and _has_column_arguments(one) for one in _list_aggregates(step))
+    )
+
+
+def group_blocks(step: Aggregation, blocks: Sequence[BlockRows]) -> pa.RecordBatch | None:
+    """Return the result of the aggregation, or None if the blocks have too many groups or values that need the engine.
+
+    Call it on a worker thread.
+    """
+    total, name = row_count(blocks), _describe(step, blocks[0])
+    parts: list[list[pa.Array]] = []
+    found = rows = 0
+    try:
+        for block in sorted(blocks, key=lambda block: -block.row_count):
+            if block.positions is None:
+                source = block.columns[0].source
+                parts.append(block.block.compute_cached(source, name, partial(_group_block, step, block)))
+            else:
+                parts.append(_group_block(step, block)[0])
+            found, rows = found + len(parts[-1][0]), rows + block.row_count
+            if found * total > limits.BLOCK_GROUPS_MAX * rows:
+                return None  # The groups so far predict too many for all blocks.
+        return _merge(step, [pa.concat_arrays(column) for column in zip(*parts, strict=True)], found)
+    except Declined:
+        return None
+
+
+def _describe(step: Aggregation, block: BlockRows) -> bytes:
+    """Return a name that is the same for all statements that compute the same groups of a block."""
+    stored = {column.id: Column(0, column.source, column.type) for column in block.columns}
+    items = (*step.keys, *step.aggregates)
+    return b"".join([expression_key(substitute(item.expression, stored)) for item in items])
+
+
+def _group_block(step: Aggregation, block: BlockRows) -> tuple[list[pa.Array], int]:
+    """Return the keys and the partial results of the groups of one block, and the memory that they take."""
+    groups = group_rows([_encode_key(item.expression, block) for item in step.keys], block.row_count)
+    columns = [*groups.keys, *(part for one in _list_aggregates(step) for part in _aggregate(one, block, groups))]
+    return columns, sum(column.get_total_buffer_size() + _ARRAY_BYTES for column in columns)
+
+
+def _list_aggregates(step: Aggregation) -> list[Aggregate]:
+    found = [item.expression for item in step.aggregates if isinstance(item.expression, Aggregate)]
+    assert len(found) == len(step.aggregates)
+    return found
+
+
+def _has_column_arguments(aggregate: Aggregate) -> bool:
+    return all(isinstance(argument, Column) for argument in aggregate.arguments)
+
+
+def _is_plain_key(key: Expression) -> bool:
+    """Return True for a column of a type that is grouped by equal bytes, and for time buckets of one length."""
+    if isinstance(key, Column):
+        return key.type.kind in GROUPED_KINDS
+    return (bucket := as_time_bucket(key)) is not None and bucket.regular_ticks is not None
+
+
+def _encode_key(key: Expression, block: BlockRows) -> Codes:
+    """Return the codes of a plain key for the rows of a block. Raise Declined if its time buckets have none."""
+    if isinstance(key, Column):
+        source = block.source_of(key.id)
+        return block.codes(source) or encode_values(block.column(source))
+    bucket = as_time_bucket(key)
+    assert bucket is not None
+    if (codes := encode_buckets(bucket, block.column(block.source_of(bucket.column.id)))) is None:
+        raise Declined
+    return codes
+
+
+def _list_steps(aggregate: Aggregate) -> list[tuple[str, str, DataType]]:
+    """Return the partial results of an aggregate: the function for a block, the one that merges, and their type."""
+    count, total = ("count", "sum", BIGINT), ("sum", "sum", aggregate.type)
+    steps = {"count": [count], "sum": [total], "avg": [total, count]}
+    return steps.get(aggregate.function) or [(aggregate.function, aggregate.function, aggregate.type)]
+
+
+def _aggregate(aggregate: Aggregate, block: BlockRows, groups: Groups) -> list[pa.Array]:
+    """Return the partial results of an aggregate for the groups of one block."""
+    columns = (block.column(block.source_of(one.id)) for one in aggregate.arguments if isinstance(one, Column))
+    argument = next(columns, None)
+    return [aggregate_groups(function, kind, argument, groups) for function, _, kind in _list_steps(aggregate)]
+
+
+def _merge(step: Aggregation, columns: Sequence[pa.Array], rows: int) -> pa.RecordBatch:
+    """Merge the groups of all blocks. ``columns`` are their keys, followed by the aggregates' partial results."""
+    groups = group_rows([encode_values(key) for key in columns[: len(step.keys)]], rows)
+    partial_results, arrays = iter(columns[len(step.keys) :]), list(groups.keys)
+    for aggregate in _list_aggregates(step):
+        merged = [aggregate_groups(how, kind, next(partial_results), groups) for _, how, kind in _list_steps(aggregate)]
+        arrays.append(divide_by_counts(*merged) if aggregate.function == "avg" else merged[0])
+    return batch_of(arrow_schema(output_columns(step)), arrays, len(groups.used))
