@@ -51,7 +51,7 @@ class ParameterColumns(Sequence[tuple[Any, ...]]):
     __slots__ = ("_count", "_rows", "columns", "source_bytes")
 
     def __init__(self, columns: Sequence[ParameterColumn], count: int, *, source_bytes: int = 0) -> None:
-        assert all(len(column) == count for column in columns)
+        assert set(map(len, columns)) <= {count}
         self.columns = columns
         #: The size of the request that the rows came in, or 0 if it is not known.
         self.source_bytes = source_bytes
@@ -123,6 +123,8 @@ def concat_parameters(requests: Sequence[ParameterColumns]) -> ParameterColumns:
 
 def values_of_column(column: ParameterColumn) -> Sequence[Any]:
     """Return a parameter column as a sequence of SQL values."""
+    if type(column) is tuple:
+        return column
     if isinstance(column, pa.Array):
         values: list[Any] = column.to_pylist()
         return values

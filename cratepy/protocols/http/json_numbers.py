@@ -12,6 +12,7 @@ from decimal import Decimal
 from typing import Any, Final
 
 import msgspec
+import numpy as np
 import orjson
 
 #: The significant digits that identify any double.
@@ -19,6 +20,8 @@ _DOUBLE_DIGITS: Final = 17
 _LONGEST: Final = b"9223372036854775807"
 _DIGITS_ALIKE: Final = bytes.maketrans(b"123456789.", b"0000000000")
 _LONG_RUN: Final = b"0" * len(_LONGEST)
+#: From this size on, the fixed cost of NumPy's calls pays.
+_VECTORIZED_BYTES_MIN: Final = 16_384
 _LONG_NUMBER: Final = re.compile(rb"[0-9.]{%d,}" % len(_LONGEST))
 
 
@@ -39,7 +42,19 @@ def loads(data: bytes) -> Any:
 
 def has_long_numbers(data: bytes) -> bool:
     """Return True if the JSON text may have a number that orjson would round."""
+    if len(data) >= _VECTORIZED_BYTES_MIN and not _has_digit_words(data):
+        return False
     return _LONG_RUN in data.translate(_DIGITS_ALIKE) and any(map(_may_lose_digits, _LONG_NUMBER.findall(data)))
+
+
+def _has_digit_words(data: bytes) -> bool:
+    """Return True if four aligned words of four bytes in a row have only digits and points, as every long number has.
+
+    A slash counts too, because it lies between those characters. This is several times as fast as the exact test.
+    """
+    is_digit = np.frombuffer(data, np.uint8, len(data) // 4 * 4) - np.uint8(ord(".")) <= ord("9") - ord(".")
+    words = is_digit.view(np.uint32) == 0x01010101
+    return bool((words[3:] & words[2:-1] & words[1:-2] & words[:-3]).any())
 
 
 def _may_lose_digits(digits: bytes) -> bool:

@@ -161,7 +161,7 @@ class RequestParser:
         """Validate the request head, and queue `ContinueExpected` if the client asks for it (httptools callback)."""
         self._is_in_head = False
         self._pending_bytes = 0
-        size = len(self._url) + sum(len(name) + len(value) for name, value in self._headers.items())
+        size = len(self._url) + sum(map(len, self._headers)) + sum(map(len, self._headers.values()))
         if size > self._header_bytes_max:
             self._refuse(431, "Request Header Fields Too Large")
         if self._parser.get_method() == b"CONNECT":

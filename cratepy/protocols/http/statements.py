@@ -42,6 +42,15 @@ _SHOWN_CHARS_MAX: Final = 1_000
 #: The most digits that an integer beyond 64 bits can have in a column.
 _LONG_DIGITS: Final = 38
 _LONG: Final = bounded_numeric(_LONG_DIGITS, 0)
+#: The SQL type of each kind of JSON value that needs no look at the value.
+_SCALAR_TYPES: Final[dict[type, DataType | None]] = {
+    type(None): None,
+    str: TEXT,
+    bool: BOOLEAN,
+    float: DOUBLE,
+    Decimal: NUMERIC,
+    dict: OBJECT,
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,20 +148,10 @@ def value_type(value: Any, *, depth: int = 0) -> DataType | None:
     The result is also None for an array whose elements are all null or disagree in type. Raises SQLParseError for
     arrays that are nested too deeply for any column.
     """
-    if value is None:
-        return None
-    if isinstance(value, str):
-        return TEXT
-    if isinstance(value, bool):
-        return BOOLEAN
-    if isinstance(value, int):
+    if (kind := type(value)) in _SCALAR_TYPES:
+        return _SCALAR_TYPES[kind]
+    if kind is int:
         return _integer_type(value)
-    if isinstance(value, float):
-        return DOUBLE
-    if isinstance(value, Decimal):
-        return NUMERIC
-    if isinstance(value, dict):
-        return OBJECT
     if not value:
         return array_of(UNDEFINED)
     if depth >= limits.ARRAY_DEPTH_MAX:

@@ -7,7 +7,6 @@ converted here, once for all rows.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Sequence
 from decimal import Decimal
 from functools import partial
@@ -47,6 +46,8 @@ _KINDS_OF_LISTS: Final = frozenset({TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR, T
 _KINDS_OF_OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
 #: Shorter bulk columns stay tuples, because making an array takes microseconds.
 _ARRAY_ROWS_MIN: Final = 4
+_DOUBLE_MARKER: Final = b"\xcb"
+_PACKED_DOUBLE_BYTES: Final = 9
 _OBJECT_START, _NULL_START = b"{n"
 
 
@@ -126,7 +127,7 @@ class BulkArguments:
             for values in zip(*rows, strict=True)
         ]
         self.columns = [values for values, _ in read]
-        self.types: tuple[DataType | None, ...] = tuple(data_type for _, data_type in read)
+        self.types: tuple[DataType | None, ...] = tuple([data_type for _, data_type in read])
 
     @property
     def value_count(self) -> int:
@@ -156,12 +157,10 @@ class BulkArguments:
     def convert(self, inferred: Sequence[DataType]) -> ParameterColumns:
         """Return the columns with every value converted to the type of its parameter."""
         check_parameter_count(len(self.types), len(inferred))
-        columns: list[ParameterColumn] = []
-        for column, suggested, data_type in zip(self.columns, self.types, inferred, strict=False):
-            if _matches_type(suggested, data_type):
-                columns.append(column)
-            else:
-                columns.append([coerce(value, data_type) for value in values_of_column(column)])
+        columns = self.columns[: len(inferred)]
+        for index, data_type in enumerate(inferred) if self.types != inferred else ():
+            if not _matches_type(self.types[index], data_type):
+                columns[index] = [coerce(value, data_type) for value in values_of_column(columns[index])]
         return ParameterColumns(columns, self._count, source_bytes=self._body_bytes)
 
 
@@ -170,11 +169,11 @@ def _build_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | No
 
     Uniform numbers and booleans become a NumPy array. Raises SQLParseError.
     """
+    if type(values[0]) is float and (doubles := _pack_doubles(values)) is not None:
+        return doubles, DOUBLE
     kinds = set(map(type, values))
     if len(kinds) == 1:
         (kind,) = kinds
-        if kind is float:
-            return np.frombuffer(struct.pack(f"{len(values)}d", *values), np.float64), DOUBLE
         if kind is bool:
             return np.fromiter(values, np.bool_, len(values)), BOOLEAN
         if kind is int:
@@ -185,6 +184,23 @@ def _build_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataType | No
             is_short = numbers.min() >= -(2**31) and numbers.max() < 2**31
             return numbers, INTEGER if is_short else BIGINT
     return _build_generic_column(values)
+
+
+def _pack_doubles(values: Sequence[Any]) -> np.ndarray | None:
+    """Return the values as an array if all of them are floats, or else None.
+
+    MessagePack writes a float as a marker and eight bytes, so one call of its encoder both checks and copies them.
+    That is three times as fast as doing each in a call of its own.
+    """
+    count = len(values)
+    try:
+        packed = msgspec.msgpack.encode(values)
+    except (OverflowError, UnicodeError, RecursionError):
+        return None
+    start = 1 if count < 2**4 else 3 if count < 2**16 else 5  # The length of the array's header.
+    if packed[start::_PACKED_DOUBLE_BYTES] != _DOUBLE_MARKER * count:
+        return None
+    return np.ndarray(count, ">f8", packed, start + 1, (_PACKED_DOUBLE_BYTES,)).astype(np.float64)
 
 
 def _build_object_column(raw: Sequence[msgspec.Raw], body: bytes) -> tuple[ParameterColumn, DataType | None]:

@@ -30,6 +30,16 @@ def test_a_number_keeps_its_digits(text: str, value: Any) -> None:
     assert repr(found) == repr(value)
 
 
+@pytest.mark.parametrize("padding", range(40_000, 40_004))
+def test_the_shortest_long_numbers_are_found_at_any_offset_of_a_large_body(padding: int) -> None:
+    for text, value in (
+        (b"-9223372036854775809", -9223372036854775809),
+        (b"1.00000000000000001", Decimal("1.00000000000000001")),
+    ):
+        for body in (b" " * padding + text, text + b" " * padding, b" " * padding + text + b" " * padding):
+            assert repr(loads(body)) == repr(value)
+
+
 def test_fractions_inside_objects_stay_doubles() -> None:
     assert loads(b'{"args": [{"a": [1.000000000000000001, 18446744073709551617]}]}') == {
         "args": [{"a": [1.0, 18446744073709551617]}]

@@ -120,6 +120,14 @@ def test_mismatched_arguments_raise_descriptive_errors() -> None:
     assert convert_arguments((1, 2), (INTEGER, INTEGER), (INTEGER,)) == (1,)
 
 
+@pytest.mark.parametrize("count", [4, 15, 16, 2**16 - 1, 2**16])
+def test_a_bulk_column_keeps_its_floats_and_the_values_among_them(count: int) -> None:
+    floats = [-0.0, *(number / 3 for number in range(count - 2))]
+    for last in (5e-324, 7, None, True, "\u00cb" * 4, "\ud800", [1.5], {"a": 1.5}):
+        rows = [(value,) for value in (*floats, last)]
+        assert repr(BulkArguments(rows).convert((UNDEFINED,)).rows[-15:]) == repr(rows[-15:])
+
+
 def _read_bulk(body: bytes) -> Any:
     """Return the statement, types and values of a bulk request, or its error."""
     try:
