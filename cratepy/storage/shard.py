@@ -685,7 +685,7 @@ class Shard:
         core = self._core
         if core.visibility.needs_refresh:
             self.catch_up()
-        elif self.is_search_idle and core.buffered_bytes:
+        elif core.buffered_bytes and self.is_search_idle:
             self._maintainer.refresh_if_possible()
         self.record_search()
 

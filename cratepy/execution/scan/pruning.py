@@ -189,13 +189,13 @@ class _ConstraintBuilder:
 
     def __init__(self, scan: Scan | ExternalScan, context: StatementContext) -> None:
         self._context = context
+        #: IS NULL can be tested on any stored column.
+        self._stored = {column.id: column.source for column in scan.columns if _has_statistics(column.source)}
         self._sources = {
             column.id: "_id" if column.source == "_uid" else column.source
             for column in scan.columns
-            if _has_statistics(column.source) and (column.type.kind in _COMPARABLE)
+            if column.id in self._stored and column.type.kind in _COMPARABLE
         }
-        #: IS NULL can be tested on any stored column.
-        self._stored = {column.id: column.source for column in scan.columns if _has_statistics(column.source)}
 
     def constraints(self, expression: Expression, *, is_negated: bool) -> _Constraints:
         """Return the column constraints that hold for every row where the expression is true.
@@ -342,7 +342,7 @@ class _ConstraintBuilder:
         Raising the error is left to the filter.
         """
         try:
-            if not all(_is_constant(expression) for expression in expressions):
+            if not all(map(_is_constant, expressions)):
                 return None
             return evaluate_constants(expressions, self._context)
         except CrateError:

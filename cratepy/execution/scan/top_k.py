@@ -19,7 +19,7 @@ from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.sources import LocalSources, local_shards
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import Phase, StatementContext
-from cratepy.model.plan.relations import Limit, Project, Relation, Scan, Sort, output_columns
+from cratepy.model.plan.relations import Limit, Project, Relation, Scan, Sort
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.storage.operations import SearchRequest
@@ -50,14 +50,7 @@ class TopKPlan:
 
 def as_top_k_plan(relation: Relation) -> TopKPlan | None:
     """Return the relation as a merge of each shard's top-scoring rows, or None if it does more than that."""
-    wanted = [column.id for column in output_columns(relation)]
-    if isinstance(relation, Project):
-        items = [item.expression for item in relation.items]
-        if not all(isinstance(item, Column) for item in items):
-            return None
-        wanted = [item.id for item in items if isinstance(item, Column)]
-        relation = relation.child
-    match relation:
+    match relation.child if isinstance(relation, Project) else relation:
         case Limit(child=Sort(child=Scan() as scan, keys=(key,)), count=count, offset=offset) if (
             scan.best is not None
             and not scan.best.with_ties
@@ -65,6 +58,11 @@ def as_top_k_plan(relation: Relation) -> TopKPlan | None:
             and count is not None
             and isinstance(key.expression, Column)
         ):
+            wanted = [column.id for column in scan.columns]
+            if isinstance(relation, Project):
+                wanted = [item.expression.id for item in relation.items if isinstance(item.expression, Column)]
+                if len(wanted) < len(relation.items):
+                    return None
             places = {column.id: i for i, column in enumerate(scan.columns)}
             sources = {column.source: i for i, column in enumerate(scan.columns)}
             # The only filter that a scan with an index top-k can have is an OR of these matches.

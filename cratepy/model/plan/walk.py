@@ -237,7 +237,8 @@ def depth_of(expression: Expression) -> int:
 
 def column_ids(*expressions: Expression) -> frozenset[int]:
     """Return the ids of the columns that the expressions refer to, excluding those of an outer query."""
-    return frozenset(n.id for expression in expressions for n in subexpressions(expression) if isinstance(n, Column))
+    nodes = [n for one in expressions for n in ((one,) if type(one) is Column else subexpressions(one))]
+    return frozenset([node.id for node in nodes if type(node) is Column])
 
 
 def outer_column_ids(expression: Expression) -> frozenset[int]:
@@ -472,6 +473,9 @@ def map_keys(keys: tuple[SortKey, ...], change: ExpressionMap) -> tuple[SortKey,
 
 def expressions_of(relation: Relation) -> list[Expression]:
     """Return an operator's own expressions, excluding those of its inputs."""
+    if type(relation) is Project:  # It may have hundreds of items, and none has to be rebuilt.
+        spend(len(relation.items))
+        return [item.expression for item in relation.items]
     found: list[Expression] = []
 
     def note(expression: Expression) -> Expression:

@@ -17,7 +17,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.storage.segment.encoding import is_fixed_width
+from cratepy.storage.segment.encoding import NUMPY_TYPES, is_fixed_width
 from cratepy.types import lazy_compute as pc
 
 if TYPE_CHECKING:
@@ -112,11 +112,9 @@ def live_rows(segment: Segment, index: int, deletes: BitMap) -> np.ndarray | Non
 
 def to_numpy(array: pa.Array) -> tuple[np.ndarray, np.ndarray | None]:
     """Return a fixed-width array's values without copying, and a mask of those that are not NULL (None if all are)."""
-    width = array.type.byte_width
-    dtype = f"{'f' if pa.types.is_floating(array.type) else 'i'}{width}"
-    numbers = (
-        np.frombuffer(array.buffers()[1], dtype, len(array), array.offset * width) if array else np.empty(0, dtype)
-    )
+    kind, count = array.type, len(array)
+    dtype = NUMPY_TYPES[kind.id] if kind.id in NUMPY_TYPES else np.dtype(f"i{kind.byte_width}")
+    numbers = np.frombuffer(array.buffers()[1] if count else b"", dtype, count, count and array.offset * dtype.itemsize)
     return numbers, array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else None
 
 
@@ -129,15 +127,11 @@ def from_numpy(numbers: np.ndarray, kind: pa.DataType, is_valid: np.ndarray | No
 def take_rows(array: pa.Array, positions: np.ndarray) -> pa.Array:
     """Return the rows at ``positions`` of an array in execution representation."""
     kind = array.type
+    if is_fixed_width(kind) and not array.null_count:
+        return from_numpy(to_numpy(array)[0].take(positions), kind)  # Arrow's kernel has a fixed overhead of 20 µs.
     if kind == pa.string_view():
         return take_string_views(array, positions)
-    if pa.types.is_list(kind):
-        return _take_lists(array, positions)
-    if array.null_count or not is_fixed_width(kind):
-        return array.take(positions)
-    # Arrow's take kernel has a fixed overhead of 20 µs.
-    values = np.frombuffer(array.buffers()[1], f"u{kind.byte_width}", len(array), array.offset * kind.byte_width)
-    return from_numpy(values.take(positions), kind)
+    return _take_lists(array, positions) if pa.types.is_list(kind) else array.take(positions)
 
 
 def _take_lists(array: pa.Array, positions: np.ndarray) -> pa.Array:

@@ -139,14 +139,19 @@ class SectionReader:
         return self.take((rows + 7) // 8) if chunk.null_count else None
 
 
+#: For the id of each fixed-width Arrow type, the NumPy type that its bytes are read as.
+NUMPY_TYPES: Final = {
+    kind.id: np.dtype(f"{'f' if pa.types.is_floating(kind) else 'i'}{kind.byte_width}")
+    for kind in (
+        *(pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.uint8(), pa.uint16(), pa.uint32(), pa.uint64()),
+        *(pa.float16(), pa.float32(), pa.float64(), pa.timestamp("ms"), pa.date32()),
+    )
+}
+
+
 def is_fixed_width(arrow_type: pa.DataType) -> bool:
     """Return True for integer, floating-point, timestamp and date types, whose values take 1, 2, 4 or 8 bytes."""
-    return bool(
-        pa.types.is_integer(arrow_type)
-        or pa.types.is_floating(arrow_type)
-        or pa.types.is_timestamp(arrow_type)
-        or pa.types.is_date32(arrow_type)
-    )
+    return arrow_type.id in NUMPY_TYPES
 
 
 # --- encoding --------------------------------------------------------------------------------------------------------
