@@ -59,7 +59,7 @@ class AccessPath(StrEnum):
     LEADING_ROWS = "leading_rows"
     #: Predicates are evaluated on dictionary and frame-of-reference codes, before rows are decoded.
     CODE_FILTERS = "code_filters"
-    #: Strings are grouped by their dictionary codes.
+    #: Strings are grouped by their dictionary codes, and time buckets by their numbers within each block.
     CODE_GROUPS = "code_groups"
     #: Late materialization: filters and ORDER BY with LIMIT select their rows before the other columns are read.
     LATE_READING = "late_reading"
