@@ -18,7 +18,9 @@ from tests.corpus.records import Record
 from tests.corpus.setups import in_shards, rewrite_insert
 
 _READS = re.compile(r"[(\s]*(select|with|values|table|show|explain)\b", re.IGNORECASE)
-_WRITES = re.compile(r"\s*(insert|update|delete|copy|create\s+table)\b", re.IGNORECASE)
+_WRITES = re.compile(r"\s*(insert|update|delete|copy|create\s+table\b.*\bas)\b", re.IGNORECASE | re.DOTALL)
+#: Statements that neither create, rename nor drop a relation.
+_KEEPS_RELATIONS = re.compile(r"[(\s]*(select|with|values|insert|update|delete|refresh)\b", re.IGNORECASE)
 #: Statements that change session state. They are replayed on each session that is used, which is then discarded.
 _SESSION_STATEMENT = re.compile(
     (
@@ -157,6 +159,8 @@ class _Run:
         self._schema = schema
         self._own = [sql for sql in first.setup if _SESSION_STATEMENT.match(sql)]
         self._is_used_up = bool(self._own) or _SESSION_STATEMENT.match(first.sql) is not None
+        #: The name and the kind of each relation in the schema, or None if a statement may have changed them.
+        self._relations: list[list[object]] | None = None
 
     def ask_each(self, asks: Callable[[int], Iterable[SessionOptions]]) -> None:
         """Create the setup, check every record, and drop everything. Key lookups are checked before the refresh too."""
@@ -167,7 +171,7 @@ class _Run:
                     if _reads_by_key(writer, one.record):
                         open_ = [ask for ask in asks(one.number) if AccessPath.KEY_READS not in ask.closed]
                         self._ask(one.record, open_, ", before REFRESH")
-                _refresh(writer, self._schema)
+                self._refresh(writer)
                 for one in self._group:
                     self._ask(one.record, asks(one.number))
             except SetupFailed as failed:
@@ -177,6 +181,7 @@ class _Run:
                 self._drop(writer)
 
     def _ask(self, record: Record, asks: Iterable[SessionOptions], note: str = "") -> None:
+        self._forget_relations_changed_by(record.sql)
         for place, ask in enumerate(asks, 1):
             with self._sessions.client(place, ask, self._schema, is_used_up=self._is_used_up) as client:
                 for sql in self._own:
@@ -191,7 +196,8 @@ class _Run:
         has_written = False
         for sql in self._setup:
             if has_written:
-                _refresh(writer, self._schema)
+                self._refresh(writer)
+            self._forget_relations_changed_by(sql)
             for statement in rewrite_insert(
                 in_shards(sql, self._place.shards), self._place.writer.form, is_dynamic=is_dynamic
             ):
@@ -200,11 +206,26 @@ class _Run:
                     raise SetupFailed(f"{statement.sql}: {answer.message}")
             has_written = _WRITES.match(sql) is not None
 
+    def _forget_relations_changed_by(self, sql: str) -> None:
+        if not _KEEPS_RELATIONS.match(sql):
+            self._relations = None
+
+    def _list_relations(self, client: Client, kind: str) -> list[str]:
+        """Return the names of the relations of a kind. Reading the catalog costs more than most records do."""
+        if self._relations is None:
+            sql = f"SELECT table_name, table_type FROM information_schema.tables WHERE table_schema = '{self._schema}'"
+            self._relations = _execute_or_fail(client, sql)
+        return [f'"{self._schema}"."{name}"' for name, found in self._relations if found == kind]
+
+    def _refresh(self, writer: Client) -> None:
+        if tables := self._list_relations(writer, "BASE TABLE"):
+            _execute_or_fail(writer, f"REFRESH TABLE {', '.join(tables)}")
+
     def _drop(self, writer: Client) -> None:
-        stored = _relations(writer, self._schema, "MATERIALIZED VIEW")
+        stored = self._list_relations(writer, "MATERIALIZED VIEW")
         drops = [f"DROP MATERIALIZED VIEW IF EXISTS {name} CASCADE" for name in stored]
-        drops += [f"DROP VIEW {name}" for name in _relations(writer, self._schema, "VIEW")]
-        drops += [f"DROP TABLE {name}" for name in _relations(writer, self._schema, "BASE TABLE")]
+        drops += [f"DROP VIEW {name}" for name in self._list_relations(writer, "VIEW")]
+        drops += [f"DROP TABLE {name}" for name in self._list_relations(writer, "BASE TABLE")]
         texts = (*self._setup, self._group[0].record.sql)
         drops += [f"DROP ANALYZER {match[1]}" for text in texts if (match := _ANALYZER.match(text))]
         for sql in drops:
@@ -217,16 +238,6 @@ def _reads_by_key(client: Client, record: Record) -> bool:
         return False
     answer = client.ask(f"EXPLAIN {record.sql}", record.args)
     return isinstance(answer, Rows) and str(answer.rows[0][0]).startswith("Get[")
-
-
-def _refresh(client: Client, schema: str) -> None:
-    if tables := _relations(client, schema, "BASE TABLE"):
-        _execute_or_fail(client, f"REFRESH TABLE {', '.join(tables)}")
-
-
-def _relations(client: Client, schema: str, kind: str) -> list[str]:
-    sql = f"SELECT table_name FROM information_schema.tables WHERE table_schema = '{schema}' AND table_type = '{kind}'"
-    return [f'"{schema}"."{name}"' for (name,) in _execute_or_fail(client, sql)]
 
 
 def _execute_or_fail(client: Client, sql: str) -> list[list[object]]:
