@@ -1,8 +1,9 @@
 """Defines the configurations of the corpus: node and shard counts, write form, protocol and closed access paths.
 
-``make test`` creates each setup in two deployments and runs each record twice in each. The choices rotate with the
-record's number, so that the records together cover every pair of choices (``test_configurations.py``). ``make corpus``
-runs every record in all combinations of nodes, shards and closed paths.
+``make test-long`` creates each setup in two deployments and runs each query twice in each. ``make test`` runs it only
+once on three nodes. The choices rotate with the record's number, so that the records together cover every pair of
+choices (``test_configurations.py``). ``make corpus`` runs every record in all combinations of nodes, shards and closed
+paths.
 """
 
 from __future__ import annotations
@@ -113,6 +114,17 @@ class PairwiseConfigurations:
         """Yield the session options for the write with this group number. Each needs a fresh setup."""
         turn = number + NODES.index(place.nodes)
         yield SessionOptions(PROTOCOLS[number % len(PROTOCOLS)], WRITE_STEPS[turn % len(WRITE_STEPS)])
+
+
+class ShortConfigurations(PairwiseConfigurations):
+    """The same with three steps per query. Only one of them runs on three nodes, where a query costs most."""
+
+    def reads(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
+        inner = READ_STEPS[1:-1]
+        steps = (READ_STEPS[0], READ_STEPS[-1], inner[number % len(inner)])
+        for turn, closed in enumerate(steps):
+            if (turn == number % len(steps)) == (place.nodes > 1):
+                yield SessionOptions(PROTOCOLS[(number // len(inner) + turn) % len(PROTOCOLS)], closed)
 
 
 class AllConfigurations:

@@ -15,7 +15,8 @@ from queue import SimpleQueue
 import pytest
 
 from harness.processes import Cluster
-from tests.corpus.configurations import NODES, AllConfigurations, PairwiseConfigurations
+from tests import effort
+from tests.corpus.configurations import NODES, AllConfigurations, PairwiseConfigurations, ShortConfigurations
 from tests.corpus.executors import differences
 from tests.corpus.records import Record
 from tests.corpus.running import Group, Problems, Sessions, groups, run_group, schema_of
@@ -52,7 +53,8 @@ def outcomes(
     """Run the records selected in this session, and yield a future of each one's group results, by record id."""
     calls = [getattr(item, "callspec", None) for item in request.session.items]
     found = [call.params["record"] for call in calls if call is not None and "record" in call.params]
-    ways = AllConfigurations() if request.config.getoption("--every-way", default=False) else PairwiseConfigurations()
+    pairwise = effort.choose(short=ShortConfigurations(), long=PairwiseConfigurations())
+    ways = AllConfigurations() if request.config.getoption("--every-way", default=False) else pairwise
     free: SimpleQueue[dict[int, Sessions]] = SimpleQueue()
     for _ in range(THREADS):
         free.put({nodes: Sessions(cluster.nodes) for nodes, cluster in corpus_clusters.items()})

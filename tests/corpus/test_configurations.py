@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import combinations, product
 
+import pytest
+
 from cratepy.model.settings.access_paths import AccessPath
 from tests.corpus.configurations import (
     NODES,
@@ -15,14 +17,14 @@ from tests.corpus.configurations import (
     WRITERS,
     AllConfigurations,
     PairwiseConfigurations,
+    ShortConfigurations,
 )
 from tests.corpus.records import Record, read_all
 from tests.corpus.running import groups
 
 
-def _choices(*, of_changes: bool) -> Iterator[tuple[tuple[str, object], ...]]:
+def _choices(ways: PairwiseConfigurations, *, of_changes: bool) -> Iterator[tuple[tuple[str, object], ...]]:
     """Yield the choices that each query, or each write, is run with."""
-    ways = PairwiseConfigurations()
     for group in groups(read_all()):
         if group.changes is of_changes:
             for place in ways.places(group.number):
@@ -46,22 +48,29 @@ def _pairs(steps: tuple[object, ...]) -> set[tuple[tuple[str, object], ...]]:
     }
 
 
-def test_queries_cover_every_pair_of_choices() -> None:
-    met = {pair for choices in _choices(of_changes=False) for pair in combinations(choices, 2)}
+@pytest.mark.parametrize("ways", [ShortConfigurations(), PairwiseConfigurations()], ids=["short", "long"])
+def test_queries_cover_every_pair_of_choices(ways: PairwiseConfigurations) -> None:
+    met = {pair for choices in _choices(ways, of_changes=False) for pair in combinations(choices, 2)}
     assert met == _pairs(READ_STEPS)
 
 
 def test_writes_cover_every_pair_of_choices() -> None:
-    met = {pair for choices in _choices(of_changes=True) for pair in combinations(choices, 2)}
+    ways = PairwiseConfigurations()
+    met = {pair for choices in _choices(ways, of_changes=True) for pair in combinations(choices, 2)}
     assert met == _pairs(WRITE_STEPS)
 
 
-def test_every_query_runs_with_all_paths_open_and_with_all_paths_closed() -> None:
-    ways = PairwiseConfigurations()
+@pytest.mark.parametrize(
+    ("ways", "count"), [(ShortConfigurations(), 3), (PairwiseConfigurations(), 4)], ids=["short", "long"]
+)
+def test_every_query_runs_with_all_paths_open_and_with_all_paths_closed(
+    ways: PairwiseConfigurations, count: int
+) -> None:
     for number in range(12):
         steps = {ask.closed for place in ways.places(number) for ask in ways.reads(number, place)}
         assert {READ_STEPS[0], READ_STEPS[-1]} < steps
-        assert len(steps) == 4
+        assert len(steps) == count
+        assert all(any(ways.reads(number, place)) for place in ways.places(number))
 
 
 def test_the_full_run_covers_each_step_with_each_protocol_on_all_node_and_shard_counts() -> None:
