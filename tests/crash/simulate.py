@@ -31,6 +31,7 @@ def main() -> int:
     parser.add_argument("--processes", type=int, default=len(os.sched_getaffinity(0)))
     parser.add_argument("--mutant-histories", type=int, default=HISTORIES_MAX)
     parser.add_argument("--seed", type=int, default=0, help="of the first workload")
+    parser.add_argument("--workloads", type=int, default=1 << 60, help="end after so many seeds")
     parser.add_argument("--seconds", type=float, default=float("inf"), help="end earlier, for a machine that is busy")
     parser.add_argument("--replay", default="")
     arguments = parser.parse_args()
@@ -38,7 +39,7 @@ def main() -> int:
         return replay(arguments.replay)
     started = shown = time.monotonic()
     cuts = errors = threaded = total = failed = workloads = 0
-    for outcome in outcomes(arguments.processes, arguments.seed):
+    for outcome in outcomes(arguments.processes, range(arguments.seed, arguments.seed + arguments.workloads)):
         cuts, errors, workloads = cuts + outcome.cuts, errors + outcome.errors, workloads + 1
         threaded += outcome.threaded
         total = cuts + errors + threaded

@@ -1,4 +1,4 @@
-"""The quick version of ``make crash-sim``: some hundred histories and every mutant, on two cores."""
+"""The quick version of ``make crash-sim``: the histories of two seeds and every mutant, on two cores."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from tests.crash.threads import ThreadedRun
 
 @pytest.mark.timeout(900)
 def test_no_history_loses_or_invents_a_row_and_every_mutant_is_caught() -> None:
-    count = effort.choose(short="600", long="2500")
+    count = effort.choose(short="2", long="5")
     done = subprocess.run(
-        [sys.executable, "-m", "tests.crash.simulate", "--histories", count, "--processes", "2", "--seconds", "300"],
+        [sys.executable, "-m", "tests.crash.simulate", "--workloads", count, "--processes", "2", "--seconds", "300"],
         cwd=Path(__file__).parents[2],
         capture_output=True,
         text=True,

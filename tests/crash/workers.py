@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass
+from itertools import islice
 from multiprocessing.connection import Connection
 from typing import Final
 
@@ -65,25 +66,24 @@ def prepare_worker(main_process_id: int) -> None:
     prepare()
 
 
-def outcomes(processes: int, first: int) -> Iterator[Outcome]:
-    """Yield the outcomes of consecutive seeds from ``first`` on, indefinitely, or until a worker dies."""
+def outcomes(processes: int, seeds: range) -> Iterator[Outcome]:
+    """Yield the outcomes of these seeds in their order, or of those that end before a worker dies."""
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload(["tests.crash.workers"])
     with ProcessPoolExecutor(
         processes, mp_context=context, initializer=prepare_worker, initargs=(os.getpid(),)
     ) as pool:
         waiting: list[tuple[int, Future[Outcome]]] = []
-        seed = first
+        remaining = iter(seeds)
         try:
-            while True:
-                while len(waiting) < 2 * processes:
-                    waiting.append((seed, pool.submit(run_seed, seed)))
-                    seed += 1
+            for _ in seeds:
+                started = islice(remaining, 2 * processes - len(waiting))
+                waiting += [(seed, pool.submit(run_seed, seed)) for seed in started]
                 try:
                     yield waiting[0][1].result()
                 except BrokenProcessPool:
-                    seeds = ", ".join(str(number) for number, _ in waiting)
-                    yield Outcome(waiting[0][0], 0, 0, 0, (f"a process died in one of the seeds {seeds}",))
+                    running = ", ".join(str(number) for number, _ in waiting)
+                    yield Outcome(waiting[0][0], 0, 0, 0, (f"a process died in one of the seeds {running}",))
                     return
                 waiting.pop(0)
         finally:
