@@ -73,13 +73,18 @@ def pytest_collection() -> Iterator[None]:
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by marker
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the tests of the slow folders and run them first, so that the workers end together on short files."""
+    """Mark the tests of the slow folders and run them first, so that the workers end together on short files.
+
+    A folder's shared cluster uses the processors from its first test to the end of the folder, even when it is idle. So
+    the files that need it come last.
+    """
     root, slow, quick = Path(__file__).parent, [], []
     for item in items:
         if marker := FOLDER_MARKERS.get(item.path.relative_to(root).parts[0]):
             item.add_marker(marker)
         (slow if marker else quick).append(item)
-    items[:] = slow + quick
+    sharing = {item.path for item in slow if "cluster" in item.fixturenames}
+    items[:] = sorted(slow, key=lambda item: (item.path.parent, item.path in sharing)) + quick
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
