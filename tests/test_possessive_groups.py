@@ -15,6 +15,8 @@ from pathlib import Path
 import pytest
 
 PACKAGE = Path(__file__).parents[1] / "cratepy"
+#: Only the files that contain a possessive quantifier need to be parsed.
+_POSSESSIVE = re.compile(r"[*+?}]\+")
 _TOKEN = re.compile(
     r"\\.|\[\^?\]?(?:\\.|[^\]\\])*\]|(?P<open>\((?:\?>)?)|(?P<close>\)(?P<possessive>(?:[*+?]|\{[^{}]*\})\+)?)"
 )
@@ -71,6 +73,7 @@ def test_no_pattern_repeats_a_plain_group_possessively() -> None:
     assert not [
         f"{file.relative_to(PACKAGE)}:{line}"
         for file in PACKAGE.rglob("*.py")
-        for line, text in _strings(ast.parse(file.read_text(encoding="utf-8")))
+        if _POSSESSIVE.search(source := file.read_text(encoding="utf-8"))
+        for line, text in _strings(ast.parse(source))
         if _repeats_a_plain_group(text)
     ]

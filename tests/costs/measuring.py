@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import sys
+import cProfile
 from collections.abc import Callable, Iterator
-from types import FrameType
 from typing import Any
 
 import msgspec
@@ -73,19 +72,9 @@ def measure(text: str, engine: Engine, *, nodes: int = 1, counts_calls: bool = T
 
 def count_calls(work: Callable[[], object], *, of: Callable[..., Any] | None = None) -> int:
     """Return how often ``work`` calls or resumes any Python function, or the given one."""
-    calls = 0
-
-    def count(frame: FrameType, *_: object) -> None:
-        nonlocal calls
-        calls += of is None or frame.f_code is of.__code__
-
-    before = sys.gettrace()
-    sys.settrace(count)
-    try:
+    with cProfile.Profile(subcalls=False, builtins=False) as profile:
         work()
-    finally:
-        sys.settrace(before)
-    return calls
+    return sum(entry.callcount for entry in profile.getstats() if of is None or entry.code is of.__code__)
 
 
 def _relations(plan: QueryPlan) -> Iterator[Relation]:

@@ -86,7 +86,7 @@ def place(pki: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Endpo
     directory = tmp_path_factory.mktemp("logins")
     node = Node("n", directory / "data", http, psql, transport, tuple(f"{k}={v}" for k, v in settings.items()))
     with HTTPServer(("127.0.0.1", 0), Issuer) as issuer:
-        thread = threading.Thread(target=issuer.serve_forever)
+        thread = threading.Thread(target=issuer.serve_forever, args=(0.01,))
         thread.start()
         node.start()
         try:

@@ -48,7 +48,7 @@ def test_a_change_is_not_reported_as_refused_while_it_may_still_be_applied(tmp_p
         for node in frozen:
             freeze(node, signal.SIGCONT)
         cluster.wait_ready()
-        for _ in polls(5):
+        for _ in polls(5, interval_s=0.25):
             tables = {name for (name,) in asked.sql("SHOW TABLES")["rows"]}
         for name, code in outcomes.items():
             assert code in (0, 5031, 5034), outcomes

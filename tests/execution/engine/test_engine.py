@@ -13,7 +13,7 @@ import trio
 from cratepy import errors
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, rows_input
-from cratepy.execution.engine.partitioning import Partitioning, partition_batch
+from cratepy.execution.engine.partitioning import Partitioning, hash_rows, partition_batch
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.plan.expressions import (
     Branch,
@@ -591,14 +591,10 @@ def test_rows_are_partitioned_by_the_hash_of_their_keys(engine: Engine) -> None:
 def test_a_hash_does_not_change_between_processes() -> None:
     columns = (OutputColumn(1, "a", BIGINT), OutputColumn(2, "b", TEXT), OutputColumn(3, "c", DOUBLE))
     batch = rows_input(columns, [(1, "a", 0.0), (2, None, -0.0), (None, "ä" * 20, float("nan"))]).partitions[0][0]
-    targets = [
-        [
-            target
-            for target, part in partition_batch(batch.slice(row, 1), (0, 1, 2), 1_000_003)
-            for _ in range(part.num_rows)
-        ]
-        for row in range(3)
-    ]
+    keys, count = (0, 1, 2), 1_000_003
+    assert [(hash_rows(batch.slice(row, 1), keys) % np.uint64(count)).tolist() for row in range(3)] == GOLDEN_TARGETS
+    parts = partition_batch(batch, keys, count)
+    targets = [[target for target, part in parts if a in part.column(0).to_pylist()] for a in (1, 2, None)]
     assert targets == GOLDEN_TARGETS
 
 
