@@ -29,8 +29,8 @@ def checker(postgres: str | None) -> Iterator[Checker]:
     ("grammar", "count"),
     [
         ("expressions", effort.choose(short=20, long=40)),
-        ("nested", effort.choose(short=80, long=200)),
-        ("time", effort.choose(short=40, long=200)),
+        ("nested", effort.choose(short=40, long=200)),
+        ("time", effort.choose(short=20, long=200)),
         ("analytical", effort.choose(short=20, long=100)),
     ],
 )

@@ -18,6 +18,7 @@ from cratepy.model.plan import plans
 from cratepy.model.plan.authorization import authorize_command, authorize_plan
 from cratepy.sql.parse import statement_tree
 from cratepy.sql.parse.parser import parse
+from tests import effort
 from tests.privileges.checking import check_catalog_functions, check_statements, check_system_tables, find_leaks
 from tests.privileges.node import LocalNode, start_node
 from tests.privileges.statements import STATEMENTS
@@ -44,7 +45,7 @@ def test_users_without_a_privilege_change_nothing_and_see_nothing() -> None:
     async def run() -> list[str]:
         faults = []
         async with start_node() as node:
-            for user in (*FIXED_USERS, draw_user(0), draw_user(1)):
+            for user in (*FIXED_USERS, *map(draw_user, range(effort.choose(short=1, long=2)))):
                 await node.run(user.write_script())
                 if user.name in ("neighbour", "schemas_denied", "relations_denied"):
                     faults += await check_system_tables(node, user) + await check_catalog_functions(node, user)

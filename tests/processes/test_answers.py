@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+
 import duckdb
 import pytest
 
@@ -16,12 +18,12 @@ from tests.processes.statements import STATEMENTS
 def test_results_match_duckdb_on_every_node_and_protocol(
     number: int, flights: Cluster, oracle: duckdb.DuckDBPyConnection
 ) -> None:
-    """Each schema (1, 3 and 7 shards) is queried over each protocol, on one node in turn or, if long, on all."""
+    """Each schema (1, 3 and 7 shards) is queried over one protocol and node in turn or, if long, over all."""
     sql, duckdb_sql, is_ordered = STATEMENTS[number]
     expected = oracle.execute(duckdb_sql or sql).fetchall()
-    for first, schema in enumerate(SHARD_COUNTS, number):
-        for turn, ask in enumerate((ask_postgres, ask_http), first):
-            for node in effort.choose(short=[flights.nodes[turn % len(flights.nodes)]], long=flights.nodes):
-                _, rows, _ = ask(node, sql, schema=schema)
-                problem = difference(rows, expected, is_ordered=is_ordered)
-                assert problem is None, f"{ask.__name__} {node.name} {schema}: {sql}: {problem}"
+    ways = list(itertools.product(flights.nodes, (ask_postgres, ask_http)))
+    for turn, schema in enumerate(SHARD_COUNTS, number):
+        for node, ask in effort.choose(short=[ways[turn % len(ways)]], long=ways):
+            _, rows, _ = ask(node, sql, schema=schema)
+            problem = difference(rows, expected, is_ordered=is_ordered)
+            assert problem is None, f"{ask.__name__} {node.name} {schema}: {sql}: {problem}"

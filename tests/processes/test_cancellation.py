@@ -12,6 +12,7 @@ import psycopg
 import pytest
 
 from harness.processes import Cluster, SqlError, polls
+from tests import effort
 from tests.processes.jobs import Running, jobs_like, wait_running
 
 #: After a cancellation the nodes get this many windows to stop, far less than any of the statements would take.
@@ -76,6 +77,11 @@ def marked(request: pytest.FixtureRequest) -> tuple[str, str]:
     return KINDS[request.param].format(m=marker), marker
 
 
+def in_turn(turn: int) -> pytest.MarkDecorator:
+    """Run a test with every third kind of statement, or with all if long. KILL is always tested with all of them."""
+    return pytest.mark.parametrize("marked", effort.choose(short=[*KINDS][turn::3], long=[*KINDS]), indirect=True)
+
+
 def settle(seconds: float = 0.4) -> None:
     """Let the statement get going before it is stopped."""
     time.sleep(seconds)
@@ -93,6 +99,7 @@ def test_kill_ends_a_statement_on_every_node(marked: tuple[str, str], big: Clust
     assert error.code == 5005
 
 
+@in_turn(0)
 def test_a_cancel_request_ends_a_statement(marked: tuple[str, str], big: Cluster) -> None:
     statement, marker = marked
     with psycopg.connect(
@@ -107,6 +114,7 @@ def test_a_cancel_request_ends_a_statement(marked: tuple[str, str], big: Cluster
         assert connection.execute("SELECT 1").fetchone() == (1,)
 
 
+@in_turn(1)
 def test_statement_timeout_ends_a_statement(marked: tuple[str, str], big: Cluster) -> None:
     statement, marker = marked
     with psycopg.connect(
@@ -118,6 +126,7 @@ def test_statement_timeout_ends_a_statement(marked: tuple[str, str], big: Cluste
         assert_gone(big, marker)
 
 
+@in_turn(2)
 def test_a_client_that_goes_away_ends_its_statement(marked: tuple[str, str], big: Cluster) -> None:
     statement, marker = marked
     connection = psycopg.connect(f"host=127.0.0.1 port={big.nodes[0].psql_port} user=crate dbname=doc", autocommit=True)

@@ -55,17 +55,23 @@ def node(tmp_path_factory):
         yield cluster.nodes[0]
 
 
+def assert_accessible(page):
+    # Loading the library costs more than its checks, so each page loads it once.
+    if not page.evaluate("'axe' in window"):
+        page.evaluate(AXE_SCRIPT)
+    found = AxeResults(page.evaluate(FIND_VIOLATIONS))
+    assert not found.violations_count, found.generate_report()
+
+
 def sees(page, text, picture=None):
     expect(page.locator("main")).to_contain_text(text, use_inner_text=True)
     if picture:
         size = page.viewport_size
         for name, checked in {"desktop": DESKTOP, "phone": PHONE}.items():
             page.set_viewport_size(checked)
-            # Loading the library costs more than its checks, so each page loads it once.
-            if not page.evaluate("'axe' in window"):
-                page.evaluate(AXE_SCRIPT)
-            found = AxeResults(page.evaluate(FIND_VIOLATIONS))
-            assert not found.violations_count, found.generate_report()
+            # The short form checks the accessibility of each picture at one size, which depends on its name.
+            if effort.is_long or checked is (DESKTOP, PHONE)[sum(picture.encode()) % 2]:
+                assert_accessible(page)
             assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
             if effort.is_long:
                 page.screenshot(path=f".demo/screenshots/{picture}-{name}.png", full_page=True)

@@ -18,6 +18,7 @@ import psycopg
 import pytest
 
 from harness.processes import Cluster, Node, SqlError
+from tests import effort
 
 CLOSED: Final = "SET closed_access_paths = 'known_objects, direct_kernels, single_writes, unnested_arrays'"
 #: For each declared type, values that its key stores without an error.
@@ -135,7 +136,7 @@ def _make_value(chance: random.Random, shape: Any, hostility: float) -> Any:
     return dict(items)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(effort.choose(short=4, long=12)))
 def test_objects_are_stored_and_refused_as_on_the_general_path(node: Node, seed: int) -> None:
     chance = random.Random(seed)
     shape = _make_shape(chance)

@@ -13,6 +13,7 @@ import pytest
 from cratepy import limits
 from harness.answers import difference
 from harness.processes import Cluster, peak_memory_mib, polls
+from tests import effort
 from tests.processes.jobs import figure
 
 ROWS = 400_000
@@ -366,9 +367,10 @@ def lines(node, duck):
     )
     node.sql("CREATE TABLE lines (n int, k int, line text INDEX USING FULLTEXT) CLUSTERED INTO 2 SHARDS")
     duck.execute("CREATE TABLE lines (n int, k int, line text)")
+    rows = effort.choose(short=300_000, long=700_000)  # Each shard has at least three blocks.
     for statement in (
-        f"INSERT INTO lines SELECT n, n % 7, {words} FROM generate_series(1, 700000) g(n)",
-        "DELETE FROM lines WHERE n % 1001 = 0 OR n > 699990",
+        f"INSERT INTO lines SELECT n, n % 7, {words} FROM generate_series(1, {rows}) g(n)",
+        f"DELETE FROM lines WHERE n % 1001 = 0 OR n > {rows - 10}",
     ):
         duck.execute(statement)
         node.sql(statement)

@@ -13,6 +13,7 @@ import pytest
 
 from harness.answers import difference
 from harness.processes import Cluster
+from tests import effort
 from tests.processes.jobs import figure
 from tests.processes.waiting import wait_until_green
 
@@ -86,7 +87,7 @@ def test_random_queries_agree_with_duckdb_as_rows_change(cluster: Cluster, seed:
             wait_until_green(cluster.nodes[0])
             if chance.random() < 0.4:
                 session.execute("OPTIMIZE TABLE points WITH (max_num_segments = 2)")
-            for sql in (random_query(chance, rows) for _ in range(20)):
+            for sql in (random_query(chance, rows) for _ in range(effort.choose(short=10, long=20))):
                 wanted = duck.execute(sql).fetchall()
                 for closed in ("", "short_fragments", "replica_reads, few_rows"):
                     session.execute(f"SET closed_access_paths = '{closed}'")

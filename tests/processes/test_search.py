@@ -6,6 +6,7 @@ query runs on tables of one and five shards, over HTTP and PostgreSQL.
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ import psycopg
 import pytest
 
 from harness.processes import Cluster, Node, SqlError
+from tests import effort
 
 WORDS = [a + b for a in ("ba", "de", "fi", "go", "ku") for b in ("lan", "mer", "nop", "rist", "sut", "tav")]
 ROWS = 600
@@ -175,8 +177,10 @@ def test_the_rows_that_match_are_those_that_hold_the_words(
 SEARCHES = [condition for condition, _ in QUESTIONS if "MATCH(" in condition]
 
 
-@pytest.mark.parametrize("table", TABLES)
-@pytest.mark.parametrize("condition", SEARCHES)
+@pytest.mark.parametrize(
+    ("condition", "table"),
+    effort.choose(short=list(zip(SEARCHES, itertools.cycle(TABLES))), long=list(itertools.product(SEARCHES, TABLES))),
+)
 def test_top_k_by_score_equals_a_prefix_of_all_rows_sorted_by_score(
     searched: Cluster, table: str, condition: str
 ) -> None:

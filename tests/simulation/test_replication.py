@@ -11,7 +11,7 @@ from tests.simulation.runs import REPLICATION_STEPS, explore_replication
 
 
 def test_no_acknowledged_write_is_lost_and_no_read_is_stale() -> None:
-    tally = explore_replication(effort.choose(short=2_000, long=10_000))
+    tally = explore_replication(effort.choose(short=1_000, long=10_000))
     assert tally.failures == []
 
 

@@ -48,7 +48,7 @@ def test_the_coordination_state_stays_safe_under_random_steps() -> None:
 
 
 def test_clusters_stay_safe_under_every_fault_and_make_progress_when_healed() -> None:
-    tally = explore_cluster(effort.choose(short=16, long=80))
+    tally = explore_cluster(effort.choose(short=8, long=80))
     assert tally.failures == []
 
 
@@ -64,7 +64,7 @@ def test_every_mutant_is_found() -> None:
 
 
 def test_seeds_replay_bit_for_bit_in_another_process_with_another_hash_seed() -> None:
-    tally = replay_elsewhere(effort.choose(short=10, long=50))
+    tally = replay_elsewhere(effort.choose(short=4, long=50))
     assert tally.failures == []
 
 

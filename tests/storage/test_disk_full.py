@@ -21,6 +21,7 @@ from cratepy.storage.io.filesystem import FileSystem, RealFileSystem, SyncFailed
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.shard import Shard
 from cratepy.storage.write import writer
+from tests import effort
 from tests.storage.shards import delete, insert, open_shard, scanned, table
 from tests.storage.simulated_disk import SimulatedDisk
 from tests.storage.text.texts import fulltext
@@ -316,7 +317,7 @@ def _work(shard: Shard, now: dict[str, int], chance: random.Random, steps: int) 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(15))
+@pytest.mark.parametrize("seed", range(effort.choose(short=8, long=15)))
 def test_random_work_on_a_repeatedly_full_disk_loses_no_accepted_write(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -19,6 +19,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT, DataType
+from tests import effort
 
 CONTEXT = StatementContext(job_id="job", handler_id="node", user="crate", text="", now_ms=1_700_000_000_000)
 VALUES = {BIGINT: [None, 0, 1, 2, 3], TEXT: [None, "", "a", "b"], BOOLEAN: [None, False, True]}
@@ -65,7 +66,7 @@ class Grammar:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(effort.choose(short=6, long=12)))
 def test_a_condition_is_the_same_in_the_engine_and_in_python(engine: Engine, seed: int) -> None:
     grammar = Grammar(seed)
     items = tuple(Item(100 + i, f"i{i}", grammar.condition(grammar.chance.choice([1, 2, 3, 4]))) for i in range(60))

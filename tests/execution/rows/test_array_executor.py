@@ -28,6 +28,7 @@ from cratepy.storage.segment.column_cache import take_rows
 from cratepy.types.arrow import to_arrow
 from cratepy.types.data_types import DataType, TypeKind, array_of
 from cratepy.types.registry import DEFINITIONS
+from tests import effort
 from tests.sql.analyze.helpers import analysis, with_tables
 
 STATE = with_tables(
@@ -90,7 +91,7 @@ def _to_input(columns: tuple[OutputColumn, ...], rows: list[dict[str, Any]]) -> 
 
 
 @given(sql=st.sampled_from(QUERIES), rows=_rows(PLAIN) | _rows(EDGES))
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=effort.choose(short=150, long=300), deadline=None)
 def test_a_result_equals_the_engines(engine: Engine, sql: str, rows: list[dict[str, Any]]) -> None:
     relation, given = _plan(sql, rows)
     assert can_run_on_arrays(relation, given, NO_STATEMENT)

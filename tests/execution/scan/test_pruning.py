@@ -230,7 +230,7 @@ def test_no_matching_row_is_in_a_pruned_block(
     assert matching <= identities(shards, column_ranges(scan, context()))
 
 
-@settings(max_examples=600, deadline=None)
+@settings(max_examples=effort.choose(short=300, long=600), deadline=None)
 @given(predicates=st.lists(_predicates(depth=0), min_size=1, max_size=2))
 def test_row_selection_keeps_exactly_the_rows_that_pass_the_conditions_that_it_takes(
     engine: Engine,

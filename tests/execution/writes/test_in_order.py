@@ -14,6 +14,7 @@ from cratepy.model.catalog.schema import CheckConstraint
 from cratepy.model.plan.expressions import Column, Parameter
 from cratepy.model.plan.relations import Item
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT
+from tests import effort
 from tests.execution.writes.changing import by_key, delete, update
 from tests.execution.writes.fakes import (
     ID,
@@ -96,7 +97,7 @@ def test_batched_statements_have_the_same_effect_as_single_ones(
 
     async def main() -> None:
         failed = 0
-        for round_number in range(12):
+        for round_number in range(effort.choose(short=6, long=12)):
             rows = random_rows(rng, kind, rng.choice((3, 40, 300)))
             outcomes = []
             for run in (run_singly, run_batched):

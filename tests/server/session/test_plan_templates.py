@@ -26,6 +26,7 @@ from cratepy.server.session.compiling import Compiler
 from cratepy.server.session.plan_templates import split_text
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.session_view import SessionView
+from tests import effort
 from tests.sql.analyze.helpers import with_tables
 
 DAY = 86_400_000
@@ -246,6 +247,6 @@ FORMS = st.builds(
 
 
 @given(form=FORMS, literals=st.one_of([st.lists(kind, min_size=4, max_size=4) for kind in KINDS_OF_LITERALS]))
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=effort.choose(short=150, long=300), deadline=None)
 def test_a_reused_plan_equals_the_compiled_plan(form: str, literals: list[object]) -> None:
     _taught(form, *literals)

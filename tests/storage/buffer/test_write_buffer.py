@@ -11,10 +11,11 @@ import pytest
 from cratepy.storage.buffer.write_buffer import UNKNOWN, WriteBuffer
 from cratepy.storage.io.hashing import hash_id
 from cratepy.storage.rows.ids import IdArray
+from tests import effort
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(effort.choose(short=4, long=8)))
 def test_an_id_maps_to_its_newest_row_across_batches_of_any_size(seed: int) -> None:
     chance = random.Random(seed)
     buffer, model, all_ids = WriteBuffer(), {}, []

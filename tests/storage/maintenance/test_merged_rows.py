@@ -13,6 +13,7 @@ from cratepy.storage.operations import WriteBatch
 from cratepy.storage.segment.encoding import Encoding
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import DOUBLE, REAL, TEXT
+from tests import effort
 from tests.storage.shards import delete, open_shard, rows, scanned, table
 
 COLUMNS = (("t", TEXT), ("x", DOUBLE), ("r", REAL))
@@ -29,7 +30,7 @@ def encodings(shard: Shard, source: str) -> set[Encoding]:
     return {chunk.encoding for block in shard.blocks() if (chunk := block.stored.chunk_metadata(source))}
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(effort.choose(short=6, long=12)))
 def test_merges_keep_the_values_and_exact_bounds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 1_000)
     chance = random.Random(seed)

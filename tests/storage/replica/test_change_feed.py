@@ -12,13 +12,14 @@ from cratepy.model.catalog.mirrors import HashRange, MirrorSource, Resize
 from cratepy.model.cluster.routing import routing_hash
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.translog.log_batches import HistoryTrimmed
+from tests import effort
 from tests.storage.shards import delete, insert, open_shard, rows, scanned, table
 
 ALL = HashRange(4, 0, 4)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(effort.choose(short=4, long=8)))
 def test_applying_all_pages_reproduces_the_rows_of_a_hash_range(tmp_path, monkeypatch, seed):
     chance = random.Random(seed)
     monkeypatch.setattr(limits, "CHANGE_PAGE_ROWS", chance.choice((2, 50)))
