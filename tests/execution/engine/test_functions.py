@@ -44,6 +44,7 @@ from cratepy.types.data_types import (
     DataType,
     numeric,
 )
+from tests import effort
 from tests.execution.engine.evaluation import CONTEXT, computed, expected
 from tests.functions.edge_values import MONEY, VALUES, values_of
 
@@ -74,11 +75,13 @@ def same(left: Any, right: Any, data_type: DataType) -> bool:
 def combinations(types: tuple[DataType, ...]) -> list[tuple[Any, ...]]:
     """Return all combinations of edge values, or a sample for the six fields of a timestamp, which have millions.
 
-    Half of the integers in a sample are 1, so that some of its rows are valid.
+    Half of the integers in a sample are 1, so that some of its rows are valid. The short form also samples the
+    combinations of five arguments.
     """
     choices = [values_of(kind) for kind in types]
     if len(types) < 6:
-        return list(itertools.product(*choices))
+        rows = list(itertools.product(*choices))
+        return rows if effort.is_long or len(types) < 5 else random.Random(5).sample(rows, min(len(rows), 3_000))
     choices = [values + [1] * len(values) * (kind == INTEGER) for values, kind in zip(choices, types, strict=True)]
     chance = random.Random(len(types))
     return [tuple(map(chance.choice, choices)) for _ in range(500)]
