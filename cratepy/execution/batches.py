@@ -18,6 +18,7 @@ from cratepy import limits
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema, to_arrow
+from cratepy.types.fixed_width import view_numbers
 from cratepy.types.memory_checks import reserve
 
 #: Strings of up to this many bytes are stored inline in their 16-byte view (Arrow columnar format, "Variable-size
@@ -147,7 +148,7 @@ def distinct_values(values: pa.Array) -> tuple[pa.Array, np.ndarray]:
         plain = values.view(pa.int64() if kind == pa.float64() else pa.int32())
     encoded = plain.dictionary_encode(null_encoding="encode")
     distinct = encoded.dictionary.view(kind) if pa.types.is_floating(kind) else encoded.dictionary.cast(kind)
-    return distinct, encoded.indices.to_numpy()
+    return distinct, view_numbers(encoded.indices)
 
 
 def batch_of_rows(rows: Sequence[Sequence[Any]], columns: tuple[OutputColumn, ...]) -> pa.RecordBatch:

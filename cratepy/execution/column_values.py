@@ -45,6 +45,7 @@ from cratepy.types.data_types import (
     array_of,
     innermost,
 )
+from cratepy.types.fixed_width import from_numpy
 from cratepy.types.registry import ORDERED_AS_TEXT
 from cratepy.types.temporal import (
     MICROS,
@@ -335,8 +336,7 @@ def _from_numpy(values: np.ndarray, data_type: DataType) -> pa.Array | None:
     """Convert a NumPy array to a stored array in one step. Return None if its values must be converted individually."""
     of, kind = values.dtype.kind, data_type.kind
     if (values.dtype, kind) in _SAME_LAYOUT and values.flags.c_contiguous and values.flags.aligned:
-        # Unlike Arrow's conversion, this does not give up the interpreter's lock, which is slow to get back.
-        return pa.Array.from_buffers(stored_type(data_type), len(values), [None, pa.py_buffer(values)], 0)
+        return from_numpy(values, stored_type(data_type))
     if of == "i" and data_type.is_timestamp:
         return pa.array(values.astype(np.int64, copy=False)).view(stored_type(data_type))
     if not (

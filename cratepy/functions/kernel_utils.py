@@ -14,6 +14,7 @@ import pyarrow as pa
 
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
+from cratepy.types.fixed_width import is_fixed_width, view_numbers
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +33,8 @@ def to_mask(booleans: pa.Array) -> np.ndarray:
 
 def to_numbers(array: pa.Array) -> np.ndarray:
     """Convert a numeric or timestamp Arrow array to a NumPy array, with NULL as 0 and timestamps as integers."""
+    if is_fixed_width(array.type) and array.type != pa.date32() and not array.null_count:
+        return view_numbers(array)
     plain = array.view(pa.int64()) if pa.types.is_timestamp(array.type) else array
     found: np.ndarray = (plain.fill_null(0) if plain.null_count else plain).to_numpy()
     return found

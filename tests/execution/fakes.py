@@ -55,9 +55,10 @@ from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.service import ShardServices
 from cratepy.shards.snapshots.locations import NO_LOCATIONS
-from cratepy.storage.segment.column_cache import ColumnCache, to_numpy
+from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.store import ShardStore
 from cratepy.types.data_types import BIGINT
+from cratepy.types.fixed_width import to_numpy
 from harness.processes import free_ports
 
 TABLE = RelationName("doc", "t")

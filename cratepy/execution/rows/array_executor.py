@@ -54,11 +54,12 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import expressions_of, operators
 from cratepy.model.settings.access_paths import AccessPath, is_open
-from cratepy.storage.segment.column_cache import take_rows, to_numpy
+from cratepy.storage.segment.column_cache import take_rows
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import BIGINT, DOUBLE, TypeKind
+from cratepy.types.fixed_width import to_numpy, view_numbers
 
 _SORTED_KINDS: Final = NUMBER_KINDS | {TypeKind.TEXT}
 _SLICES_MAX: Final = 8
@@ -264,7 +265,7 @@ def _sort_keys(values: pa.Array, key: SortKey) -> list[np.ndarray]:
     if values.type == pa.string_view():
         numbers = pc.rank(values.cast(pa.large_string()), tiebreaker="dense").to_numpy()
     else:
-        numbers = to_numpy(values)[0]
+        numbers = view_numbers(values)
     if is_valid is not None:
         numbers = np.where(is_valid, numbers, 0)
     if numbers.dtype.kind == "f" and np.isnan(numbers).any():

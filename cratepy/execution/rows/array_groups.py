@@ -21,10 +21,10 @@ from cratepy.functions.time_buckets import TimeBucket
 from cratepy.model.plan.expressions import Aggregate, Expression
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.records import dataclass
-from cratepy.storage.segment.column_cache import from_numpy, to_numpy
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import INTEGER_KINDS, DataType, TypeKind
+from cratepy.types.fixed_width import from_numpy, to_numpy, view_numbers
 
 #: Kinds whose values are equal and ordered exactly as the integers that represent them.
 WHOLE_KINDS: Final = INTEGER_KINDS | {TypeKind.TIMESTAMP, TypeKind.TIMESTAMPTZ, TypeKind.DATE}
@@ -68,7 +68,7 @@ def group_rows(keys: Sequence[Codes], rows: int) -> Groups:
             pairs = np.arange(count)
         else:
             distinct, numbers = distinct_values(from_numpy(cells, pa.int64()))
-            pairs, cells = to_numpy(distinct)[0], numbers.astype(np.intp)
+            pairs, cells = view_numbers(distinct), numbers.astype(np.intp)
         earlier, latest = np.divmod(pairs, key.count)
         codes = [*(of_key[earlier] for of_key in codes), latest]
     sizes = np.bincount(cells, minlength=len(codes[0]))
@@ -83,7 +83,7 @@ def encode_values(values: pa.Array) -> Codes:
     Of a run of equal times or integers, such as the buckets of rows in the order of time, only the first is hashed.
     """
     if values and not values.null_count and (pa.types.is_temporal(values.type) or pa.types.is_integer(values.type)):
-        numbers = to_numpy(values)[0]
+        numbers = view_numbers(values)
         starts = np.flatnonzero(np.concatenate(([True], numbers[1:] != numbers[:-1])))
         if len(starts) * _RUN_ROWS_MIN <= len(numbers):
             distinct, codes = distinct_values(from_numpy(numbers[starts], values.type))
@@ -100,7 +100,7 @@ def encode_buckets(bucket: TimeBucket, times: pa.Array) -> Codes | None:
     """
     if (width := bucket.regular_ticks) is None or not times or times.null_count:
         return None
-    ticks = to_numpy(times)[0]
+    ticks = view_numbers(times)
     low, high = int(ticks.min()), int(ticks.max())
     if max(-low, high, width) >= _TICKS_MAX or (high - low) // width > max(len(ticks), _DENSE_CODES_MIN):
         return None
@@ -142,7 +142,7 @@ def aggregate_groups(function: str, result_type: DataType, argument: pa.Array | 
         sizes = np.bincount(cells, minlength=count)
     if argument is None or function == "count":
         return from_numpy(sizes[groups.used], pa.int64())
-    numbers = to_numpy(argument)[0] if is_valid is None else to_numpy(argument)[0][is_valid]
+    numbers = view_numbers(argument) if is_valid is None else view_numbers(argument)[is_valid]
     low, high = numbers.min(initial=1).item(), numbers.max(initial=0).item()
     is_float = numbers.dtype.kind == "f"
     if is_float and not (-np.inf < low and high < np.inf):
@@ -166,6 +166,6 @@ def aggregate_groups(function: str, result_type: DataType, argument: pa.Array | 
 
 def divide_by_counts(totals: pa.Array, counts: pa.Array) -> pa.Array:
     """Return the averages for sums of doubles and their counts. The result is NULL where there was no value."""
-    (sums, has_sum), divisors = to_numpy(totals), to_numpy(counts.fill_null(0))[0]
+    (sums, has_sum), divisors = to_numpy(totals), view_numbers(counts.fill_null(0))
     is_valid = divisors != 0 if has_sum is None else has_sum & (divisors != 0)
     return from_numpy(np.divide(sums, divisors, out=np.zeros(len(sums)), where=is_valid), pa.float64(), is_valid)

@@ -20,12 +20,13 @@ from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.column_index import IndexSearch
 from cratepy.storage.read.scanning import LiveBlock
-from cratepy.storage.segment.column_cache import VIEW_BYTES, from_numpy
+from cratepy.storage.segment.column_cache import VIEW_BYTES
 from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.encoding import ColumnChunk, is_fixed_width
+from cratepy.storage.segment.encoding import ColumnChunk
 from cratepy.storage.shard import Shard
 from cratepy.storage.text.matches import Matches
 from cratepy.types.arrow import arrow_schema, from_arrow, to_arrow
+from cratepy.types.fixed_width import from_numpy, is_fixed_width
 
 #: The source name of a virtual column that numbers a scan's rows: the block's number in the high bits, and the row's
 #: index in the low bits.

@@ -22,8 +22,8 @@ from cratepy.model.plan.expressions import Call, Column, Expression, InList, Lit
 from cratepy.model.plan.relations import ExchangeInput, Filter, Relation
 from cratepy.model.plan.walk import conjunction, has_columns, subexpressions
 from cratepy.storage.operations import ColumnRange
-from cratepy.storage.segment.encoding import is_fixed_width
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.fixed_width import is_fixed_width
 from cratepy.types.temporal import TICKS_PER_DAY
 
 #: The most intervals of passing codes that are tested by comparison, which is twenty times as fast as a table lookup.

@@ -86,7 +86,7 @@ def time_kernel(compute: Callable[..., Any], place: int) -> ArrowMaker:
             ]
             if None in others or times.null_count == len(times):
                 return None
-            values = to_numbers(times.cast(unit.arrow))
+            values = to_numbers(times if times.type == unit.arrow else times.cast(unit.arrow))
             found = compute(values, unit, *others) if values.min() > -TICKS_MAX and values.max() < TICKS_MAX else None
             if found is None:
                 return None

@@ -28,8 +28,8 @@ from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.blocks import SEQ_NO
-from cratepy.storage.segment.column_cache import to_numpy
 from cratepy.storage.segment.segment import LiveSegment
+from cratepy.types.fixed_width import view_numbers
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, NULL_TIME, Span, Spans, between, cover, cover_times
 
 #: The memory of a block's spans in the column cache.
@@ -168,7 +168,7 @@ def _cover_column(column: pa.Array | None, positions: np.ndarray | None = None) 
         return ((NULL_TIME, EARLIEST),)
     if positions is not None:
         column = column.take(pa.array(positions))
-    return cover_times(to_numpy(column.drop_null())[0], has_null=column.null_count > 0)
+    return cover_times(view_numbers(column.drop_null()), has_null=column.null_count > 0)
 
 
 def newer_than(mark: ShardMark) -> ColumnRange:

@@ -24,7 +24,7 @@ from cratepy.functions.exact_values import has_large_integer, holds_large_intege
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.segment.blocks import ID, Layout, make_batch
-from cratepy.storage.segment.column_cache import ColumnCache, live_rows, take_rows, to_numpy
+from cratepy.storage.segment.column_cache import ColumnCache, live_rows, take_rows
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.shredding import extract_subcolumn, shred
@@ -33,6 +33,7 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.types.casts import has_time_form, to_json_value
 from cratepy.types.data_types import innermost
+from cratepy.types.fixed_width import to_numpy
 
 #: The number of documents held in memory as Python objects at a time.
 _DOCUMENTS_AT_ONCE: Final = 4_096

@@ -17,8 +17,8 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.storage.segment.encoding import NUMPY_TYPES, is_fixed_width
 from cratepy.types import lazy_compute as pc
+from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 
 if TYPE_CHECKING:
     from cratepy.storage.segment.segment import Segment
@@ -110,25 +110,11 @@ def live_rows(segment: Segment, index: int, deletes: BitMap) -> np.ndarray | Non
     return np.flatnonzero(alive)
 
 
-def to_numpy(array: pa.Array) -> tuple[np.ndarray, np.ndarray | None]:
-    """Return a fixed-width array's values without copying, and a mask of those that are not NULL (None if all are)."""
-    kind, count = array.type, len(array)
-    dtype = NUMPY_TYPES[kind.id] if kind.id in NUMPY_TYPES else np.dtype(f"i{kind.byte_width}")
-    numbers = np.frombuffer(array.buffers()[1] if count else b"", dtype, count, count and array.offset * dtype.itemsize)
-    return numbers, array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else None
-
-
-def from_numpy(numbers: np.ndarray, kind: pa.DataType, is_valid: np.ndarray | None = None) -> pa.Array:
-    """Return contiguous NumPy values as an array of a type with the same width. This reverses :func:`to_numpy`."""
-    validity = None if is_valid is None else pa.py_buffer(np.packbits(is_valid, bitorder="little"))
-    return pa.Array.from_buffers(kind, len(numbers), [validity, pa.py_buffer(numbers)])
-
-
 def take_rows(array: pa.Array, positions: np.ndarray) -> pa.Array:
     """Return the rows at ``positions`` of an array in execution representation."""
     kind = array.type
     if is_fixed_width(kind) and not array.null_count:
-        return from_numpy(to_numpy(array)[0].take(positions), kind)  # Arrow's kernel has a fixed overhead of 20 µs.
+        return from_numpy(view_numbers(array).take(positions), kind)  # Arrow's kernel has a fixed overhead of 20 µs.
     if kind == pa.string_view():
         return take_string_views(array, positions)
     return _take_lists(array, positions) if pa.types.is_list(kind) else array.take(positions)

@@ -24,10 +24,10 @@ from cratepy.storage.segment.encoding import (
     ColumnChunk,
     Encoding,
     SectionReader,
-    is_fixed_width,
 )
 from cratepy.types.arrow import JSON_KINDS, stored_type
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.fixed_width import is_fixed_width
 from cratepy.types.temporal import TICKS_PER_DAY
 
 _HEAD_CHARS: Final = KEY_CHARS - TAIL_CHARS

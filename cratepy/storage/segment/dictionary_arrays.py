@@ -12,6 +12,8 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from cratepy.types.fixed_width import view_numbers
+
 #: The rows are weighed one by one only if a string is this much longer than twice the average.
 _SHORT_BYTES: Final = 64
 
@@ -77,5 +79,4 @@ def drop_unused_values(array: pa.DictionaryArray) -> pa.DictionaryArray:
 
 def _valid_indices(array: pa.DictionaryArray) -> np.ndarray:
     """Return the dictionary index of each row that is not NULL."""
-    indices: np.ndarray = (array.indices.drop_null() if array.null_count else array.indices).to_numpy()
-    return indices
+    return view_numbers(array.indices.drop_null() if array.null_count else array.indices)

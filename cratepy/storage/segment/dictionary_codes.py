@@ -11,9 +11,10 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.records import dataclass
-from cratepy.storage.segment.column_cache import from_numpy, take_rows
+from cratepy.storage.segment.column_cache import take_rows
 from cratepy.storage.segment.decoding import read_indices_and_values
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding, SectionReader, is_fixed_width
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding, SectionReader
+from cratepy.types.fixed_width import from_numpy, is_fixed_width
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,6 +29,7 @@ from cratepy.storage.io.integer_strings import parse_canonical_integers
 from cratepy.storage.operations import Scalar
 from cratepy.storage.segment.dictionary_arrays import expand, expanded_bytes, is_dictionary
 from cratepy.types import lazy_compute as pc
+from cratepy.types.fixed_width import is_fixed_width, view_numbers
 
 #: The number of rows that share a base (integers) or an anchor (string offsets).
 GROUP_ROWS: Final = 64
@@ -137,21 +138,6 @@ class SectionReader:
     def validity(self, chunk: ColumnChunk, rows: int) -> pa.Buffer | None:
         """Read the validity bitmap, or return None if the chunk has no NULLs."""
         return self.take((rows + 7) // 8) if chunk.null_count else None
-
-
-#: For the id of each fixed-width Arrow type, the NumPy type that its bytes are read as.
-NUMPY_TYPES: Final = {
-    kind.id: np.dtype(f"{'f' if pa.types.is_floating(kind) else 'i'}{kind.byte_width}")
-    for kind in (
-        *(pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.uint8(), pa.uint16(), pa.uint32(), pa.uint64()),
-        *(pa.float16(), pa.float32(), pa.float64(), pa.timestamp("ms"), pa.date32()),
-    )
-}
-
-
-def is_fixed_width(arrow_type: pa.DataType) -> bool:
-    """Return True for integer, floating-point, timestamp and date types, whose values take 1, 2, 4 or 8 bytes."""
-    return arrow_type.id in NUMPY_TYPES
 
 
 # --- encoding --------------------------------------------------------------------------------------------------------
@@ -323,7 +309,7 @@ def _encode_dictionary_array(array: pa.DictionaryArray, head: ColumnChunk) -> tu
     body = SectionWriter()
     _add_validity(body, array.indices)
     indices = array.indices.fill_null(0) if array.null_count else array.indices
-    return _add_dictionary(body, head, indices.to_numpy(), distinct, index_width)
+    return _add_dictionary(body, head, view_numbers(indices), distinct, index_width)
 
 
 def _add_dictionary(
@@ -336,7 +322,7 @@ def _add_dictionary(
         body.add(_offsets(distinct))
         body.add(_string_bytes(distinct))
     else:
-        body.add(distinct.to_numpy())
+        body.add(view_numbers(distinct))
     return _replace(head, encoding=Encoding.DICTIONARY, width=index_width, count=len(distinct)), body.bytes()
 
 
@@ -350,7 +336,7 @@ def _build_dictionary(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | Non
     if not 0 < len(distinct) <= _DICTIONARY_VALUES_MAX:
         return None
     indices = encoded.indices.fill_null(0) if array.null_count else encoded.indices
-    return indices.to_numpy(), distinct, _width_of(len(distinct) - 1)
+    return view_numbers(indices), distinct, _width_of(len(distinct) - 1)
 
 
 def _build_dictionary_if_repetitive(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | None:
@@ -373,7 +359,7 @@ def _suggests_repeats(sample: pa.Array, rows: int) -> bool:
     The names of thousands of series seldom repeat in a sample. Their number is estimated from the values that occur
     once and twice (Chao, "Nonparametric Estimation of the Number of Classes in a Population", 1984).
     """
-    counts = sample.value_counts().field(1).to_numpy()
+    counts = view_numbers(sample.value_counts().field(1))
     once, twice = int(np.count_nonzero(counts == 1)), int(np.count_nonzero(counts == 2))
     estimate = len(counts) + once * (once - 1) / (2 * (twice + 1))
     return len(counts) <= len(sample) * _SIZE_RATIO_MAX or estimate * _ROWS_PER_VALUE_MIN <= rows

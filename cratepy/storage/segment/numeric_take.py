@@ -15,7 +15,8 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.records import dataclass
-from cratepy.storage.segment.encoding import GROUP_ROWS, ColumnChunk, Encoding, is_fixed_width
+from cratepy.storage.segment.encoding import GROUP_ROWS, ColumnChunk, Encoding
+from cratepy.types.fixed_width import is_fixed_width
 
 #: The methods of computing a row's value. Each is paired with the byte width of a number or a dictionary index.
 _LINEAR, _FRAME, _GROUPS, _VALUES, _DICTIONARY, _BITS = range(6)

@@ -40,11 +40,12 @@ from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.blocks import ID
 from cratepy.storage.segment.column_cache import ColumnCache
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding, is_fixed_width
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.numeric_take import BlockPositions, NumberColumn
 from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock, StoredColumns
 from cratepy.types.data_types import TEXT
+from cratepy.types.fixed_width import is_fixed_width
 
 #: The format version, stored in the manifest entry and in the headers of ``columns`` and ``meta``.
 FORMAT: Final = 2

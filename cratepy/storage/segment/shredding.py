@@ -226,7 +226,7 @@ def _shred_with_arrow(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> lis
 def _to_stored(parsed: pa.Array, data_type: DataType) -> pa.Array:
     """Convert parsed JSON values to their storage type. Raises one of ``_ARROW_ERRORS`` if that is not exact."""
     if not data_type.has_micros:
-        return parsed.cast(stored_type(data_type))
+        return parsed if parsed.type == (wanted := stored_type(data_type)) else parsed.cast(wanted)
     millis = parsed.fill_null(0).to_numpy()
     if np.abs(millis).max() >= EXACT_INTEGER_MAX // MICROS.per_millisecond:
         raise ValueError("a double does not hold the microseconds")
@@ -295,7 +295,8 @@ def _parse_type(data_type: DataType) -> pa.DataType:
 
 def _parse_objects(texts: pa.Array, shape: pa.DataType) -> pa.Array:
     """Parse JSON strings into structs of type ``shape``, ignoring all other keys."""
-    lines = pc.binary_join_element_wise(f'{{"{_ROOT}":', pc.fill_null(texts, "null"), "}\n", "")
+    texts = pc.fill_null(texts, "null") if texts.null_count else texts
+    lines = pc.binary_join_element_wise(f'{{"{_ROOT}":', texts, "}\n", "")
     assert lines.null_count == 0
     _, offsets, data = lines.buffers()
     edges = np.frombuffer(offsets, dtype=np.int32)[lines.offset : lines.offset + len(lines) + 1]

@@ -18,7 +18,8 @@ from cratepy.storage.io.hashing import splitmix64
 from cratepy.storage.segment.decoding import read_dictionary
 from cratepy.storage.segment.dictionary_arrays import is_dictionary, listed_values
 from cratepy.storage.segment.dictionary_codes import has_codes, read_codes
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding, is_fixed_width
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding
+from cratepy.types.fixed_width import is_fixed_width, view_numbers
 
 #: Smaller blocks get no sketch: they are merged soon, and a sketch would be a large share of their size.
 _ROWS_MIN: Final = 4_096
@@ -77,12 +78,7 @@ def _register_minimums(hashes: np.ndarray) -> np.ndarray:
 
 def _number_words(values: pa.Array) -> np.ndarray:
     """Return the bits of each fixed-width value as a uint64, ready for hashing."""
-    width = values.type.byte_width
-    return (
-        np.frombuffer(values.buffers()[1], f"i{width}", len(values), values.offset * width)
-        .astype(np.int64)
-        .view(np.uint64)
-    )
+    return view_numbers(values).view(f"i{values.type.byte_width}").astype(np.int64).view(np.uint64)
 
 
 def _text_words(values: pa.Array) -> np.ndarray:

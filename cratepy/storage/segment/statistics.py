@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from cratepy.storage.operations import Bounds, ColumnRange, Scalar
 from cratepy.types import lazy_compute as pc
+from cratepy.types.fixed_width import is_fixed_width, view_numbers
 from cratepy.types.temporal import TICKS_PER_DAY
 
 #: The number of characters of a string that a minimum or maximum keeps.
@@ -48,24 +49,18 @@ def value_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
         return None, None
     if pa.types.is_floating(arrow_type):
         return _float_bounds(array)
-    factor = 1
-    if pa.types.is_timestamp(arrow_type):
-        array = array.view(pa.int64())
-    elif pa.types.is_date32(arrow_type):
-        array, factor = array.view(pa.int32()), TICKS_PER_DAY
-    if array.null_count == 0 and pa.types.is_integer(array.type):
+    if is_fixed_width(arrow_type):
         # Arrow's kernel has a fixed overhead of 25 µs.
-        values = array.to_numpy()
+        values = view_numbers(array.drop_null() if array.null_count else array)
+        factor = TICKS_PER_DAY if pa.types.is_date32(arrow_type) else 1
         return int(values.min()) * factor, int(values.max()) * factor
-    found = None
-    if pa.types.is_integer(array.type) or pa.types.is_boolean(arrow_type) or arrow_type == pa.string():
-        found = pc.min_max(array)
-    if found is None:
+    if not (pa.types.is_boolean(arrow_type) or arrow_type == pa.string()):
         return None, None
+    found = pc.min_max(array)
     minimum, maximum = found["min"].as_py(), found["max"].as_py()
     if isinstance(minimum, str):
         return minimum[:_TEXT_BOUND_CHARS], _string_upper_bound(maximum)
-    return (minimum, maximum) if factor == 1 else (minimum * factor, maximum * factor)
+    return minimum, maximum
 
 
 def _float_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
@@ -73,7 +68,7 @@ def _float_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
 
     The maximum is None if there is a NaN, which sorts above all numbers. The minimum is None if all values are NaN.
     """
-    values = array.to_numpy(zero_copy_only=False) if array.null_count == 0 else array.drop_null().to_numpy()
+    values = view_numbers(array.drop_null() if array.null_count else array)
     # Ten times faster than Arrow's kernel. A NaN anywhere makes both NaN.
     minimum, maximum = float(values.min()), float(values.max())
     if minimum == minimum:

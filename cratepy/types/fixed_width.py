@@ -1,0 +1,48 @@
+"""Views Arrow arrays of numbers and times as NumPy arrays, and the reverse, without copying.
+
+Arrow's own conversion releases the interpreter's lock several times in each call. Beside a busy event loop, every
+release hands the lock to the other thread and back, which costs far more than the work on a small array.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+#: For the id of each fixed-width Arrow type, the NumPy type of its values.
+_NUMPY_TYPES: Final[dict[int, np.dtype]] = {
+    **{
+        pa.from_numpy_dtype(kind).id: kind
+        for kind in map(np.dtype, ("i1", "i2", "i4", "i8", "u1", "u2", "u4", "u8", "f2", "f4", "f8"))
+    },
+    pa.timestamp("ms").id: np.dtype(np.int64),
+    pa.date32().id: np.dtype(np.int32),
+}
+
+
+def is_fixed_width(arrow_type: pa.DataType) -> bool:
+    """Return True for integer, floating-point, timestamp and date types, whose values take 1, 2, 4 or 8 bytes."""
+    return arrow_type.id in _NUMPY_TYPES
+
+
+def view_numbers(array: pa.Array) -> np.ndarray:
+    """Return the values of a fixed-width array, with times as integers. A NULL has an arbitrary value."""
+    dtype, count = _NUMPY_TYPES[array.type.id], len(array)
+    if not count:
+        return np.empty(0, dtype)
+    numbers = np.frombuffer(array.buffers()[1], dtype, count, array.offset * dtype.itemsize)
+    numbers.flags.writeable = False
+    return numbers
+
+
+def to_numpy(array: pa.Array) -> tuple[np.ndarray, np.ndarray | None]:
+    """Return a fixed-width array's values, and a mask of those that are not NULL (None if all are)."""
+    return view_numbers(array), array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else None
+
+
+def from_numpy(numbers: np.ndarray, kind: pa.DataType, is_valid: np.ndarray | None = None) -> pa.Array:
+    """Return contiguous NumPy values as an array of a type with the same width. This reverses :func:`to_numpy`."""
+    validity = None if is_valid is None else pa.py_buffer(np.packbits(is_valid, bitorder="little"))
+    return pa.Array.from_buffers(kind, len(numbers), [validity, pa.py_buffer(numbers)])
