@@ -1054,10 +1054,12 @@ EAGER_SCAN_ROWS_MAX: Final = 65_536
 #: A scan tests simple conditions itself, on one thread, if that means comparing at most this many numbers, or sixteen
 #: times as many dictionary codes.
 ROW_SELECTION_ROWS_MAX: Final = 4_194_304
-#: A scan is aggregated block by block, on one thread, if its rows have at most this many keys and aggregated values,
-#: and its blocks have at most the second number of groups in total.
-BLOCK_GROUPS_VALUES_MAX: Final = 12_582_912
+#: A scan is aggregated block by block, on one thread, if its blocks have at most this many keys and aggregated values.
+BLOCK_GROUPS_VALUES_MAX: Final = 16_777_216
+#: The groups of all those blocks together. With more, the engine aggregates the scan.
 BLOCK_GROUPS_MAX: Final = 65_536
+#: The memory of those groups. A quarter of it is the limit for one block's column of strings that serve as a key.
+BLOCK_GROUPS_BYTES_MAX: Final = 8 * MIB
 #: The generated partition columns whose analysis a node keeps for pruning.
 PARTITION_EXPRESSIONS_CACHED_MAX: Final = 256
 #: Strings are looked up in a block's dictionary if it has at most this many values.

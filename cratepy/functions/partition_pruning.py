@@ -110,7 +110,7 @@ def partitions_before(
     for index, column in enumerate(columns):
         if column.source == f"c{time.oid}":
             bounds[index] = ticks
-        elif (derived := describe_generated(column)) is not None and derived.column.id == time.oid:
+        elif (derived := describe_generated(column)) and derived.is_monotone and derived.column.id == time.oid:
             bounds[index] = derived.bound(ticks, is_lower=True)
     if not bounds:
         return None

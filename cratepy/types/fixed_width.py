@@ -1,7 +1,7 @@
 """Views Arrow arrays of numbers and times as NumPy arrays, and the reverse, without copying.
 
-Arrow's own conversion releases the interpreter's lock several times in each call. Beside a busy event loop, every
-release hands the lock to the other thread and back, which costs far more than the work on a small array.
+Arrow's own conversion releases the GIL several times in each call. While the event loop is busy, every release hands
+the GIL to that thread and back, which costs far more than the work on a small array.
 """
 
 from __future__ import annotations

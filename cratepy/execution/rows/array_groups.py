@@ -17,6 +17,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.batches import distinct_values
 from cratepy.execution.rows.executor import Declined
 from cratepy.functions.evaluate import evaluate_expression
+from cratepy.functions.scalar.datetime_kernels import TICKS_MAX
 from cratepy.functions.time_buckets import TimeBucket
 from cratepy.model.plan.expressions import Aggregate, Expression
 from cratepy.model.plan.plans import NO_STATEMENT
@@ -34,10 +35,8 @@ GROUPED_KINDS: Final = WHOLE_KINDS | {TypeKind.TEXT, TypeKind.BOOLEAN}
 _EXACT_SUM_MAX: Final = 2**53
 #: Runs of equal keys are worth finding if they have this many rows on average.
 _RUN_ROWS_MIN: Final = 4
-#: Counting the rows of this many codes takes no longer than hashing a few rows.
+#: An array with this many counters is cheaper than a hash table, however few rows there are.
 _DENSE_CODES_MIN: Final = 4_096
-#: The difference of two timestamps within this distance from 1970 cannot overflow.
-_TICKS_MAX: Final = 2**61
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +54,7 @@ class Groups:
 
 
 def group_rows(keys: Sequence[Codes], rows: int) -> Groups:
-    """Group rows by the codes of their keys. Without keys there is one group, even of no rows."""
+    """Group rows by the codes of their keys. Without keys there is one group, even if there are no rows."""
     if not keys:
         return Groups(np.zeros(rows, np.intp), np.array([rows]), np.zeros(1, np.intp), [])
     cells: np.ndarray = keys[0].numbers.astype(np.intp)
@@ -80,7 +79,7 @@ def group_rows(keys: Sequence[Codes], rows: int) -> Groups:
 def encode_values(values: pa.Array) -> Codes:
     """Return the distinct values as a dictionary, and each value's index in it.
 
-    Of a run of equal times or integers, such as the buckets of rows in the order of time, only the first is hashed.
+    Only the first value is hashed in a run of equal times or integers, such as the buckets of rows in time order.
     """
     if values and not values.null_count and (pa.types.is_temporal(values.type) or pa.types.is_integer(values.type)):
         numbers = view_numbers(values)
@@ -96,13 +95,13 @@ def encode_buckets(bucket: TimeBucket, times: pa.Array) -> Codes | None:
     """Return the time bucket of each value of its column, as the number of buckets since the earliest one.
 
     Return None if the buckets differ in length, if a time is NULL or out of range, or if the times span more buckets
-    than is worth counting.
+    than are worth counting.
     """
     if (width := bucket.regular_ticks) is None or not times or times.null_count:
         return None
     ticks = view_numbers(times)
     low, high = int(ticks.min()), int(ticks.max())
-    if max(-low, high, width) >= _TICKS_MAX or (high - low) // width > max(len(ticks), _DENSE_CODES_MIN):
+    if max(-low, high, width) >= TICKS_MAX or (high - low) // width > max(len(ticks), _DENSE_CODES_MIN):
         return None
     try:
         first = evaluate_expression(bucket.expression, {bucket.column.id: low}, NO_STATEMENT)

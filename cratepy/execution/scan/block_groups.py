@@ -1,4 +1,4 @@
-"""Aggregates a large scan block by block, if it is grouped by time buckets and dictionary-encoded columns.
+"""Aggregates a large scan block by block, if it is grouped by time buckets and by columns with few values.
 
 ::
 
@@ -20,7 +20,7 @@ from typing import Final
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.execution.batches import batch_of
+from cratepy.execution.batches import array_bytes, batch_of
 from cratepy.execution.rows.array_groups import (
     GROUPED_KINDS,
     Groups,
@@ -39,16 +39,18 @@ from cratepy.model.plan.relations import Aggregation, output_columns
 from cratepy.model.plan.walk import expression_key, substitute
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.types.arrow import arrow_schema
-from cratepy.types.data_types import BIGINT, DataType
+from cratepy.types.data_types import BIGINT, DataType, TypeKind
 
 #: The memory of an Arrow array as a Python object, beyond its buffers.
 _ARRAY_BYTES: Final = 512
+#: The fixed cost of a block, as a number of rows.
+_BLOCK_COST_ROWS: Final = 8_192
 
 
 def can_group_blocks(step: Aggregation, blocks: Sequence[BlockRows], *, is_forced: bool) -> bool:
-    """Return True if the keys and aggregates are plain enough for :func:`group_blocks`, and the size of the scan suits.
+    """Return True if the keys and aggregates are plain enough for :func:`group_blocks`, and the scan is not too large.
 
-    The engine is as fast for a single column as the key, unless ``is_forced`` says that speed does not matter.
+    A single key column is left to the engine, which groups it as fast, unless ``is_forced`` is set.
     """
     keys = [item.expression for item in step.keys]
     # The virtual columns of a block, such as its row numbers, may differ from one statement to the next.
@@ -56,8 +58,10 @@ def can_group_blocks(step: Aggregation, blocks: Sequence[BlockRows], *, is_force
         return False
     if not keys or (len(keys) == 1 and isinstance(keys[0], Column) and not is_forced):
         return False
+    # Reading some rows of a block may decode all of them.
+    rows = sum([max(block.block.row_count, _BLOCK_COST_ROWS) for block in blocks])
     return (
-        row_count(blocks) * (len(keys) + len(step.aggregates)) <= limits.BLOCK_GROUPS_VALUES_MAX
+        rows * (len(keys) + len(step.aggregates)) <= limits.BLOCK_GROUPS_VALUES_MAX
         and all(map(_is_plain_key, keys))
         and all(is_plain_aggregate(one) and _has_column_arguments(one) for one in _list_aggregates(step))
     )
@@ -70,7 +74,7 @@ def group_blocks(step: Aggregation, blocks: Sequence[BlockRows]) -> pa.RecordBat
     """
     total, name = row_count(blocks), _describe(step, blocks[0])
     parts: list[list[pa.Array]] = []
-    found = rows = 0
+    found = rows = size = 0
     try:
         for block in sorted(blocks, key=lambda block: -block.row_count):
             if block.positions is None:
@@ -79,8 +83,9 @@ def group_blocks(step: Aggregation, blocks: Sequence[BlockRows]) -> pa.RecordBat
             else:
                 parts.append(_group_block(step, block)[0])
             found, rows = found + len(parts[-1][0]), rows + block.row_count
-            if found * total > limits.BLOCK_GROUPS_MAX * rows:
-                return None  # The groups so far predict too many for all blocks.
+            size += sum(map(array_bytes, parts[-1]))
+            if found * total > limits.BLOCK_GROUPS_MAX * rows or size > limits.BLOCK_GROUPS_BYTES_MAX:
+                return None  # At this rate there would be too many groups, or their keys are too long.
         return _merge(step, [pa.concat_arrays(column) for column in zip(*parts, strict=True)], found)
     except Declined:
         return None
@@ -118,9 +123,16 @@ def _is_plain_key(key: Expression) -> bool:
 
 
 def _encode_key(key: Expression, block: BlockRows) -> Codes:
-    """Return the codes of a plain key for the rows of a block. Raise Declined if its time buckets have none."""
+    """Return the codes of a plain key for the rows of a block.
+
+    Raise Declined if its time buckets have none, or if its strings may take too much memory to be copied.
+    """
     if isinstance(key, Column):
         source = block.source_of(key.id)
+        if key.type.kind == TypeKind.TEXT:
+            chunk = block.statistics(source)
+            if chunk is None or max(chunk.size, chunk.raw_size) > limits.BLOCK_GROUPS_BYTES_MAX // 4:
+                raise Declined
         return block.codes(source) or encode_values(block.column(source))
     bucket = as_time_bucket(key)
     assert bucket is not None

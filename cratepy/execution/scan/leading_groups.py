@@ -25,7 +25,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Aggregation, Item, Limit, Relation, Sort
 from cratepy.storage.operations import ColumnRange
 from cratepy.types.arrow import arrow_type
-from cratepy.types.fixed_width import view_numbers
+from cratepy.types.fixed_width import from_numpy, view_numbers
 
 _SAMPLE_BLOCKS_MAX: Final = 16
 _SAMPLE_ROWS_PER_BLOCK: Final = 1_024
@@ -86,6 +86,6 @@ def _find_bound(
 
 def _compute_keys(key: Expression, column: Column, values: np.ndarray, context: StatementContext) -> np.ndarray | None:
     """Return the key for each value of its column, or None if the key's kernel cannot compute them."""
-    array = pa.Array.from_buffers(arrow_type(column.type), len(values), [None, pa.py_buffer(values)])
+    array = from_numpy(values, arrow_type(column.type))
     found = evaluate_with_kernels([Item(0, "", key)], pa.record_batch([array], [f"c{column.id}"]), context)
     return None if found is None or found[0].null_count else view_numbers(found[0])

@@ -20,7 +20,7 @@ _DOUBLE_DIGITS: Final = 17
 _LONGEST: Final = b"9223372036854775807"
 _DIGITS_ALIKE: Final = bytes.maketrans(b"123456789.", b"0000000000")
 _LONG_RUN: Final = b"0" * len(_LONGEST)
-#: From this size on, the fixed cost of NumPy's calls pays.
+#: NumPy is faster from this size on.
 _VECTORIZED_BYTES_MIN: Final = 16_384
 _LONG_NUMBER: Final = re.compile(rb"[0-9.]{%d,}" % len(_LONGEST))
 
@@ -48,9 +48,10 @@ def has_long_numbers(data: bytes) -> bool:
 
 
 def _has_digit_words(data: bytes) -> bool:
-    """Return True if four aligned words of four bytes in a row have only digits and points, as every long number has.
+    """Return True if 16 bytes that start at a multiple of four are all digits or points.
 
-    A slash counts too, because it lies between those characters. This is several times as fast as the exact test.
+    Every long number contains such bytes, and this test is several times as fast as the exact one. A slash counts too,
+    because its code lies between those of the point and the digits.
     """
     is_digit = np.frombuffer(data, np.uint8, len(data) // 4 * 4) - np.uint8(ord(".")) <= ord("9") - ord(".")
     words = is_digit.view(np.uint32) == 0x01010101

@@ -42,7 +42,7 @@ _SHOWN_CHARS_MAX: Final = 1_000
 #: The most digits that an integer beyond 64 bits can have in a column.
 _LONG_DIGITS: Final = 38
 _LONG: Final = bounded_numeric(_LONG_DIGITS, 0)
-#: The SQL type of each kind of JSON value that needs no look at the value.
+#: The kinds of JSON values whose SQL type does not depend on the value.
 _SCALAR_TYPES: Final[dict[type, DataType | None]] = {
     type(None): None,
     str: TEXT,

@@ -158,9 +158,10 @@ class BulkArguments:
         """Return the columns with every value converted to the type of its parameter."""
         check_parameter_count(len(self.types), len(inferred))
         columns = self.columns[: len(inferred)]
-        for index, data_type in enumerate(inferred) if self.types != inferred else ():
-            if not _matches_type(self.types[index], data_type):
-                columns[index] = [coerce(value, data_type) for value in values_of_column(columns[index])]
+        if self.types != inferred:
+            for index, data_type in enumerate(inferred):
+                if not _matches_type(self.types[index], data_type):
+                    columns[index] = [coerce(value, data_type) for value in values_of_column(columns[index])]
         return ParameterColumns(columns, self._count, source_bytes=self._body_bytes)
 
 
