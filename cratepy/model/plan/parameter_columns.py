@@ -6,7 +6,8 @@ path consumes them; without this shared type, each would transpose a thousand ro
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any, TypeAlias, overload
 
 import numpy as np
@@ -27,6 +28,11 @@ class ObjectTexts(Sequence[Any]):
         #: Decodes some of the texts. Raises CrateError.
         self.decode = decode
         self._values: list[Any] | None = None
+
+    @classmethod
+    def with_values(cls, texts: list[bytes], values: Mapping[bytes, Any]) -> ObjectTexts:
+        """Return a column whose texts are decoded already. Rows with the same text share their value."""
+        return cls(texts, lambda some: list(map(values.__getitem__, some)))
 
     def __len__(self) -> int:
         return len(self.texts)
@@ -90,11 +96,16 @@ def columns_of_rows(rows: Sequence[Sequence[Any]]) -> list[ParameterColumn]:
 def concat_column_chunks(chunks: Sequence[ParameterColumn]) -> ParameterColumn:
     """Concatenate the chunks of one parameter column.
 
-    The result is a NumPy array if some chunks are, all of one dtype, and the others have no NULL. Otherwise it is an
-    Arrow array if some chunk is an Arrow string array, and else a list.
+    The result is a NumPy array if some chunks are, all of one dtype, and the others have no NULL. It is an Arrow
+    array if some chunk is an Arrow string array, `ObjectTexts` if all chunks are, and otherwise a list.
     """
     if len(chunks) == 1:
         return chunks[0]
+    if len(objects := [part for part in chunks if isinstance(part, ObjectTexts)]) == len(chunks):
+        values: dict[bytes, Any] = {}
+        for part in objects:
+            values.update(zip(part.distinct, part.decode(list(part.distinct)), strict=True))
+        return ObjectTexts.with_values(list(chain.from_iterable(part.texts for part in objects)), values)
     dtypes = {part.dtype for part in chunks if isinstance(part, np.ndarray)}
     if len(dtypes) == 1 and not any(None in part for part in chunks if not isinstance(part, np.ndarray)):
         (dtype,) = dtypes

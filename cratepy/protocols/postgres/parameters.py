@@ -20,7 +20,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError, ProtocolViolation, UnsupportedFeature
-from cratepy.model.plan.parameter_columns import ParameterColumn
+from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn
 from cratepy.protocols.postgres.binary import (
     LOWER_INCLUDED,
     LOWER_INFINITE,
@@ -89,12 +89,15 @@ def parameter_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool
 def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -> ColumnDecoder:
     """Return the function that decodes the values that one parameter has in many rows.
 
-    It returns a list, with two exceptions for a RepeatedColumn, which are read in one step: most fixed-width binary
-    values without NULLs give a NumPy array, and short texts give an Arrow array.
+    It returns `ObjectTexts` for objects, and otherwise a list. Two kinds of a RepeatedColumn are read in one step
+    instead: most fixed-width binary values without NULLs give a NumPy array, and short texts give an Arrow array.
     """
     decode = _items_decoder(data_type, declared_oid, is_binary=is_binary)
     kind = data_type.kind
     dtype = _COLUMN_DTYPES.get(kind) if is_binary else None
+    if kind == TypeKind.OBJECT:
+        one = parameter_decoder(data_type, declared_oid, is_binary=is_binary)
+        return lambda column: _decode_objects(column.items() if isinstance(column, RepeatedColumn) else column, one)
     is_text = kind == TypeKind.TEXT and declared_oid not in (BYTEA_OID, JSONB_OID)
 
     def decode_column(column: Sequence[bytes | None] | RepeatedColumn) -> ParameterColumn:
@@ -175,8 +178,6 @@ def _items_decoder(
             return lambda column: read(column) or [None if item is None else one(item) for item in column]
         if data_type.kind == TypeKind.TEXT and declared_oid not in (BYTEA_OID, JSONB_OID):
             return lambda column: _text_column(column, one)
-        if data_type.kind == TypeKind.OBJECT:
-            return lambda column: _decode_distinct(column, one)
         return lambda column: [None if item is None else one(item) for item in column]
     width = struct.calcsize(f">{code}")
 
@@ -205,10 +206,13 @@ _COLUMN_DTYPES: Final = {
 }
 
 
-def _decode_distinct(column: Sequence[bytes | None], one: Decoder) -> list[Any]:
-    """Decode each distinct item once. Equal items share their value, which no reader of parameters changes."""
-    values = {item: None if item is None else one(item) for item in dict.fromkeys(column)}
-    return list(map(values.__getitem__, column))
+def _decode_objects(column: Sequence[bytes | None], one: Decoder) -> ObjectTexts:
+    """Decode each distinct object once, and keep the texts, by which a write recognizes objects that it has stored.
+
+    Equal items share their value, which no reader of parameters changes.
+    """
+    values = {item: one(item) for item in dict.fromkeys(column) if item is not None}
+    return ObjectTexts.with_values([b"null" if item is None else item for item in column], values | {b"null": None})
 
 
 def _text_column(column: Sequence[bytes | None], one: Decoder) -> list[Any]:
