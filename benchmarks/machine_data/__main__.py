@@ -19,6 +19,7 @@ def main() -> None:
     parser.add_argument("--alone", dest="is_alone", action="store_true", help="leave the earlier version out")
     parser.add_argument("--only", default="", help="measure only the loads and queries whose name contains this")
     parser.add_argument("--runs", type=int, default=Options.runs, help="how often each query is timed")
+    parser.add_argument("--rounds", type=int, default=Options.rounds, help="how many turns each version takes")
     parser.add_argument("--seconds", type=float, default=Options.seconds, help="the length of each mixed run")
     parser.add_argument("--soak-minutes", type=float, default=Options.soak_minutes, help="the length of the soak run")
     parser.add_argument("--interval-s", type=float, default=Options.interval_s, help="how often the soak run reports")

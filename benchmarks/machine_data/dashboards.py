@@ -62,19 +62,19 @@ class Latency:
     cpu_us: float
 
 
-def time_node(node: Node, query: Query, *, hours: range, runs: int) -> Latency:
+def time_node(node: Node, query: Query, *, hours: range, runs: int, seed: int = 0) -> Latency:
     with contextlib.closing(Client(node)) as client:
-        texts = [ours for ours, _ in _instances(query, hours, runs)]
+        texts = [ours for ours, _ in _instances(query, hours, runs, seed)]
         return _time(client.rows, texts, functools.partial(cpu_seconds, node))
 
 
-def time_duckdb(peer: duckdb.DuckDBPyConnection, query: Query, *, hours: range, runs: int) -> Latency:
-    texts = [theirs for _, theirs in _instances(query, hours, runs)]
+def time_duckdb(peer: duckdb.DuckDBPyConnection, query: Query, *, hours: range, runs: int, seed: int = 0) -> Latency:
+    texts = [theirs for _, theirs in _instances(query, hours, runs, seed)]
     return _time(lambda text: peer.execute(text).fetchall(), texts, time.process_time)
 
 
-def _instances(query: Query, hours: range, runs: int) -> list[tuple[str, str]]:
-    chance = random.Random(query.name)
+def _instances(query: Query, hours: range, runs: int, seed: int) -> list[tuple[str, str]]:
+    chance = random.Random(f"{query.name} {seed}")
     return [query.texts(chance, hours) for _ in range(runs)]
 
 

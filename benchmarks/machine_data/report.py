@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import statistics
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from benchmarks.common import Claim
 from benchmarks.machine_data import dashboards, ingest, soak
@@ -16,6 +17,8 @@ from benchmarks.machine_data.servers import Cost, running
 from benchmarks.machine_data.workload import OF_ONE_HOST, QUERIES, ROWS_PER_HOUR
 from benchmarks.regression import COMMIT
 from harness.processes import Cluster, Node
+
+_Run = TypeVar("_Run")
 
 FULL_HOURS: Final = 28
 #: The part ``history`` stores this many times the hours.
@@ -36,6 +39,8 @@ class Options:
     #: Only loads and queries whose name contains this text are measured.
     only: str = ""
     runs: int = 40
+    #: How often each load is written and each series of queries is timed. The median counts.
+    rounds: int = 3
     seconds: float = 10
     #: The length of the soak run, and of each interval that it reports on.
     soak_minutes: float = 30
@@ -59,10 +64,24 @@ def run(options: Options | None = None) -> list[Claim]:
         return claims
 
 
+def _median(runs: Sequence[_Run], figure: Callable[[_Run], float]) -> _Run:
+    return sorted(runs, key=figure)[len(runs) // 2]
+
+
+def _take_turns(clusters: list[list[Node]], load: ingest.Load, options: Options) -> list[Cost]:
+    """Write the load to each cluster in turn, several times, and return each cluster's run with the median rate.
+
+    The speed of a shared machine changes from one minute to the next, which would distort the ratio of single runs.
+    """
+    share = options.hours / FULL_HOURS
+    rounds = [[ingest.measure_load(own, load, share=share) for own in clusters] for _ in range(options.rounds)]
+    return [_median(runs, lambda run: run.per_second) for runs in zip(*rounds, strict=True)]
+
+
 def _compare_ingest(nodes: list[Node], options: Options) -> Iterator[Claim]:
     for load in ingest.LOADS:
         if options.only in load.name:
-            costs = [ingest.measure_load([node], load, share=options.hours / FULL_HOURS) for node in nodes]
+            costs = _take_turns([[node] for node in nodes], load, options)
             yield _rate_claim(load.name, costs[0], costs[-1], "rows/s", COMMIT, load.aim)
 
 
@@ -71,8 +90,7 @@ def _compare_cluster(nodes: list[Node], options: Options) -> Iterator[Claim]:
     with tempfile.TemporaryDirectory(prefix="bench-") as directory, Cluster(Path(directory), size=3) as cluster:
         for load in ingest.LOADS:
             if options.only in load.name:
-                share = options.hours / FULL_HOURS
-                three, one = (ingest.measure_load(own, load, share=share) for own in (cluster.nodes, nodes[:1]))
+                three, one = _take_turns([cluster.nodes, nodes[:1]], load, options)
                 yield Claim(f"three nodes: {load.name}", three.cpu_us, one.cpu_us, "µs/row", "one node", 2, True)
 
 
@@ -131,8 +149,12 @@ def _compare_queries(nodes: list[Node], options: Options) -> Iterator[Claim]:
             continue
         for node in nodes:
             dashboards.compare_answers(node, peer, query, hours)
-        ours, *earlier = (dashboards.time_node(node, query, hours=hours, runs=options.runs) for node in nodes)
-        theirs = dashboards.time_duckdb(peer, query, hours=hours, runs=options.runs)
+        timers = [partial(dashboards.time_duckdb, peer), *(partial(dashboards.time_node, node) for node in nodes)]
+        rounds = [
+            [timer(query, hours=hours, runs=options.runs, seed=seed) for timer in timers]
+            for seed in range(options.rounds)
+        ]
+        theirs, ours, *earlier = (_median(runs, lambda run: run.wall_ms) for runs in zip(*rounds, strict=True))
         others = [("DuckDB", theirs, query.aim), *((COMMIT, one, 1) for one in earlier)]
         for name, other, aim in others:
             yield Claim(query.name, ours.wall_ms, other.wall_ms, "ms", name, aim, True, (ours.cpu_us, other.cpu_us))
@@ -150,7 +172,8 @@ def _compare_mixed(nodes: list[Node], options: Options) -> Iterator[Claim]:
             node, hours=options.hours, connections=connections, seconds=options.seconds, is_writing=is_writing
         )
 
-    costs = [mixed(node, 8)[0] for node in nodes]
+    rounds = [[mixed(node, 8)[0] for node in nodes] for _ in range(options.rounds)]
+    costs = [_median(runs, lambda run: run.per_second) for runs in zip(*rounds, strict=True)]
     yield _rate_claim("the first five queries mixed, 8 connections", costs[0], costs[-1], "/s", COMMIT, 15)
     (alone, alone_p99), (beside, beside_p99) = mixed(nodes[0], 4), mixed(nodes[0], 4, is_writing=True)
     yield _rate_claim("those at 4 connections beside 5,000 rows/s", beside, alone, "/s", "alone", 0.6)
