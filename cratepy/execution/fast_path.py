@@ -215,8 +215,8 @@ class FastPath:
         """
         if type(plan) is not QueryPlan:
             return None
-        is_read = key_read(plan) is not None
-        is_constant = not is_read and is_constant_query(plan)
+        is_constant = is_constant_query(plan)
+        is_read = not is_constant and key_read(plan) is not None
         if not (is_read or is_constant or self._searches.is_search(plan)):
             return None
         if not is_open(AccessPath.EVENT_LOOP, context.settings) or (self._cluster.refuses_reads and not is_constant):

@@ -21,7 +21,7 @@ from cratepy.model.plan.plans import (
     direct_leaf,
     key_read,
 )
-from cratepy.model.plan.relations import RowCount
+from cratepy.model.plan.relations import Project, RowCount, Values
 
 
 def find_scanned_tables(plan: Plan) -> Iterator[tuple[str, str]]:
@@ -47,15 +47,19 @@ def find_scanned_tables(plan: Plan) -> Iterator[tuple[str, str]]:
             return
 
 
-def is_by_key(plan: Plan) -> bool:
-    """Return True if the plan scans nothing because it only inserts values or accesses rows by key.
+def scans_nothing(plan: Plan) -> bool:
+    """Return True if the plan only inserts values, accesses rows by key or selects without FROM.
 
     A query with subplans never counts. This check is cheaper than :func:`find_scanned_tables`.
     """
     if type(plan) is InsertPlan:
         return plan.query is None
     query = plan.find if isinstance(plan, UpdatePlan | DeletePlan) else plan
-    return type(query) is QueryPlan and not query.subplans and key_read(query) is not None
+    if type(query) is not QueryPlan or query.subplans:
+        return False
+    relation = query.phases[0].relation
+    has_no_table = len(query.phases) == 1 and type(relation) is Project and type(relation.child) is Values
+    return has_no_table or key_read(query) is not None
 
 
 def _find_query_scans(plan: QueryPlan) -> Iterator[tuple[str, str]]:

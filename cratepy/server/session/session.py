@@ -77,7 +77,7 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
 )
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.model.plan.scanned_tables import find_scanned_tables, is_by_key
+from cratepy.model.plan.scanned_tables import find_scanned_tables, scans_nothing
 from cratepy.model.settings.access_paths import CLOSED_PATHS, close_inline_paths
 from cratepy.model.settings.session_settings import (
     CATALOG_TYPES,
@@ -552,7 +552,7 @@ class Session:
         HTTP session, for access by primary key, and if the session has turned off reading its own writes.
         """
         own, committed = self._written, self.services.committed
-        if not (own.tables or committed.tables) or is_by_key(plan) or self.protocol == "http":
+        if not (own.tables or committed.tables) or scans_nothing(plan) or self.protocol == "http":
             return []
         if self.settings.show(READ_OWN_WRITES) not in ("on", "true"):
             return []
