@@ -18,6 +18,7 @@ import xxhash
 from cratepy.records import dataclass
 from cratepy.storage.io.hashing import splitmix64
 from cratepy.storage.segment import column_cache
+from cratepy.types.fixed_width import to_numpy
 
 _NULL_HASH: Final = np.uint64(0x9E3779B97F4A7C15)
 _MULTIPLIER: Final = np.uint64(0xC2B2AE3D27D4EB4F)
@@ -71,7 +72,7 @@ def _hash_to_32_bits(batch: pa.RecordBatch, keys: tuple[int, ...]) -> np.ndarray
     total: np.ndarray | None = None
     for array in map(batch.column, keys):
         if pa.types.is_integer(array.type) or pa.types.is_timestamp(array.type):
-            numbers, is_valid = column_cache.to_numpy(array)
+            numbers, is_valid = to_numpy(array)
             words: np.ndarray = numbers.astype(np.int64, copy=False).view(np.uint64)
             words = words if is_valid is None else np.where(is_valid, words, _NULL_HASH)
         else:
