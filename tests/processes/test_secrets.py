@@ -61,6 +61,20 @@ def test_no_secret_is_shown(cluster):
     assert re.findall(r".{0,80}hush\d", shown) == []
 
 
+@pytest.mark.parametrize("value", ["['hush21']", "{a = 'hush21'}"])
+def test_an_option_that_is_no_scalar_is_refused_without_being_shown(cluster, value):
+    node = cluster.nodes[0]
+    node.sql("CREATE TABLE IF NOT EXISTS unloaded (a int) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 0)")
+    for statement in (
+        f"COPY unloaded FROM '/nowhere/a.csv' WITH (secret_key = {value})",
+        f"SELECT * FROM read_csv('/nowhere/a.csv', secret_key => {value})",
+    ):
+        with pytest.raises(SqlError, match="'secret_key': it cannot be an array or an object") as refused:
+            node.sql(statement)
+        assert "hush" not in refused.value.message
+    node.sql("DROP TABLE unloaded")
+
+
 def test_a_view_does_not_show_the_credentials_of_its_files(cluster, tmp_path):
     node, file = cluster.nodes[0], tmp_path / "a.csv"
     file.write_text("a\n1\n")

@@ -393,7 +393,10 @@ class IncomingConnection:
         try:
             request = action.decoder.decode(payload)
         except msgspec.MsgspecError as error:
-            raise FrameError(f"request {name} cannot be read: {error}") from error
+            # The frame itself is sound. Closing the connection would let one statement cut a node off from its master.
+            logger.warning("request %s of node %s cannot be read: %s", name, self.peer_id, error)
+            self._reply_error(number, InternalError(f"request {name} cannot be read: {error}"))
+            return
         try:
             answer = action.handler(self.peer_id, request)
         except Exception as error:  # any error from a handler becomes the reply

@@ -144,6 +144,16 @@ def test_errors_keep_their_class_and_bugs_are_hidden() -> None:
     _run(check)
 
 
+def test_a_request_of_the_wrong_type_fails_without_closing_the_connection() -> None:
+    async def check(a: Transport, b: Transport, nursery: trio.Nursery) -> None:
+        with pytest.raises(InternalError, match="request echo cannot be read"):
+            await a.request("b", "echo", Text(["no", "string"]), reply_type=Text)
+        assert a.is_connected("b")
+        assert await a.request("b", "echo", Text("still here"), reply_type=Text) == Text("still here")
+
+    _run(check)
+
+
 def test_a_malformed_error_reply_fails_its_request(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "encode_error", lambda _: b"\xc1")
 

@@ -19,7 +19,7 @@ from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
-from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
+from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant, require_scalars
 from cratepy.sql.analyze.expression.partition_clause import partition_values
 from cratepy.sql.analyze.expression.session_zone import zone_argument
 from cratepy.sql.analyze.query.scope import Scope
@@ -58,6 +58,7 @@ def analyze_copy_from(context: Context, node: statement_tree.CopyFromNode) -> An
     if node.returns_summary and not waits:
         raise UnsupportedFeature("Cannot use RETURN SUMMARY with wait_for_completion=false")
     nodes = _filter_nodes(context, options.pop("node_filters")) if "node_filters" in options else None
+    require_scalars(options)
     plan = CopyFromPlan(
         table_uuid=table.uuid,
         table=table.name,

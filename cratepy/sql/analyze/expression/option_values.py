@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from cratepy.errors import SQLParseError
@@ -24,6 +25,13 @@ def evaluate_constant(context: Context, node: tree.Node) -> Any:
     if not isinstance(expression, Literal):
         raise SQLParseError("The value of a setting must be a constant")
     return expression.value
+
+
+def require_scalars(options: Mapping[str, Any]) -> None:
+    """Raise SQLParseError if an option is an array or an object, which a plan's options cannot carry to other nodes."""
+    for name, value in options.items():
+        if isinstance(value, dict | list):
+            raise SQLParseError(f"Invalid value for argument '{name}': it cannot be an array or an object")
 
 
 def text_value(value: Any) -> str:

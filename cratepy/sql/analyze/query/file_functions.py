@@ -14,7 +14,7 @@ from cratepy.model.plan.relations import ExternalScan, OutputColumn, ScanColumn,
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
-from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
+from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant, require_scalars
 from cratepy.sql.analyze.expression.session_zone import zone_argument
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.parse import tree
@@ -91,9 +91,7 @@ def _parse_file_call(context: Context, node: tree.Function) -> FileCall:
     sample = options.pop("sample_size", -1 if context.stores_rows else limits.FILE_SAMPLE_ROWS)
     if type(sample) is not int or (sample < 1 and sample != -1):
         raise SQLParseError(f"sample_size is a number of rows, or -1 for all, not {sample}")
-    for option, setting in options.items():
-        if isinstance(setting, dict | list):
-            raise SQLParseError(f"Invalid value for argument '{option}': {setting}")
+    require_scalars(options)
     return FileCall(
         uris=tuple(uris),
         normalizes_names=boolean_value(options.pop("normalize_names", False)),
