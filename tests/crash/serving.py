@@ -2,7 +2,8 @@
 
 Clients write over HTTP (single inserts, upserts, deletes, bulk). For each key, a client tracks the acknowledged value
 and the values that got no reply; after a restart the key must have one of them. A concurrent reader queries the keys
-being written, and any value it saw, or a later one, must survive too.
+being written, and any value it saw, or a later one, must survive too. Other clients append metrics
+(:mod:`tests.crash.appending`), in every second round with all access paths closed.
 """
 
 from __future__ import annotations
@@ -12,13 +13,16 @@ import tempfile
 import threading
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from harness.processes import Cluster, SqlError, polls
+from tests.crash import appending
 from tests.crash.killing import strace_refusal
 
 _CLIENTS: Final = 3
 _KEYS: Final = 40
+#: Whether each client that appends metrics uses HTTP. Concurrent requests over HTTP may be combined.
+_APPENDERS: Final = (True, True, True, False)
 #: Delay each sync by 30 ms, so that most kills fall between a write and its sync. ``-D`` keeps the server's process id.
 _SLOW_DISK: Final = (
     *("strace", "-D", "-f", "-qq", "--seccomp-bpf", "-o", "/dev/null"),
@@ -123,15 +127,24 @@ def serve_and_kill(rounds: int, seed: int) -> tuple[int, int, list[str]]:
             node.prefix = _SLOW_DISK
         node.sql("CREATE TABLE ledger (id TEXT PRIMARY KEY, v BIGINT, t TEXT) CLUSTERED INTO 3 SHARDS")
         clients = [Client(number, cluster, random.Random(seed * 10 + number)) for number in range(_CLIENTS)]
-        for _ in range(rounds):
+        node.sql(appending.CREATE)
+        appenders = [
+            appending.Appender(number, node, random.Random(chance.random()), uses_http)
+            for number, uses_http in enumerate(_APPENDERS)
+        ]
+        for number in range(rounds):
             is_over = threading.Event()
             threads = [
                 threading.Thread(target=work, args=(is_over,))
                 for client in clients
                 for work in (client.run, client.read)
             ]
+            closed_paths = "all" if number % 2 else ""
+            threads += [threading.Thread(target=one.run, args=(is_over, closed_paths)) for one in appenders]
             for thread in threads:
                 thread.start()
+            for one in appenders:
+                one.has_written.wait()
             is_over.wait(0.2 + chance.expovariate(3))
             node.kill()
             is_over.set()
@@ -139,20 +152,21 @@ def serve_and_kill(rounds: int, seed: int) -> tuple[int, int, list[str]]:
                 thread.join()
             node.start()
             cluster.wait_ready()
-            found = _contents(cluster)
-            for client in clients:
-                wrong += client.check(found)
+            found = dict(_read_table(cluster, "ledger", "SELECT id, v FROM ledger"))
+            appended = _read_table(cluster, "metrics", appending.SELECT)
+            wrong += [line for client in clients for line in client.check(found)]
+            wrong += [line for one in appenders for line in one.check(appended)]
             if wrong:
                 break
-    return sum(client.acknowledged for client in clients), sum(client.reads for client in clients), wrong
+    return sum(client.acknowledged for client in (*clients, *appenders)), sum(client.reads for client in clients), wrong
 
 
-def _contents(cluster: Cluster) -> dict[str, int]:
+def _read_table(cluster: Cluster, table: str, query: str) -> list[Any]:
     failure: SqlError | None = None
     for _ in polls(30):
         try:
-            cluster.nodes[0].sql("REFRESH TABLE ledger")
-            return dict(cluster.nodes[0].sql("SELECT id, v FROM ledger")["rows"])
+            cluster.nodes[0].sql(f"REFRESH TABLE {table}")
+            return cluster.nodes[0].sql(query)["rows"]
         except SqlError as error:
             failure = error
     raise AssertionError(f"the table does not come back: {failure}")
