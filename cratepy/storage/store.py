@@ -284,8 +284,8 @@ class ShardStore:
         """Return the (table uuid, shard, allocation id) of every copy that has files on this node."""
         found = []
         for uuid in self.table_uuids_on_disk():
-            for shard in filter(str.isdecimal, self._files.names(self._path / uuid)):
-                found += [(uuid, int(shard), name) for name in self._files.names(self._path / uuid / shard)]
+            for shard in filter(str.isdecimal, self._list_names(self._path / uuid)):
+                found += [(uuid, int(shard), name) for name in self._list_names(self._path / uuid / shard)]
         return found
 
     def read_last_seq_no(self, table_uuid: str, shard: int, allocation_id: str) -> int:
@@ -336,7 +336,14 @@ class ShardStore:
 
     def table_uuids_on_disk(self) -> list[str]:
         """Return the uuids of all tables that have files on this node, whether or not they are open."""
-        return self._files.names(self._path) if self._files.exists(self._path) else []
+        return self._list_names(self._path)
+
+    def _list_names(self, directory: Path) -> list[str]:
+        """Return the names in a directory, or none if it does not exist, as when another thread has just removed it."""
+        try:
+            return self._files.names(directory)
+        except FileNotFoundError:
+            return []
 
     def _remove(self, directory: Path) -> bool:
         """Delete a directory tree durably. Return False if it did not exist."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import shutil
 import sys
 import threading
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 from cratepy import limits
 from cratepy.clock import FakeClock
 from cratepy.errors import ShardFailed
+from cratepy.storage.io.filesystem import RealFileSystem
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from tests.crash.disk import SimulatedDisk as WatchedDisk
@@ -287,3 +289,20 @@ def test_a_sync_during_close_waits_for_the_final_sync() -> None:
     syncing.join()
     closing.join()
     assert covered == [True]
+
+
+@pytest.mark.parametrize("depth", [1, 2])
+def test_the_copies_on_disk_are_listed_while_a_table_is_removed(tmp_path: Path, depth: int) -> None:
+    class RemovingFiles(RealFileSystem):
+        """Removes the dropped table just before one of its directories is listed."""
+
+        def names(self, directory: Path) -> list[str]:
+            if directory == dropped.parents[2 - depth]:
+                shutil.rmtree(dropped.parents[1])
+            return super().names(directory)
+
+    store = ShardStore(tmp_path, clock=FakeClock(), files=RemovingFiles())
+    dropped = store.table_path("dropped") / "0" / "a"
+    for copy in (dropped, store.table_path("kept") / "1" / "b"):
+        copy.mkdir(parents=True)
+    assert store.copies_on_disk() == [("kept", 1, "b")]
