@@ -66,13 +66,16 @@ _SLICES_MAX: Final = 8
 _COMPARISONS: Final = {"op_=": eq, "op_<": lt, "op_<=": le, "op_>": gt, "op_>=": ge}
 
 
+def needs_engine(context: StatementContext) -> bool:
+    """Return True if the statement's operators must be measured or must spill, which only the engine can do."""
+    return context.is_profiled or not is_open(AccessPath.IN_MEMORY, context.settings)
+
+
 def can_run_on_arrays(relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> bool:
     """Return True if the operators and the size of their input suit this executor. It may still decline the values."""
     if not inputs or not is_open(AccessPath.SMALL_BATCHES, context.settings):
         return False
-    if context.is_profiled or not is_open(AccessPath.IN_MEMORY, context.settings):
-        return False  # Only the engine measures its operators, and only the engine spills.
-    if any(given.files or given.is_streamed or not given.columns for given in inputs):
+    if needs_engine(context) or any(given.files or given.is_streamed or not given.columns for given in inputs):
         return False
     rows = sum(given.row_count for given in inputs)
     if rows > limits.ARRAY_EXECUTOR_ROWS_MAX:

@@ -180,7 +180,7 @@ def _read_column(blocks: Sequence[BlockRows], column: ScanColumn, kind: pa.DataT
     if is_fixed_width(kind) and not column.source.startswith("_"):
         parts = [block.block.numbers(column.source, block.positions) for block in blocks]
         is_valid = None
-        if [mask for _, mask in parts if mask is not None]:
+        if any(mask is not None for _, mask in parts):
             is_valid = np.concatenate([np.ones(len(own), bool) if mask is None else mask for own, mask in parts])
         return from_numpy(np.concatenate([own for own, _ in parts]), kind, is_valid)
     if rows <= CELL_ROWS_MAX and all(block.positions is not None for block in blocks):

@@ -26,6 +26,7 @@ import xxhash
 from cratepy import limits
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.rows.array_executor import needs_engine
 from cratepy.execution.scan.block_groups import can_group_blocks, group_blocks
 from cratepy.execution.scan.block_rows import (
     BlockRows,
@@ -211,9 +212,9 @@ class _ScanReducer:
     async def _group_blocks(self, step: Aggregation, leaf: ExchangeInput) -> Relation | None:
         """Aggregate a scan block by block and return the groups as an input, or None if the engine must do it."""
         steps, blocks = self._steps, self._steps.blocks(leaf.phase)
-        # Only the engine measures its operators, and only the engine spills.
-        needs_engine = self._context.is_profiled or not is_open(AccessPath.IN_MEMORY, self._context.settings)
-        if needs_engine or step.child is not leaf or not can_group_blocks(step, blocks, is_forced=steps.is_forced):
+        if needs_engine(self._context) or step.child is not leaf:
+            return None
+        if not can_group_blocks(step, blocks, is_forced=steps.is_forced):
             return None
         groups = await steps.workers.compute(group_blocks, step, blocks)
         return None if groups is None else steps.add_input(FragmentInput(output_columns(step), [[groups]]))

@@ -90,7 +90,7 @@ class RowSelection:
 
     def _undecided_ranges(self, block: BlockRows) -> list[ColumnRange]:
         """Return the ranges that the block's statistics do not prove for all its rows, without the proven bounds."""
-        return [one for wanted in self.ranges if (one := wanted if wanted.values else _undecided(block, wanted))]
+        return [one for wanted in self.ranges if (one := _undecided(block, wanted))]
 
     def _select(self, block: BlockRows, ranges: Sequence[ColumnRange]) -> BlockRows:
         positions = block.positions
@@ -170,7 +170,7 @@ def _has_dictionary(block: LiveBlock, source: str) -> bool:
 
 def _undecided(block: BlockRows, wanted: ColumnRange) -> ColumnRange | None:
     """Return the range without the bounds that the block's statistics satisfy, or None if all its rows are in it."""
-    chunk: Any = block.statistics(wanted.source)
+    chunk: Any = None if wanted.values else block.statistics(wanted.source)
     # A chunk with NaN has no maximum.
     if chunk is None or chunk.null_count or chunk.minimum is None or not isinstance(chunk.maximum, int | float):
         return wanted

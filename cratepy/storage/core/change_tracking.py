@@ -52,7 +52,7 @@ class Snapshot:
 
 @dataclass(slots=True)
 class _RemovalLog:
-    """The times in one column of the rows that were deleted or replaced after the snapshot with ``seq_no``."""
+    """Records one timestamp column's values in the rows that were deleted or replaced after snapshot ``seq_no``."""
 
     seq_no: int
     rows: int

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeVar
 
@@ -136,8 +135,7 @@ class LiveBlock:
         """
         if positions is None:
             return to_numpy(self.column(source))
-        key = self._cache_key(source, "numbers")
-        numbers, table, is_valid = self.cache.find(key) or self.cache.get(key, partial(self._lookup, source))
+        numbers, table, is_valid = self.cache.get(self._cache_key(source, "numbers"), lambda: self._lookup(source))
         # Unlike ``take``, indexing does not hand the interpreter's lock to another thread for a few rows.
         numbers = numbers[positions]
         if table is None:

@@ -36,7 +36,7 @@ class Codes:
         return self.with_numbers(self.numbers.take(positions))
 
     def with_numbers(self, numbers: np.ndarray) -> Codes:
-        """Return other rows, whose codes stand for the same values as these."""
+        """Return a copy with ``numbers`` as the codes of the rows, and the same dictionary or base."""
         return Codes(numbers, self.count, self.type, self.dictionary, self.base)
 
     def decode(self) -> pa.Array:

@@ -265,9 +265,9 @@ class Segment:
             self._bounds[source] = None if blocks is None else combine_bounds(blocks)
         return self._bounds[source]
 
-    def matching_blocks(self, ranges: Iterable[ColumnRange]) -> Sequence[int]:
-        """Return the indexes of the blocks for which :meth:`may_match` is True."""
-        found: Sequence[int] = range(len(self.blocks))
+    def matching_blocks(self, ranges: Iterable[ColumnRange], among: Sequence[int] | None = None) -> Sequence[int]:
+        """Return the indexes of the blocks, all or those in ``among``, whose statistics do not rule out the ranges."""
+        found = range(len(self.blocks)) if among is None else among
         for wanted in ranges:
             if found and (blocks := self.statistics(wanted.source)) is not None:
                 found = [index for index in found if may_match(blocks[index], wanted)]
@@ -275,10 +275,7 @@ class Segment:
 
     def may_match(self, index: int, ranges: Iterable[ColumnRange]) -> bool:
         """Return False if the statistics prove that no row of block ``index`` is in all the ranges, otherwise True."""
-        for wanted in ranges:
-            if (blocks := self.statistics(wanted.source)) is not None and not may_match(blocks[index], wanted):
-                return False
-        return True
+        return bool(self.matching_blocks(ranges, (index,)))
 
     # --- rows by id --------------------------------------------------------------------------------------------------
 
