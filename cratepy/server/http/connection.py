@@ -45,7 +45,8 @@ from cratepy.server.http.readiness import LEVELS, unready_reason
 from cratepy.server.http.sql_reply import SqlReply, state_header
 from cratepy.server.http.uploads import UPLOAD_PATH, upload
 from cratepy.server.ingest import influx
-from cratepy.server.ingest.endpoint import Endpoint, IngestLoad, Reply, serve
+from cratepy.server.ingest.calls import IngestLoad
+from cratepy.server.ingest.endpoint import Endpoint, Reply, serve
 from cratepy.server.ingest.routes import find_endpoint
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket

@@ -23,7 +23,8 @@ from cratepy.protocols.http.requests import Request
 from cratepy.protocols.http.statements import has_query_flag
 from cratepy.protocols.ingest.arrow_streams import find_nanoseconds, read_stream
 from cratepy.protocols.ingest.batches import OnDuplicate, TableBatch, TableTemplate
-from cratepy.server.ingest.endpoint import Call, Endpoint, Reply
+from cratepy.server.ingest.calls import Call
+from cratepy.server.ingest.endpoint import Endpoint, Reply
 from cratepy.server.ingest.tables import find_table, session_catalog
 from cratepy.types.data_types import is_undetermined
 

@@ -16,7 +16,8 @@ import msgspec
 from cratepy.errors import BadRequest, CrateError, UnsupportedFeature
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.ingest.batches import Outcome, TableBatch, shorten
-from cratepy.server.ingest.endpoint import Call, Endpoint, Reply
+from cratepy.server.ingest.calls import Call
+from cratepy.server.ingest.endpoint import Endpoint, Reply
 
 #: Clients choose their API by this version. Release 1.8 has the write endpoints of both InfluxDB 1 and 2.
 _VERSION: Final = "1.8.10"

@@ -13,7 +13,8 @@ from cratepy.errors import CrateError
 from cratepy.protocols.http.requests import BodyRefused, Refusal, Request
 from cratepy.protocols.ingest.batches import Outcome, TableBatch
 from cratepy.protocols.ingest.otlp_replies import encode_export_response, encode_status
-from cratepy.server.ingest.endpoint import Call, Endpoint, Reply
+from cratepy.server.ingest.calls import Call
+from cratepy.server.ingest.endpoint import Endpoint, Reply
 
 _DEFAULT_SCHEMA: Final = "otel"
 _PROTOBUF: Final = "application/x-protobuf"

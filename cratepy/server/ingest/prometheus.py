@@ -12,7 +12,8 @@ from cratepy import limits
 from cratepy.errors import BadRequest, CrateError
 from cratepy.protocols.http.requests import BodyRefused, Refusal, Request
 from cratepy.protocols.ingest.batches import Outcome, TableBatch
-from cratepy.server.ingest.endpoint import Call, Endpoint, Reply, describe_as_text
+from cratepy.server.ingest.calls import Call
+from cratepy.server.ingest.endpoint import Endpoint, Reply, describe_as_text
 
 if TYPE_CHECKING:
     from cratepy.server.ingest.remote_read import RemoteRead

@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection
 
-from cratepy.errors import BadRequest, ClusterBlock, MissingPrivilege, OperationOnInaccessibleRelation
+from cratepy.errors import BadRequest, ClusterBlock, MissingPrivilege, NotJoined, OperationOnInaccessibleRelation
 from cratepy.model.catalog.names import RelationName, check_relation_name, quoted_name
 from cratepy.model.catalog.retention import COLUMN, PERIOD
+from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.table_blocks import check_blocks
@@ -21,6 +22,14 @@ from cratepy.protocols.ingest.batches import PARTITION_COLUMN, TableTemplate
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
+
+
+def check_may_write(session: Session, schema: str) -> None:
+    """Raise CrateError if the user has no privilege on the schema or on any table in it."""
+    if not session.services.cluster.is_joined:
+        raise NotJoined("node has not joined the cluster yet")
+    if not Access(session.services.cluster.state.roles, session.user).sees(schema):
+        raise MissingPrivilege(f"User '{session.user}' may not insert into any table of the schema '{schema}'")
 
 
 def find_table(session: Session, name: RelationName) -> TableDefinition | None:

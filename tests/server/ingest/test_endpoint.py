@@ -8,7 +8,8 @@ import trio.testing
 
 from cratepy import errors, limits
 from cratepy.protocols.http.requests import Request
-from cratepy.server.ingest.endpoint import Call, Endpoint, IngestLoad, Reply, serve
+from cratepy.server.ingest.calls import Call, IngestLoad
+from cratepy.server.ingest.endpoint import Endpoint, Reply, serve
 from cratepy.server.session.session import Session
 from tests.server.fakes import Fakes
 
