@@ -520,8 +520,8 @@ COPY_BULK_ROWS: Final = 10_000
 #: Distinct error messages, and line numbers of each, in ``RETURN SUMMARY``.
 COPY_SUMMARY_ERRORS_MAX: Final = 25
 COPY_SUMMARY_LINES_MAX: Final = 50
-#: Bytes of a text value; CrateDB's limit with an index or column store.
-TEXT_BYTES_MAX: Final = 32_766
+#: Bytes of a text in a primary key or partition column. CrateDB has this limit for every text with an index.
+KEY_TEXT_BYTES_MAX: Final = 32_766
 
 # --- data from agents ------------------------------------------------------------------------------------------------
 #: The body of a request after decompression. InfluxDB allows 25 MB. An Arrow stream may be as large as any HTTP body.

@@ -1,4 +1,4 @@
-"""Enforces the length limits of column types: varchar(n), char(n), bit(n), vectors, points and indexed strings.
+"""Enforces the length limits of column types: varchar(n), char(n), bit(n), vectors, points and the strings of keys.
 
 Each check has a single-value form and a columnar form. The single-value form rejects anything that does not obviously
 fit. The columnar form truncates, pads and produces the error. Messages follow ``valueForInsert`` in CrateDB's
@@ -21,7 +21,7 @@ from cratepy.types.data_types import TypeKind
 from cratepy.types.memory_checks import check_result, reserve
 
 #: A character has at most four bytes.
-_SAFE_CHARACTERS: Final = limits.TEXT_BYTES_MAX // 4
+_SAFE_CHARACTERS: Final = limits.KEY_TEXT_BYTES_MAX // 4
 
 
 def make_text_checker(length: int | None) -> Callable[[Any], str]:
@@ -58,28 +58,24 @@ def make_character_padder(length: int | None) -> Callable[[Any], str]:
 def has_length_limit(column: ColumnDefinition) -> bool:
     """Return True if `enforce_length` has anything to check for the column.
 
-    That is so for a declared length, for the byte limit of an indexed string, and for any geo point or float vector.
+    That is so for a declared length, and for any geo point or float vector.
     """
     kind = column.type.kind
     if kind in (TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.BIT):
-        return column.type.length is not None or _is_keyword(column)
+        return column.type.length is not None or (kind == TypeKind.CHARACTER and _is_keyword(column))
     return kind in (TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR)
 
 
 def enforce_length(array: pa.Array, column: ColumnDefinition, errors: dict[int, CrateError]) -> pa.Array:
     """Return the array with strings fitted to the column's length, and add invalid rows to ``errors``.
 
-    Only excess spaces may be cut off, and ``character`` values are padded. A row also fails if its indexed text has too
-    many bytes, if its bit string, vector or geo point has the wrong length, or if its vector or geo point has a NULL
-    element. Failed rows stay in the array.
+    Only excess spaces may be cut off, and ``character`` values are padded. A row also fails if its bit string, vector
+    or geo point has the wrong length, or if its vector or geo point has a NULL element. Failed rows stay in the array.
     """
     length = column.type.length
     match column.type.kind:
-        case TypeKind.TEXT:
-            if length is not None:
-                array = _fit_varchar(array, length, errors)
-            if _is_keyword(column):
-                _check_bytes(array, column.name, errors)
+        case TypeKind.TEXT if length is not None:
+            array = _fit_varchar(array, length, errors)
         case TypeKind.CHARACTER:
             array = _fit_character(array, length or 1, errors)
         case TypeKind.BIT if length is not None:
@@ -152,18 +148,23 @@ def _fit_character(array: pa.Array, length: int, errors: dict[int, CrateError]) 
     return pa.array(values, type=pa.string())
 
 
-def _check_bytes(array: pa.Array, name: str, errors: dict[int, CrateError]) -> None:
-    """Add an error to ``errors``, by row position, for each string that is too long to be indexed."""
-    if array.get_total_buffer_size() <= limits.TEXT_BYTES_MAX:
+def check_key_bytes(array: pa.Array, column: ColumnDefinition, errors: dict[int, CrateError]) -> None:
+    """Add an error to ``errors``, by row position, for each string that is too long for a primary or partition key.
+
+    Only columns with a plain index and a column store have this limit, as in CrateDB.
+    """
+    if column.type.kind != TypeKind.TEXT or not _is_keyword(column):
+        return
+    if array.get_total_buffer_size() <= limits.KEY_TEXT_BYTES_MAX:
         return  # so no single value can be too long
     longest = pc.max(pc.binary_length(array)).as_py()
-    if longest is None or longest <= limits.TEXT_BYTES_MAX:
+    if longest is None or longest <= limits.KEY_TEXT_BYTES_MAX:
         return
-    for row in _true_indexes(pc.greater(pc.binary_length(array), limits.TEXT_BYTES_MAX)):
+    for row in _true_indexes(pc.greater(pc.binary_length(array), limits.KEY_TEXT_BYTES_MAX)):
         errors.setdefault(
             row,
             BadRequest(
-                f'A value of column "{name}" has {len(array[row].as_py().encode())} bytes; '
-                f"text with an index may have at most {limits.TEXT_BYTES_MAX}"
+                f'A value of column "{column.name}" has {len(array[row].as_py().encode())} bytes; '
+                f"the text of a key may have at most {limits.KEY_TEXT_BYTES_MAX}"
             ),
         )

@@ -49,7 +49,7 @@ VALUES: dict[str, tuple[DataType, list[Any]]] = {
     "boolean": (BOOLEAN, [True, False, None]),
     "timestamp": (TIMESTAMPTZ, [-(2**63), 2**63 - 1, -62_135_596_800_000, 253_402_300_799_999, None]),
     "date": (DATE, [0, -86_400_000, 86_400_000 * (2**31 - 1), -86_400_000 * 2**31, None]),
-    "text": (TEXT, ["", "\0", "a\0b", "x" * limits.TEXT_BYTES_MAX, "ä" * 100, "\U0010ffff", None]),
+    "text": (TEXT, ["", "\0", "a\0b", "x" * 70_000, "ä" * 100, "\U0010ffff", None]),
     "object": (OBJECT, [{}, {"a": None}, {"a": [1, {"b": "\0"}]}, None]),
     "bigints": (array_of(BIGINT), [[], [None], [2**63 - 1, 1], None]),
     "texts": (array_of(TEXT), [[], [None, ""], ["a" * 100, "b"], None]),

@@ -25,7 +25,7 @@ from cratepy.execution.column_values import (
     value_converter,
 )
 from cratepy.execution.engine.engine import Engine
-from cratepy.execution.value_lengths import enforce_length, has_length_limit
+from cratepy.execution.value_lengths import check_key_bytes, enforce_length, has_length_limit
 from cratepy.execution.writes.rows.identity import key_column
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_block import RowBlock, encode_json_column
@@ -261,6 +261,9 @@ def check_columns(block: RowBlock) -> None:
             block.columns[oid] = enforce_length(array, column, block.errors)
         if innermost(column.type) == JSON:
             _check_json(block, array, column.type)
+    for oid in (*block.layout.key, *(part.oid for part in block.layout.partitioned_by)):
+        if oid in block.columns:
+            check_key_bytes(block.columns[oid], block.layout.by_oid[oid], block.errors)
     if block.layout.has_costly_analyzers:
         for row, error in refused_rows(block.layout.definition, block.columns, block.count):
             block.errors.setdefault(row, error)
