@@ -38,6 +38,11 @@ def _message(kind: bytes, payload: bytes) -> bytes:
     return kind + struct.pack(">i", len(payload) + 4) + payload
 
 
+def _string(text: str) -> bytes:
+    """Encode a NUL-terminated string. A NUL within the text would end it early, so it is replaced by U+FFFD."""
+    return text.replace("\0", "\ufffd").encode("utf-8", "replace") + b"\0"
+
+
 def authentication_sasl(mechanisms: Sequence[str]) -> bytes:
     """Encode AuthenticationSASL, which asks the client to authenticate with one of the mechanisms."""
     return _message(b"R", struct.pack(">i", 10) + b"".join(name.encode() + b"\0" for name in mechanisms) + b"\0")
@@ -52,7 +57,7 @@ def authentication_sasl_final(text: str) -> bytes:
 
 
 def parameter_status(name: str, value: str) -> bytes:
-    return _message(b"S", f"{name}\0{value}\0".encode())
+    return _message(b"S", _string(name) + _string(value))
 
 
 def backend_key_data(process_id: int, secret: int) -> bytes:
@@ -86,7 +91,7 @@ def row_description(
     parts = [struct.pack(">H", len(columns))]
     codes = column_formats(formats, len(columns))
     for column, code in zip(columns, codes, strict=True):
-        parts.append(column.name.encode() + b"\0")
+        parts.append(_string(column.name))
         length = _type_length(column.type)
         parts.append(
             struct.pack(">ihIhih", 0, 0, described_oid(column.type, styles), length, type_modifier(column.type), code)
@@ -119,9 +124,7 @@ def copy_response(kind: bytes, formats: Sequence[int]) -> bytes:
 
 def error_response(error: CrateError, *, severity: str = "ERROR", names: Mapping[str, str] = {}) -> bytes:
     """Encode ErrorResponse. ``names`` are the objects that the error is about, by the letters of their fields."""
-    about = "".join(f"{letter}{name.replace(chr(0), '')}\0" for letter, name in names.items()).encode(
-        "utf-8", "replace"
-    )
+    about = b"".join(_string(letter + name) for letter, name in names.items())
     return _message(b"E", _fields(severity, error.sqlstate, error.message, error.position)[:-1] + about + b"\0")
 
 
@@ -131,9 +134,7 @@ def notice_response(message: str, *, severity: str = "NOTICE", sqlstate: str = "
 
 def _fields(severity: str, sqlstate: str, message: str, position: int | None) -> bytes:
     """Encode the fields of an ErrorResponse or a NoticeResponse."""
-    # A NUL would end the field early.
-    clean = message.replace("\0", "�")
-    text = f"S{severity}\0V{severity}\0C{sqlstate}\0M{clean}\0"
+    fields = [f"S{severity}", f"V{severity}", f"C{sqlstate}", f"M{message}"]
     if position is not None:
-        text += f"P{position}\0"
-    return text.encode("utf-8", "replace") + b"\0"
+        fields.append(f"P{position}")
+    return b"".join(map(_string, fields)) + b"\0"
