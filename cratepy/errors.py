@@ -17,13 +17,24 @@ Only this module defines codes, and only ``protocols`` encodes them for the wire
 from __future__ import annotations
 
 from collections.abc import Iterable
+from enum import StrEnum
 from typing import ClassVar, Final
+
+
+class Obstacle(StrEnum):
+    """A state of the cluster that refuses valid data until an operator acts, with an error that bad data also gets."""
+
+    COLUMN_LIMIT = "column limit"
+    SHARD_LIMIT = "shard limit"
+    TABLE_LIMIT = "table limit"
+    UPGRADE = "unfinished upgrade"
 
 
 class CrateError(Exception):
     """An error that is reported to the client, with a message, CrateDB's code and PostgreSQL's SQLSTATE.
 
-    ``position`` is the 1-based character position of the error in the statement, if it has one.
+    ``position`` is the 1-based character position of the error in the statement, if it has one. ``obstacle`` is set
+    if the same statement can succeed later although the error's class does not say so. It is not sent to other nodes.
     """
 
     code: ClassVar[int] = 5000
@@ -31,10 +42,11 @@ class CrateError(Exception):
     #: The class name CrateDB prints in ``Name[message]``.
     label: ClassVar[str] = "InternalError"
 
-    def __init__(self, message: str, *, position: int | None = None) -> None:
+    def __init__(self, message: str, *, position: int | None = None, obstacle: Obstacle | None = None) -> None:
         super().__init__(message)
         self.message = message
         self.position = position
+        self.obstacle = obstacle
 
     @property
     def http_status(self) -> int:
@@ -688,6 +700,12 @@ class RequestTimeout(Condition):
 
 class StaleRouting(Condition):
     """The receiving node does not hold the shard, or no longer does. Wait for a newer cluster state and route again."""
+
+
+def upgrade_needed(what: str) -> UnsupportedFeature:
+    """Return the error for a feature that an older node of the cluster lacks. ``what`` is the message's subject."""
+    message = f"{what} cannot be used until all nodes of the cluster are upgraded"
+    return UnsupportedFeature(message, obstacle=Obstacle.UPGRADE)
 
 
 def first_cause(raised: BaseException) -> BaseException:

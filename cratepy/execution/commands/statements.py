@@ -20,6 +20,7 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.resizes import is_being_replaced
 from cratepy.errors import (
+    Obstacle,
     PeerUnavailable,
     RequestTimeout,
     ShardUnavailable,
@@ -187,7 +188,10 @@ def _check_supported_by_all_nodes(command: Command, cluster: ClusterService) -> 
     else:
         is_set = isinstance(command, AlterTableSettings) and command.settings.get(KEEP_CONFLICTS) is not None
     if is_set and has_older_nodes(cluster):
-        raise UnsupportedFeature(f'"{KEEP_CONFLICTS}" cannot be set while the cluster has nodes of an older version')
+        raise UnsupportedFeature(
+            f'"{KEEP_CONFLICTS}" cannot be set while the cluster has nodes of an older version',
+            obstacle=Obstacle.UPGRADE,
+        )
 
 
 async def _wait_active(command: SwapTables, cluster: ClusterService) -> None:

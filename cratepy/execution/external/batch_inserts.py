@@ -2,7 +2,8 @@
 
 The plan is that of ``INSERT INTO t (…) VALUES (?, …)``, with a target for each column of the batch. Where it has
 another expression than a parameter, such as DEFAULT, that gives the value for the column's NULLs. A row that fails does
-not stop the others.
+not stop the others, and leaves no column, key or wider type behind: before the schema is changed, the rows are tried
+against a private copy of the changed table.
 
 Objects come as structs, maps or JSON texts (the extension type ``arrow.json``). The tags of a series repeat, so each
 distinct object is checked and encoded once.
@@ -31,11 +32,11 @@ from cratepy.execution.external.files.options import parse_copy_options
 from cratepy.execution.external.files.values.cells import convert_strings
 from cratepy.execution.external.files.values.guessed_columns import undo_parquet_casts
 from cratepy.execution.results import BatchResult
-from cratepy.execution.writes.block_writer import BlockWriter
+from cratepy.execution.writes.block_writer import BlockWriter, ReadColumns, SchemaChangeNeeded
 from cratepy.execution.writes.rows.known_objects import KnownObjects
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.object_cache import EncodedObjects, ObjectCache
-from cratepy.execution.writes.rows.program import insert_program
+from cratepy.execution.writes.rows.program import WriteProgram, insert_program
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, encode_json
 from cratepy.execution.writes.schema_evolution import definition_of, submit_inferred_columns
 from cratepy.model.plan.expressions import Expression, Parameter
@@ -61,25 +62,85 @@ class BatchInserter:
     async def insert(self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch) -> BatchResult:
         """Add the batch's new columns to the table, write its rows, and return the rows that failed or were skipped."""
         assert tuple(batch.schema.names) == plan.targets
-        if plan.new_columns:
-            await _add_columns(plan, batch, self.cluster)
+        types = await trio.to_thread.run_sync(self._infer_types, plan, batch) if plan.new_columns else {}
+        if not types:
+            try:
+                return await self._write(plan, context, batch, may_change_schema=False)
+            except SchemaChangeNeeded as needed:
+                types = needed.types
+        rows, errors = np.arange(batch.num_rows), dict[int, CrateError]()
+        for _ in range(limits.DYNAMIC_ROUNDS_MAX if batch.num_rows else 0):
+            read = _make_reader(plan, context, batch, ObjectCache(), {})
+            found = await self.blocks.find_invalid_rows(_build_program(plan), read, len(rows), context, types)
+            # An invalid row may have taken the room for the columns of a valid one, which gets another trial.
+            invalid = {row: error for row, error in found.items() if error.obstacle is None} or found
+            if invalid:
+                errors |= zip(rows[list(invalid)].tolist(), invalid.values(), strict=True)
+                rows = np.delete(rows, list(invalid))
+                batch = await trio.to_thread.run_sync(_drop_rows, plan, batch, list(invalid))
+                types = await trio.to_thread.run_sync(self._infer_types, plan, batch)
+            if len(invalid) == len(found):
+                break
+        await _add_columns(
+            plan, {new.name: types[new.name] for new in plan.new_columns if new.name in types}, self.cluster
+        )
+        result = await self._write(plan, context, batch, may_change_schema=True)
+        errors |= zip(rows[list(result.errors)].tolist(), result.errors.values(), strict=True)
+        return dataclasses.replace(result, errors=errors, skipped=set(rows[list(result.skipped)].tolist()))
+
+    async def _write(
+        self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, *, may_change_schema: bool
+    ) -> BatchResult:
+        """Write the rows of a batch whose columns exist, apart from those that can only be NULL."""
         if not batch.num_rows:
             return BatchResult(0, {}, set(), ())
         warnings: dict[str, str] = {}
-
-        def read(block: RowBlock) -> list[TargetValues]:
-            known = block.layout.known_objects if block.recognizes_objects else {}
-            columns = _ColumnReader(block.layout, known, self.objects, warnings).read(batch, block.errors)
-            assert plan.rows is not None
-            return [_fill_nulls(values, given, context) for values, given in zip(columns, plan.rows[0], strict=True)]
-
-        # The values reach the writer in the types that the columns have by then.
-        program = dataclasses.replace(insert_program(plan), new_columns=())
+        read = _make_reader(plan, context, batch, self.objects, warnings)
+        # The sender repeats the whole batch after a block, and a table without a key would store its other rows again.
+        has_key = bool(definition_of(self.cluster, plan.table_uuid, plan.table).primary_key)
+        program = dataclasses.replace(
+            _build_program(plan), may_change_schema=may_change_schema, checks_blocks_first=not has_key
+        )
         block, started = await self.blocks.build_and_start_write(
             program, read, batch.num_rows, context, is_raw=True, may_inline=False
         )
         outcome = await self.blocks.write(program, block, context, started=started)
         return BatchResult(outcome.written, outcome.errors, outcome.skipped, tuple(warnings.values()))
+
+    def _infer_types(self, plan: InsertPlan, batch: pa.RecordBatch) -> dict[str, DataType]:
+        """Return the types of the columns that the table still lacks, without those that can only be NULL."""
+        known = {column.name for column in definition_of(self.cluster, plan.table_uuid, plan.table).columns}
+        names = [new.name for new in plan.new_columns if new.name not in known]
+        return {name: kind for name in names if not is_undetermined(kind := infer_column_type(batch.column(name)))}
+
+
+def _build_program(plan: InsertPlan) -> WriteProgram:
+    """Return the write program. The values reach it in the types that the columns have by then."""
+    return dataclasses.replace(insert_program(plan), new_columns=())
+
+
+def _make_reader(
+    plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, cache: ObjectCache, warnings: dict[str, str]
+) -> ReadColumns:
+    """Return the function that converts the batch for one version of the table."""
+
+    def read(block: RowBlock) -> list[TargetValues]:
+        known = block.layout.known_objects if block.recognizes_objects else {}
+        columns = _ColumnReader(block.layout, known, cache, warnings).read(batch, block.errors)
+        assert plan.rows is not None
+        return [_fill_nulls(values, given, context) for values, given in zip(columns, plan.rows[0], strict=True)]
+
+    return read
+
+
+def _drop_rows(plan: InsertPlan, batch: pa.RecordBatch, rows: list[int]) -> pa.RecordBatch:
+    """Return the batch without some rows. A new column in which only those rows had values loses its type."""
+    rest = batch.take(np.delete(np.arange(batch.num_rows), rows))
+    for new in plan.new_columns:
+        index = rest.schema.get_field_index(new.name)
+        if not rest.column(index).is_valid().true_count:
+            rest = rest.set_column(index, new.name, pa.nulls(rest.num_rows))
+    return rest
 
 
 def infer_column_type(array: pa.Array) -> DataType:
@@ -94,17 +155,12 @@ def infer_column_type(array: pa.Array) -> DataType:
     return column_type(array.type, seen)
 
 
-async def _add_columns(plan: InsertPlan, batch: pa.RecordBatch, cluster: ClusterService) -> None:
+async def _add_columns(plan: InsertPlan, types: dict[str, DataType], cluster: ClusterService) -> None:
     """Add the columns that the table lacks. If another writer adds one first, its type stays."""
-
-    def infer_types() -> dict[str, DataType]:
-        return {new.name: infer_column_type(batch.column(new.name)) for new in plan.new_columns}
-
-    types = await trio.to_thread.run_sync(infer_types)
     definition = definition_of(cluster, plan.table_uuid, plan.table)
     for _ in range(limits.DYNAMIC_ROUNDS_MAX):
         known = {column.name for column in definition.columns}
-        missing = {name: kind for name, kind in types.items() if name not in known and not is_undetermined(kind)}
+        missing = {name: kind for name, kind in types.items() if name not in known}
         if not missing:
             return
         definition = await submit_inferred_columns(cluster, definition, missing)

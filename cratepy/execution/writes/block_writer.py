@@ -8,6 +8,7 @@ how they treat a failed row.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import field
 from functools import partial
 from typing import Any, TypeAlias
@@ -19,7 +20,15 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, PartitionUnknown, ShardFailed, VersionConflict
+from cratepy.errors import (
+    ColumnValidation,
+    CrateError,
+    DuplicateKey,
+    OutcomeUnknown,
+    PartitionUnknown,
+    ShardFailed,
+    VersionConflict,
+)
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.object_conflicts import ConflictCounts
@@ -29,15 +38,23 @@ from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.coercion import coerce_column
 from cratepy.execution.writes.rows.id_pools import IdPools, RowTurns
 from cratepy.execution.writes.rows.identity import TakeIds, assign_partition_shards
-from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
+from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout, make_layout
 from cratepy.execution.writes.rows.program import WriteProgram
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.steps import SequenceValuesNeeded, add_sequence_values
-from cratepy.execution.writes.schema_evolution import SchemaEvolution, create_partitions, definition_of, has_older_nodes
+from cratepy.execution.writes.schema_evolution import (
+    SchemaEvolution,
+    create_partitions,
+    definition_of,
+    has_older_nodes,
+    preview_change,
+)
 from cratepy.execution.writes.updater import Candidates, Updater
-from cratepy.model.catalog.schema import NEW_COLUMN_IDS
-from cratepy.model.cluster.partitions import resolve_shard_key
+from cratepy.model.catalog.schema import NEW_COLUMN_IDS, Keys
+from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.cluster.partitions import partitions_of, resolve_shard_key
 from cratepy.model.cluster.routing import IdGenerator
+from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
@@ -50,6 +67,14 @@ DUPLICATE_KEY_MESSAGE = "A document with the same primary key exists already"
 #: Produces the target columns of a block on the thread that completes its rows, adding unreadable rows to its errors.
 #: It is called again if the schema has to change first.
 ReadColumns: TypeAlias = Callable[[RowBlock], Sequence[TargetValues]]
+
+
+class SchemaChangeNeeded(Exception):
+    """The rows need columns of these types, and their program may not change the schema. Nothing was written."""
+
+    def __init__(self, types: dict[str, DataType]) -> None:
+        super().__init__()
+        self.types = types
 
 
 @dataclass(slots=True)
@@ -210,8 +235,46 @@ class BlockWriter:
                 if started is None:
                     assign_partition_shards(block, self._cluster.state)
                 return block, started
+            if not program.may_change_schema:
+                raise SchemaChangeNeeded(grown)
             definition = await self._growth.evolve(definition, grown, block.large_integers)
         raise VersionConflict(f"Other writers changed the columns of {program.table} again and again")
+
+    async def find_invalid_rows(
+        self,
+        program: WriteProgram,
+        read: ReadColumns,
+        count: int,
+        context: StatementContext,
+        types: dict[str, DataType],
+    ) -> dict[int, CrateError]:
+        """Return the errors that the rows would get after the schema changes that they need, starting with ``types``.
+
+        The changes are applied to a private copy of the cluster state, and no row is written.
+        """
+        first_state, is_mixed = self._cluster.state, has_older_nodes(self._cluster)
+        first = definition_of(self._cluster, program.table_uuid, program.table)
+
+        def try_rows() -> dict[int, CrateError]:
+            state, definition, grown, large_integers = first_state, first, types, set[tuple[str, Keys]]()
+            for _ in range(limits.DYNAMIC_ROUNDS_MAX):
+                # If another writer has given a column a conflicting type, the rows are tried against that type.
+                with suppress(ColumnValidation):
+                    state = preview_change(state, definition, grown, large_integers)
+                definition = state.tables[definition.uuid].definition
+                block = RowBlock(make_layout(definition), count, {}, has_older_nodes=is_mixed)
+                if (conflict := program.find_conflict(block.layout)) is not None:
+                    raise conflict
+                try:
+                    grown = self._fill(block, program, read, {}, context, is_raw=True)
+                except SequenceValuesNeeded:
+                    break  # A trial must not use up a sequence, so the constraints stay unchecked.
+                if not grown:
+                    break
+                large_integers = block.large_integers
+            return block.errors
+
+        return await trio.to_thread.run_sync(try_rows, limiter=self._threads)
 
     async def _assign_shards(self, block: RowBlock) -> None:
         """Assign each valid row of a partitioned table to its shard, creating missing partitions."""
@@ -245,6 +308,8 @@ class BlockWriter:
             add_sequence_values(block, dict(program.numbered), numbers)
             self._choose_ids(block, context)
             program.complete(block, self._engine, context, self._ids.take)
+            if program.checks_blocks_first:
+                _check_partition_blocks(block, self._cluster.state)
         return grown
 
     def _choose_ids(self, block: RowBlock, context: StatementContext) -> None:
@@ -404,6 +469,14 @@ class BlockWriter:
             for piece in changed.pieces
         )
         return [duplicates[position] for position in sorted(changed.missing)]
+
+
+def _check_partition_blocks(block: RowBlock, state: ClusterState) -> None:
+    """Raise an error if one of the existing partitions of a block's rows is blocked or closed."""
+    if block.partitioned is not None:
+        known = partitions_of(state, block.layout.definition.uuid).by_values
+        for uuid in filter(None, map(known.get, block.partitioned.values)):
+            check_blocks(state.tables[uuid].definition, "INSERT")
 
 
 def _uses_id_pools(layout: TableLayout, context: StatementContext) -> bool:

@@ -12,11 +12,14 @@ from collections.abc import Callable, Collection, Sequence
 import trio
 
 from cratepy import limits
+from cratepy.cluster.metadata.table_commands import add_columns
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import (
+    BadRequest,
     ColumnValidation,
     CrateError,
+    Obstacle,
     PeerUnavailable,
     RelationUnknown,
     RequestTimeout,
@@ -28,6 +31,7 @@ from cratepy.model.catalog.guessed_types import find_widened
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.cluster.commands import AddColumns, CreatePartitions, NewPartition
 from cratepy.model.cluster.partitions import PartitionValues, tables_with_shards
+from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.primary.write_requests import LARGE_INTEGERS, LargeIntegers
 from cratepy.storage.shard import Shard
@@ -55,11 +59,12 @@ async def create_partitions(
 
     Raises BadRequest if there are too many.
     """
-    await cluster.submit(
-        CreatePartitions(
-            table_uuid=definition.uuid, partitions=tuple(NewPartition(new_id(), values) for values in missing)
-        )
-    )
+    partitions = tuple(NewPartition(new_id(), values) for values in missing)
+    try:
+        await cluster.submit(CreatePartitions(table_uuid=definition.uuid, partitions=partitions))
+    except BadRequest as error:
+        error.obstacle = Obstacle.SHARD_LIMIT
+        raise
 
 
 class SchemaEvolution:
@@ -84,9 +89,7 @@ class SchemaEvolution:
         on the next attempt.
         """
         columns = {column.name: column for column in definition.columns}
-        widened = [
-            (name, keys) for name in grown if name in columns for keys in find_widened(columns[name].type, grown[name])
-        ]
+        widened = _list_widened(definition, grown)
         sources = {subcolumn_path(f"c{columns[name].oid}", *keys): (name, keys) for name, keys in widened}
         if sources and (found := await self._find_large_integers(definition, list(sources))):
             large_integers = [sources[source] for source in found]
@@ -137,6 +140,22 @@ class SchemaEvolution:
         return LargeIntegers(table_uuid=request.table_uuid, sources=sources)
 
 
+def _list_widened(definition: TableDefinition, grown: dict[str, DataType]) -> list[tuple[str, Keys]]:
+    """Return the columns and keys whose types are wider in ``grown``."""
+    types = {column.name: column.type for column in definition.columns}
+    return [(name, keys) for name in grown if name in types for keys in find_widened(types[name], grown[name])]
+
+
+def preview_change(
+    state: ClusterState,
+    definition: TableDefinition,
+    grown: dict[str, DataType],
+    large_integers: Collection[tuple[str, Keys]],
+) -> ClusterState:
+    """Return the state that the master would publish for this change of the table. Nothing is submitted."""
+    return add_columns(state, _build_command(definition, grown, _list_widened(definition, grown), large_integers))
+
+
 def _stores_large_integer(copy: Shard, source: str) -> bool:
     """Ask a shard copy whether the column holds a large integer. Return False if the copy failed or moved."""
     try:
@@ -158,18 +177,8 @@ async def submit_inferred_columns(
     If a concurrent writer chose another type first, its definition is returned. Only `SchemaEvolution` may pass
     ``widened``.
     """
-    wanted = [ColumnDefinition(oid=0, name=name, type=kind, is_guessed=True) for name, kind in grown.items()]
-    known = {column.name for column in definition.columns}
-    command = AddColumns(
-        table_uuid=definition.uuid,
-        columns=tuple(column for column in wanted if column.name not in known),
-        object_fields=tuple(column for column in wanted if column.name in known),
-        is_guessed=True,
-        widened=tuple(widened),
-        large_integers=tuple(sorted(large_integers)),
-    )
     try:
-        state = await cluster.submit(command)
+        state = await cluster.submit(_build_command(definition, grown, widened, large_integers))
     except (ColumnValidation, SQLParseError):  # The second means that other writers have used up the limit on columns.
         newest = definition_of(cluster, definition.uuid, definition.name)
         if newest.version == definition.version:
@@ -179,3 +188,21 @@ async def submit_inferred_columns(
     if table is None:
         raise RelationUnknown(f"Relation '{definition.name}' unknown")
     return table.definition
+
+
+def _build_command(
+    definition: TableDefinition,
+    grown: dict[str, DataType],
+    widened: Collection[tuple[str, Keys]],
+    large_integers: Collection[tuple[str, Keys]],
+) -> AddColumns:
+    wanted = [ColumnDefinition(oid=0, name=name, type=kind, is_guessed=True) for name, kind in grown.items()]
+    known = {column.name for column in definition.columns}
+    return AddColumns(
+        table_uuid=definition.uuid,
+        columns=tuple(column for column in wanted if column.name not in known),
+        object_fields=tuple(column for column in wanted if column.name in known),
+        is_guessed=True,
+        widened=tuple(widened),
+        large_integers=tuple(sorted(large_integers)),
+    )

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from cratepy.errors import InvalidColumnName, InvalidRelationName, SQLParseError
+from cratepy.errors import InvalidColumnName, InvalidRelationName, Obstacle, SQLParseError
 from cratepy.limits import IDENTIFIER_BYTES_MAX
 
 DEFAULT_SCHEMA: Final = "doc"
@@ -73,7 +73,8 @@ def check_key_name(name: str, *, has_older_nodes: bool = False) -> None:
     """
     if has_older_nodes and not set(name).isdisjoint(".[]"):
         raise InvalidColumnName(
-            f'"{name}" contains a dot or a square bracket, and the cluster still has nodes of an older version'
+            f'"{name}" contains a dot or a square bracket, and the cluster still has nodes of an older version',
+            obstacle=Obstacle.UPGRADE,
         )
     _check_length(name)
 

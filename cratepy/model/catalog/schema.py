@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from cratepy.errors import SQLParseError
+from cratepy.errors import Obstacle, SQLParseError
 from cratepy.limits import TABLE_COLUMNS_MAX
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
 from cratepy.model.catalog.materialized_views import MaterializedView
@@ -310,7 +310,8 @@ def allowed_columns(definition: TableDefinition) -> int:
 def too_many_columns(definition: TableDefinition) -> SQLParseError:
     """Return the error for a column or key beyond the table's limit."""
     return SQLParseError(
-        f"Limit of total columns [{allowed_columns(definition)}] in table [{definition.name}] exceeded"
+        f"Limit of total columns [{allowed_columns(definition)}] in table [{definition.name}] exceeded",
+        obstacle=Obstacle.COLUMN_LIMIT,
     )
 
 

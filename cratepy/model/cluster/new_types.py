@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from cratepy.errors import UnsupportedFeature
+from cratepy.errors import upgrade_needed
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.types.data_types import DataType, TypeKind
 
@@ -30,4 +30,4 @@ def find_new_type(value: Any, *, is_column: bool = False) -> DataType | None:
 def refuse_new_types(command: Any) -> None:
     """Raise UnsupportedFeature if a command would bring such a type into the cluster state."""
     if (found := find_new_type(command)) is not None:
-        raise UnsupportedFeature(f"Type `{found.name}` cannot be used until all nodes of the cluster are upgraded")
+        raise upgrade_needed(f"Type `{found.name}`")

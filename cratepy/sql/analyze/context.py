@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
-from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.errors import SQLParseError, UnsupportedFeature, upgrade_needed
 from cratepy.functions import registry
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
@@ -157,7 +157,7 @@ class Context:
     def require(self, capability: Capability, what: str) -> None:
         """Raise UnsupportedFeature unless all nodes have the capability. ``what`` is the subject of the message."""
         if not self.all_nodes_have(capability):
-            raise UnsupportedFeature(f"{what} cannot be used until all nodes of the cluster are upgraded")
+            raise upgrade_needed(what)
 
     def require_function(self, name: str) -> None:
         """Raise UnsupportedFeature if the name is that of a built-in function which a node of the cluster lacks."""

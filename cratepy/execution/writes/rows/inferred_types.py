@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from cratepy.errors import ConversionError, CrateError
+from cratepy.errors import ConversionError, CrateError, Obstacle
 from cratepy.execution.column_values import (
     ValueConverter,
     all_exact,
@@ -52,6 +52,8 @@ _ARROW_ERRORS: Final = (pa.ArrowException, OverflowError, ValueError)
 #: A checked cast between these Arrow types either preserves every value or fails.
 _CHECKED_NUMBERS: Final = frozenset({pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.float64()})
 
+_OLDER_NODES = "the cluster still has nodes of an older version"
+
 
 class InferredTypeTracker:
     """Tracks the inferred types of one column, possibly a new one, while a block's rows are fitted to it."""
@@ -77,6 +79,7 @@ class InferredTypeTracker:
 
         Raises ConversionError, naming the column and the value, if the row must be rejected.
         """
+        obstacle = None
         try:
             try:
                 kept = keep_value(value, data_type)
@@ -85,7 +88,9 @@ class InferredTypeTracker:
                     raise ValueChanged(f"it cannot become double precision because {obstacle}") from None
                 return keep_value(value, widen(data_type)), widen(data_type)
         except ValueChanged as changed:
-            raise changed_value_error(self._name, keys, value, data_type, changed.reason) from None
+            error = changed_value_error(self._name, keys, value, data_type, changed.reason)
+            error.obstacle = Obstacle.UPGRADE if obstacle == _OLDER_NODES else None
+            raise error from None
         if keys not in self._large and innermost(data_type).is_integer and has_large_integer(kept):
             self.record_large_integer(keys)
         return kept, data_type
@@ -117,7 +122,7 @@ class InferredTypeTracker:
         if is_undetermined(dict(types_by_keys(self._column.type))[keys]):
             return None
         if self._block.has_older_nodes:
-            return "the cluster still has nodes of an older version"
+            return _OLDER_NODES
         return find_widening_obstacle(self._block.layout.definition, self._column, keys)
 
 

@@ -139,6 +139,10 @@ class WriteProgram:
     #: are replaced.
     conflict: Changes | None
     overwrites: bool = False
+    #: If True, no row is written if one of the rows' partitions is blocked.
+    checks_blocks_first: bool = False
+    #: If False, rows that need new keys or wider types raise SchemaChangeNeeded.
+    may_change_schema: bool = True
     #: Targets that may be new columns, and the types of their values; see InsertPlan.
     new_columns: tuple[Field, ...] = ()
     numbered: tuple[tuple[str, SequenceDefinition], ...] = ()
