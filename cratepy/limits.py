@@ -544,6 +544,11 @@ INGEST_BLOCK_BYTES: Final = 16 * MIB
 #: The refused rows that a reply names, and the characters of each message.
 INGEST_ERRORS_MAX: Final = 20
 INGEST_ERROR_CHARS_MAX: Final = 300
+#: The counters of accepted and refused rows that a node keeps by table.
+INGEST_COUNTERS_MAX: Final = 5_000
+#: The log names a reason for refused rows again after this time, and has at most this many such lines in a minute.
+INGEST_LOG_REPEAT_S: Final = 600
+INGEST_LOG_LINES_PER_MINUTE: Final = 20
 #: Line protocol: the lines of one request, and its separators of one kind, each of which takes about 100 bytes.
 INGEST_LINES_MAX: Final = 500_000
 INGEST_SEPARATORS_MAX: Final = 4_000_000

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import field
 from typing import TYPE_CHECKING
 
+from cratepy.execution.ingest_counts import IngestCount
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.plan.plans import PreparePlan
 from cratepy.records import dataclass
@@ -175,6 +176,7 @@ class LocalView:
     sessions: Callable[[], Sequence[SessionEntry]] = no_entries
     load_samples: Callable[[], Sequence[Mapping[str, float]]] = no_entries
     missing_nodes: Callable[[], Sequence[MissingNode]] = no_entries
+    ingest_counts: Callable[[], Sequence[IngestCount]] = no_entries
     conflicts: Callable[[], Sequence[ConflictEntry]] = no_entries
     #: The directory of the node's shards, used for disk metrics.
     data_path: str = "/"

@@ -43,6 +43,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.external.files.local_copy import LocalCopy
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.fast_path import FastPath
+from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry, no_entries
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
@@ -138,6 +139,7 @@ class ExecutionService:
         self.rollup_reads = self._queries.rollup_reads
         self._missing_nodes = MissingNodeTracker(clock)
         cluster.add_applier(self._missing_nodes.apply)
+        self.ingest_counts = IngestCounts(clock)
         self.load_history = LoadHistory(self._jobs.durations, clock)
         self._admission = WriteAdmission(cluster=cluster, jobs=self._jobs)
         self._killer = KillExecutor(cluster=cluster, jobs=self._jobs)
@@ -470,6 +472,7 @@ class ExecutionService:
             operations_log=self._jobs.operations_log,
             shards=self._store.shards,
             sessions=self.sessions,
+            ingest_counts=self.ingest_counts.list_counts,
             conflicts=self._writes.conflicts.entries,
             progress=self.progress,
             data_path=str(self._store.path),

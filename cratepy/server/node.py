@@ -405,7 +405,7 @@ class _Node:
         else:
             await self._serve_clients(nursery, metrics.render)
 
-    async def _serve_clients(self, nursery: trio.Nursery, render_metrics: Callable[[], bytes]) -> None:
+    async def _serve_clients(self, nursery: trio.Nursery, render_metrics: Callable[[str], bytes]) -> None:
         """Start accepting clients on the HTTP and PostgreSQL ports."""
         services = self._statements.for_sessions
         host = _bind_host(self._config)
@@ -422,6 +422,7 @@ class _Node:
             services,
             node_name=self._node_name,
             metrics=render_metrics,
+            ingest_counts=self._execution.ingest_counts,
             body_bytes_max=self._config.http_max_content_length,
             authenticator=authenticator,
             tls=self._make_tls_getter("http", is_wanted=self._config.ssl_http_enabled),

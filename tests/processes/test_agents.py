@@ -158,12 +158,16 @@ def test_settings_give_the_layout_and_limit_new_tables_and_columns(node: Node) -
     finally:
         node.sql("RESET GLOBAL ingest")
         node.sql("SET GLOBAL ingest.number_of_shards = 2")
-    assert (status, "line 2: Table agents_limited.second is not created" in body) == (400, True)
+    assert (status, "Table agents_limited.second is not created" in body) == (503, True)
     ((text,),) = query(node, "SHOW CREATE TABLE agents_limited.first")
     assert all(part in text for part in ("date_trunc('day'", "'99 years'", "replicas = '0'", "INTO 2 SHARDS"))
     node.sql('ALTER TABLE agents_limited.first SET ("mapping.total_fields.limit" = 7)')
     status, body = write(node, "first a=1 1\nfirst b=1 2\nfirst,t=x v=1 3", "/write?db=agents_limited")
-    assert (status, body.count("Limit of total columns"), "line 1" in body) == (400, 2, False)
+    assert (status, "Limit of total columns" in body) == (503, True)
+    assert query(node, "SELECT a FROM agents_limited.first WHERE a IS NOT NULL") == [[1]]
+    node.sql('ALTER TABLE agents_limited.first RESET ("mapping.total_fields.limit")')
+    assert write(node, "first a=1 1\nfirst b=1 2\nfirst,t=x v=1 3", "/write?db=agents_limited")[0] == 204
+    assert query(node, "SELECT count(*) FROM agents_limited.first") == [[4]]
 
 
 def test_credentials_and_privileges_apply(node: Node) -> None:
@@ -296,13 +300,14 @@ def test_on_conflict_decides_about_existing_keys(node: Node) -> None:
 
 
 def test_the_examples_of_the_manual_run(node: Node, tmp_path: Path) -> None:
-    create_user, queries, declare, settings = sql_blocks("ingest.md")
+    create_user, queries, declare, settings, failures = sql_blocks("ingest.md")
     try:
         for statement in (*create_user, *declare):
             node.sql(statement)
         assert run_shell(blocks("ingest.md", "sh")[0], node, tmp_path) == ""
         assert [len(query(node, statement)) for statement in queries] == [2, 2, 2]
         node.sql(*settings)
+        assert len(node.sql(*failures)["cols"]) == 8
     finally:
         node.sql("RESET GLOBAL ingest")
         for statement in ("DROP TABLE IF EXISTS telegraf.cpu, telegraf.weather", "DROP USER telegraf"):

@@ -363,3 +363,15 @@ def test_the_failed_refresh_of_a_materialized_view_is_shown(page, node):
     page.goto(f"{node.url}/#tables")
     expect(page.get_by_role("group", name="Materialized views")).to_contain_text("/ by zero")
     node.sql("DROP MATERIALIZED VIEW shares")
+
+
+def test_refused_and_deferred_rows_of_agents_are_shown(page, node):
+    assert request(node, "POST", "/write?db=shown", b'door state=1\ndoor state="<b>open</b>"')[0] == 400
+    node.sql('ALTER TABLE shown.door SET ("blocks.write" = true)')
+    assert request(node, "POST", "/write?db=shown", b"door state=2")[0] == 503
+    node.sql('ALTER TABLE shown.door RESET ("blocks.write")')
+    node.sql("DROP TABLE shown.door")
+    page.goto(f"{node.url}/#agents")
+    sees(page, 'door state="<b>open</b>"', "agents")
+    sees(page, "remove the block of the table")
+    expect(page.get_by_role("group", name="Accepted")).to_contain_text("line_protocolshown.door11")

@@ -88,12 +88,14 @@ def test_metrics_agree_with_the_system_tables(node):
 
 
 def test_the_dashboard_and_the_manual_name_metrics_that_exist(node):
-    # These have samples only on the master, and only if there is a materialized view.
-    of_views = set(re.findall(r"# TYPE (cratepy_view_\w+)", request(node, "GET", "/metrics")[1].decode()))
+    # These have samples only if there is a materialized view, or if an agent has sent data.
+    without_samples = set(
+        re.findall(r"# TYPE (cratepy_(?:view|ingest)_\w+)", request(node, "GET", "/metrics")[1].decode())
+    )
     for file in ("deploy/grafana.json", "docs/operations/monitoring.md"):
         named = set(re.findall(r"\b(?:cratepy|process)_\w+", (Path(__file__).parents[2] / file).read_text()))
         named.discard("cratepy_missing_processes")  # Only a machine with several processes has it: test_supervisor.
-        assert set() < named <= {name.split()[0] for name in metrics(node)} | of_views
+        assert set() < named <= {name.split()[0] for name in metrics(node)} | without_samples
 
 
 def test_metrics_need_a_privilege(node):

@@ -16,6 +16,7 @@ from cratepy.execution.system import (
     checks,
     foreign,
     information_schema,
+    ingest_counts,
     materialized_views,
     mirror_tables,
     object_conflicts,
@@ -64,6 +65,7 @@ PROVIDERS: Final[Mapping[RelationName, Provider]] = {
         ("sys", checks.PROVIDERS),
         ("sys", snapshots.PROVIDERS),
         ("sys", object_conflicts.PROVIDERS),
+        ("sys", ingest_counts.PROVIDERS),
         ("sys", summits.PROVIDERS),
         ("sys", mirror_tables.SYS),
     )

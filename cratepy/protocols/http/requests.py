@@ -109,11 +109,11 @@ class RequestParser:
         return events
 
     @property
-    def large_body_headers(self) -> Mapping[str, str] | None:
-        """Return the current request's headers if its incomplete body is too large for an unauthenticated client, else
-        None.
+    def large_request(self) -> Request | None:
+        """Return the current request without its body if that is incomplete and too large for an unauthenticated
+        client, else None.
         """
-        return self._headers if self._body_bytes > limits.LOGIN_MESSAGE_BYTES_MAX else None
+        return self._build_request(b"") if self._body_bytes > limits.LOGIN_MESSAGE_BYTES_MAX else None
 
     def _parse(self, data: bytes) -> None:
         """Feed bytes to the parser. A request that offers a protocol upgrade is reparsed without the offer."""
@@ -174,6 +174,8 @@ class RequestParser:
             return
         if is_http_1_0 and "transfer-encoding" in self._headers:
             self._refuse(400, "HTTP/1.0 has no Transfer-Encoding")
+        if not self._url.startswith((b"/", b"*")):
+            httptools.parse_url(self._url)  # An invalid target is refused before its body is read.
         if self._url.startswith(_INFLUX_1_TARGETS) and "authorization" not in self._headers:
             self._headers.update(_query_credentials(self._url))
         length = self._headers.get("content-length", "0")
@@ -205,19 +207,20 @@ class RequestParser:
         self._pending_bytes = 0
         if self._has_upgrade:
             return
-        path, query = _parse_target(self._url)
-        self._events.append(
-            Request(
-                method=self._parser.get_method().decode("latin-1"),
-                path=path,
-                query=query,
-                headers=self._headers,
-                body=b"".join(self._body),
-                is_kept_alive=self._parser.should_keep_alive(),
-                is_http_1_0=self._parser.get_http_version() == "1.0",
-            )
-        )
+        self._events.append(self._build_request(b"".join(self._body)))
         self._reset()
+
+    def _build_request(self, body: bytes) -> Request:
+        path, query = _parse_target(self._url)
+        return Request(
+            method=self._parser.get_method().decode("latin-1"),
+            path=path,
+            query=query,
+            headers=self._headers,
+            body=body,
+            is_kept_alive=self._parser.should_keep_alive(),
+            is_http_1_0=self._parser.get_http_version() == "1.0",
+        )
 
     def _refuse(self, status: int, text: str) -> None:
         """Record the HTTP refusal and raise ValueError to abort the parser."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import field
+from dataclasses import field, replace
 from enum import StrEnum
 from typing import Any, Final
 
@@ -67,6 +67,16 @@ class TableBatch:
     adapt: Callable[[pa.RecordBatch, TableDefinition], pa.RecordBatch] | None = None
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RefusedRows:
+    """The rows of one table that got errors of one class, with the error and the position of the last one."""
+
+    table: RelationName | None
+    count: int
+    position: int
+    error: CrateError
+
+
 @dataclass(slots=True)
 class Outcome:
     """The numbers of written and refused rows of a request, and the errors of the first refused ones by position."""
@@ -77,15 +87,49 @@ class Outcome:
     refused: int = 0
     errors: list[tuple[int, CrateError]] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    #: The table of the rows, if this is the outcome of only one table.
+    table: RelationName | None = None
+    written_by_table: dict[RelationName, int] = field(default_factory=dict)
+    refusals: dict[tuple[RelationName | None, type[CrateError]], RefusedRows] = field(default_factory=dict)
+    #: Returns the text of the row at a position, if the protocol has one.
+    quote_row: Callable[[int], str] | None = None
+    #: All rows of the request. It is complete once each of them is written or refused.
+    total: int = 0
+    is_complete: bool = False
+    #: The table whose error has failed the request.
+    failed_table: RelationName | None = None
 
-    def refuse(self, positions: Sequence[int] | np.ndarray, error: CrateError) -> None:
+    def refuse(
+        self, positions: Sequence[int] | np.ndarray, error: CrateError, *, table: RelationName | None = None
+    ) -> None:
         """Record that the rows at these ascending positions were refused for one reason."""
-        kept = limits.INGEST_ERRORS_MAX
-        self.refused += len(positions)
-        if len(positions) and (len(self.errors) < kept or positions[0] < self.errors[-1][0]):
-            self.errors += [(int(position), error) for position in positions[:kept]]
-            self.errors.sort(key=lambda entry: entry[0])
-            del self.errors[kept:]
+        if len(positions):
+            last = int(positions[-1])
+            self._add_refusal(RefusedRows(table=table or self.table, count=len(positions), position=last, error=error))
+            if len(self.errors) < limits.INGEST_ERRORS_MAX or positions[0] < self.errors[-1][0]:
+                self._add_errors([(int(position), error) for position in positions[: limits.INGEST_ERRORS_MAX]])
+
+    def include(self, other: Outcome) -> None:
+        """Add the outcome of one table."""
+        assert other.table is not None
+        self.written_by_table[other.table] = other.written
+        self.written += other.written
+        self.skipped += other.skipped
+        self.warnings += [warning for warning in other.warnings if warning not in self.warnings]
+        self._add_errors(other.errors)
+        for refused in other.refusals.values():
+            self._add_refusal(refused)
+
+    def _add_refusal(self, refused: RefusedRows) -> None:
+        self.refused += refused.count
+        key = refused.table, type(refused.error)
+        if (known := self.refusals.get(key)) is not None:
+            last = refused if refused.position > known.position else known
+            refused = replace(last, count=known.count + refused.count)
+        self.refusals[key] = refused
+
+    def _add_errors(self, errors: list[tuple[int, CrateError]]) -> None:
+        self.errors = sorted(self.errors + errors, key=lambda entry: entry[0])[: limits.INGEST_ERRORS_MAX]
 
     def describe(self, noun: str) -> str:
         """Return a message about the refused rows. ``noun`` is the sender's word for a row, such as "line"."""

@@ -45,7 +45,10 @@ _NOT_IN_COLUMN_NAMES: Final = re.compile(rf"[.\x00]|\[(?=['\d])|{AMBIGUOUS_PERCE
 _COMMA: Final = re.compile(r"(?<!\\),")
 _EQUALS: Final = re.compile(r"(?<!\\)=")
 _ESCAPE_IN_MEASUREMENT: Final = re.compile(r"\\(?=[, ])")
-_ESCAPE_IN_NAME: Final = re.compile(r"\\(?=[, =])")
+_ESCAPE_IN_NAME: Final = re.compile(r"\\([, =])")
+_ESCAPE_IN_QUESTDB: Final = re.compile(r"\\(.)", re.DOTALL)
+#: A name or value in QuestDB's dialect, and the separator after it.
+_QUESTDB_PART: Final = re.compile(r"((?:\\.|[^,=])*+)([,=]|\Z)", re.DOTALL)
 #: Unsigned integers need all 20 digits.
 _UNSIGNED: Final = pa.decimal128(20, 0)
 
@@ -53,12 +56,15 @@ _UNSIGNED: Final = pa.decimal128(20, 0)
 _Series = tuple[str, bytes, int] | str
 
 
-def decode_lines(body: bytes, *, schema: str, unit_ns: int | None, now_ns: int) -> tuple[list[TableBatch], Outcome]:
+def decode_lines(
+    body: bytes, *, schema: str, unit_ns: int | None, now_ns: int, is_questdb: bool = False
+) -> tuple[list[TableBatch], Outcome]:
     """Return the batches for a body, and an outcome with its malformed lines. Raises BodyTooLarge.
 
     A measurement has one batch, unless its lines disagree about the type of a field.
     """
-    points, outcome = parse_points(body, unit_ns=unit_ns, now_ns=now_ns), Outcome()
+    points = parse_points(body, unit_ns=unit_ns, now_ns=now_ns, is_questdb=is_questdb)
+    outcome = Outcome(quote_row=functools.partial(_quote_line, body, points.numbers, points.starts, points.ends))
     is_good: np.ndarray = np.ones(len(points.numbers), dtype=bool)
 
     def refuse(lines: np.ndarray, reason: str) -> None:
@@ -70,7 +76,12 @@ def decode_lines(body: bytes, *, schema: str, unit_ns: int | None, now_ns: int) 
     for fault in points.faults:
         refuse(*fault)
     parsed, line_series = (
-        list(map(_find_series, points.series.dictionary.to_pylist())),
+        list(
+            map(
+                _parse_questdb_series if is_questdb and b"\\" in body else _find_series,
+                points.series.dictionary.to_pylist(),
+            )
+        ),
         points.series.indices.to_numpy(),
     )
     for reason in sorted({one for one in parsed if isinstance(one, str)}):
@@ -83,7 +94,9 @@ def decode_lines(body: bytes, *, schema: str, unit_ns: int | None, now_ns: int) 
     groups = measurements.indices.to_numpy()[line_series].astype(np.int64) * limits.INGEST_TYPE_VARIANTS_MAX
     refuse(_separate_types(points, groups, line_ids, is_good), "field type conflict with other fields of the request")
     batches = []
-    for lines, fields in _gather_columns(points, groups, is_good):
+    for lines, fields in _gather_columns(
+        points, groups, is_good, _ESCAPE_IN_QUESTDB if is_questdb else _ESCAPE_IN_NAME
+    ):
         used, indices = np.unique(line_series[lines], return_inverse=True)
         micros, nanos = np.divmod(points.times[lines], 1000)
         columns = {
@@ -105,6 +118,13 @@ def decode_lines(body: bytes, *, schema: str, unit_ns: int | None, now_ns: int) 
     return batches, outcome
 
 
+def _quote_line(body: bytes, numbers: np.ndarray, starts: np.ndarray, ends: np.ndarray, number: int) -> str:
+    """Return the beginning of the line with this number."""
+    index = np.searchsorted(numbers, number)
+    end = min(ends[index], starts[index] + 4 * limits.INGEST_ERROR_CHARS_MAX + 1)
+    return body[starts[index] : end].decode(errors="backslashreplace")
+
+
 # --- series ----------------------------------------------------------------------------------------------------------
 
 
@@ -119,10 +139,27 @@ def _parse_series(key: bytes) -> _Series:
     if "\\" in text:
         measurement, *parts = _COMMA.split(text)
         measurement = _ESCAPE_IN_MEASUREMENT.sub("", measurement)
-        pairs = [[_ESCAPE_IN_NAME.sub("", name) for name in _EQUALS.split(part)] for part in parts]
+        pairs = [[_ESCAPE_IN_NAME.sub(r"\1", name) for name in _EQUALS.split(part)] for part in parts]
     else:
         measurement, *parts = text.split(",")
         pairs = [part.split("=") for part in parts]
+    return _identify_series(measurement, pairs)
+
+
+def _parse_questdb_series(key: bytes) -> _Series:
+    """Parse the measurement and the tags of a line in which a backslash escapes any character."""
+    groups: list[list[str]] = [[]]
+    for part in _QUESTDB_PART.finditer(key.decode(errors="replace")):
+        groups[-1].append(_ESCAPE_IN_QUESTDB.sub(r"\1", part[1]))
+        if not part[2]:
+            break
+        if part[2] == ",":
+            groups.append([])
+    return _identify_series("=".join(groups[0]), groups[1:])
+
+
+def _identify_series(measurement: str, pairs: list[list[str]]) -> _Series:
+    """Return the series with these tags, or the reason why they are malformed."""
     if not measurement:
         return "missing measurement"
     if not all(len(pair) == 2 and pair[0] and pair[1] for pair in pairs):
@@ -178,7 +215,7 @@ def _separate_types(points: Points, groups: np.ndarray, series_ids: np.ndarray, 
 
 
 def _gather_columns(
-    points: Points, groups: np.ndarray, is_good: np.ndarray
+    points: Points, groups: np.ndarray, is_good: np.ndarray, escape: re.Pattern[str]
 ) -> Iterator[tuple[np.ndarray, dict[str, pa.Array]]]:
     """Yield the lines of each group, in the order of the groups, and their fields as columns by name."""
     good = np.flatnonzero(is_good)
@@ -201,7 +238,7 @@ def _gather_columns(
     for code, key in enumerate(points.keys.dictionary.take(keys).to_pylist()):
         kind, indexes = FieldKind(int(kinds[code])), cells[bounds[code] : bounds[code + 1]]
         values = points.values[kind].take(pa.array(indexes, mask=indexes < 0) if indexes.min() < 0 else indexes)
-        name = _column_name(_ESCAPE_IN_NAME.sub("", key.decode()))
+        name = _column_name(escape.sub(r"\1", key.decode()))
         columns[int(owners[code])][name] = values.cast(_UNSIGNED) if kind == FieldKind.UNSIGNED else values
     return ((members[group], columns[group]) for group in sorted(members))
 

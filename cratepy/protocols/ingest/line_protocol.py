@@ -6,6 +6,10 @@
 Outside strings, a backslash escapes the comma, space or equals sign after it, and is otherwise an ordinary character,
 as in InfluxDB 1 and 2. Inside a string it escapes a quote or a backslash, and a string may span lines. Unlike InfluxDB,
 this parser accepts CRLF, NaN and infinities. Source: InfluxDB's "Line protocol reference".
+
+QuestDB's dialect differs in three ways. A backslash escapes any character, also a newline or another backslash. A field
+may be a time, in microseconds with the suffix ``t`` or in nanoseconds with ``n``. And lines without a timestamp are
+different rows, so they get consecutive nanoseconds. Source: the ``Buffer`` of the client library questdb-rs.
 """
 
 from __future__ import annotations
@@ -45,6 +49,7 @@ class FieldKind(IntEnum):
     UNSIGNED = 2
     STRING = 3
     BOOLEAN = 4
+    TIME = 5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,6 +60,9 @@ class Points:
     numbers: np.ndarray
     series: pa.DictionaryArray
     times: np.ndarray
+    #: The byte positions at which each line starts and ends.
+    starts: np.ndarray
+    ends: np.ndarray
     #: For each field: the index of its line, its key as it was written, its kind, and its index in that kind's values.
     field_lines: np.ndarray
     keys: pa.DictionaryArray
@@ -65,12 +73,12 @@ class Points:
     faults: list[tuple[np.ndarray, str]]
 
 
-def parse_points(body: bytes, *, unit_ns: int | None, now_ns: int) -> Points:
+def parse_points(body: bytes, *, unit_ns: int | None, now_ns: int, is_questdb: bool = False) -> Points:
     """Parse a body. Timestamps count units of ``unit_ns``, or of a guessed size, and default to ``now_ns``.
 
     Raises BodyTooLarge if the body has too many separators.
     """
-    text = _Text(body)
+    text = _Text(body, is_questdb=is_questdb)
     lines = text.find_lines(text.newlines)
     strings = text.find_strings(lines)
     if len(strings):
@@ -86,11 +94,15 @@ def parse_points(body: bytes, *, unit_ns: int | None, now_ns: int) -> Points:
     invalid = np.flatnonzero(~is_valid)
     has_time = np.flatnonzero(fields_end < lines.end)
     times = np.full(len(fields_end), now_ns)
+    if is_questdb:
+        times += np.arange(len(times))
     times[has_time], is_time = _parse_times(text, text.skip_blanks(fields_end[has_time]), lines.end[has_time], unit_ns)
     return Points(
         numbers=np.searchsorted(text.newlines, lines.start) + 1,
         series=text.slices(lines.start, lines.series_end).dictionary_encode(),
         times=times,
+        starts=lines.start,
+        ends=lines.end,
         field_lines=field_lines,
         keys=text.slices(starts, equals).dictionary_encode(),
         kinds=kinds,
@@ -125,13 +137,16 @@ class _Lines:
 class _Text:
     """The bytes of a body with a final newline, and the ascending positions of its separators."""
 
-    def __init__(self, body: bytes) -> None:
+    def __init__(self, body: bytes, *, is_questdb: bool) -> None:
+        self.is_questdb = is_questdb
         self._body, self._buffer = body, pa.py_buffer(body + b"\n")
         self.data = data = np.frombuffer(self._buffer, np.uint8)
         self._has_backslashes = b"\\" in body
         controls = _positions(data <= _SPACE)
         found = data[controls]
         self.newlines = controls[found == _NEWLINE]
+        if is_questdb:
+            self.newlines = np.append(self._drop_escaped(self.newlines[:-1]), len(body))
         self._blanks = controls[_IS_BLANK.take(found)]
         self.spaces = self._drop_escaped(controls[found == _SPACE])
         if len(self.newlines) > limits.INGEST_LINES_MAX + 2:
@@ -151,7 +166,13 @@ class _Text:
             yield self._drop_escaped(found)
 
     def _drop_escaped(self, positions: np.ndarray) -> np.ndarray:
-        return positions[self.data[positions - 1] != _BACKSLASH] if self._has_backslashes else positions
+        if not self._has_backslashes:
+            return positions
+        if self.is_questdb:
+            return positions[
+                _run_lengths(_positions(self.data == _BACKSLASH), positions - 1, is_forward=False) % 2 == 0
+            ]
+        return positions[self.data[positions - 1] != _BACKSLASH]
 
     def skip_blanks(self, positions: np.ndarray) -> np.ndarray:
         """Return, for each position, the first one from there on that holds no blank."""
@@ -264,6 +285,9 @@ def _parse_values(
     first, last = text.data.take(starts), text.data.take(ends - 1)
     kinds: np.ndarray = np.full(len(starts), FieldKind.FLOAT, np.uint8)
     kinds[last == ord("i")], kinds[last == ord("u")] = FieldKind.INTEGER, FieldKind.UNSIGNED
+    if text.is_questdb:
+        is_digit = text.data.take(ends - 2, mode="clip") - ord("0") < 10
+        kinds[is_digit & ((last == ord("t")) | (last == ord("n")))] = FieldKind.TIME
     kinds[((first | 0x20) == ord("t")) | ((first | 0x20) == ord("f"))] = FieldKind.BOOLEAN
     kinds[first == _QUOTE] = FieldKind.STRING
     kinds[starts == ends] = FieldKind.FLOAT
@@ -282,6 +306,12 @@ def _parse_values(
             array = pc.less(pc.index_in(text.slices(start, end), pa.array(_TRUE + _FALSE)), len(_TRUE))
         elif kind == FieldKind.STRING:
             array = _parse_strings(text, start, end, strings)
+        elif kind == FieldKind.TIME:
+            counts = _parse_integers(text, start, end - 1, pa.int64())
+            micros = counts.fill_null(0).to_numpy() // np.where(last[own] == ord("n"), 1000, 1)
+            array = pa.array(micros, mask=counts.is_null().to_numpy(zero_copy_only=False)).view(
+                pa.timestamp("us", "UTC")
+            )
         else:
             array = _parse_integers(text, start, end - 1, pa.int64() if kind == FieldKind.INTEGER else pa.uint64())
         values[kind], indexes[own] = array, np.arange(count, dtype=np.int32)
@@ -323,7 +353,7 @@ def _parse_strings(text: _Text, starts: np.ndarray, ends: np.ndarray, strings: n
     is_string = (_next(strings[::2], starts) == starts) & (_next(strings[1::2], starts) == ends - 1)
     contents = text.slices(starts + is_string, ends - is_string)
     if pc.match_substring(contents, b"\\").true_count:
-        contents = pc.replace_substring_regex(contents, rb'\\(["\\])', rb"\1")
+        contents = pc.replace_substring_regex(contents, rb"(?s)\\(.)" if text.is_questdb else rb'\\(["\\])', rb"\1")
     return pc.if_else(pa.array(is_string), contents, None).view(pa.string())
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import field
 from functools import partial
 from typing import assert_never
@@ -18,6 +18,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError, InternalError, NotJoined, Unauthorized
+from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.model.catalog.roles import Access
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB
 from cratepy.protocols.http import replies
@@ -46,7 +47,7 @@ from cratepy.server.http.sql_reply import SqlReply, state_header
 from cratepy.server.http.uploads import UPLOAD_PATH, upload
 from cratepy.server.ingest import influx
 from cratepy.server.ingest.calls import IngestLoad
-from cratepy.server.ingest.endpoint import Endpoint, Reply, serve
+from cratepy.server.ingest.endpoint import Endpoint, Reply, serve, turn_away
 from cratepy.server.ingest.routes import find_endpoint
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
@@ -63,7 +64,8 @@ class HttpSettings:
     node_name: str
     is_ready: Callable[[], bool]
     body_bytes_max: int
-    metrics: Callable[[], bytes]
+    metrics: Callable[[str], bytes]
+    ingest_counts: IngestCounts
     ingest_load: IngestLoad = field(default_factory=IngestLoad)
 
 
@@ -142,22 +144,25 @@ class HttpConnection:
         body, extra = refusal.text.encode(), "connection: close\r\n"
         self._client.write(replies.reply(refusal.status, body, content_type="text/plain", extra=extra, is_head=is_head))
 
-    def _refuse_login(
-        self, error: Unauthorized, headers: Mapping[str, str], *, is_head: bool = False, described: Reply | None = None
-    ) -> None:
-        """Write a 401 response, and record the refused login if the request had credentials.
+    async def _log_in(self, request: Request) -> str | None:
+        """Return the request's user. If the login fails, write a response that ends the connection and return None.
 
-        ``described`` has the error in the format of an agent's protocol.
+        Raises NotJoined.
         """
-        if "authorization" in headers:  # a request without credentials is only a password prompt
-            self._authenticator.refused_logins.add(self._client.peer_address, error.message)
-        # With Basic, a browser would open its own dialog over the console's form.
-        scheme = "Form" if headers.get("x-requested-with") == "cratepy-console" else "Basic"
-        extra = f'www-authenticate: {scheme} realm="CrateDB Authenticator"\r\nconnection: close\r\n'
-        reply = described or Reply(401, error.message.encode() + b"\n")
-        self._client.write(
-            replies.reply(401, reply.body, content_type=reply.content_type, extra=extra, is_head=is_head)
-        )
+        try:
+            return await self._login.authenticate(request.headers)
+        except Unauthorized as error:
+            if "authorization" in request.headers:  # a request without credentials is only a password prompt
+                self._authenticator.refused_logins.add(self._client.peer_address, error.message)
+            # With Basic, a browser would open its own dialog over the console's form.
+            scheme = "Form" if request.headers.get("x-requested-with") == "cratepy-console" else "Basic"
+            extra = f'www-authenticate: {scheme} realm="CrateDB Authenticator"\r\nconnection: close\r\n'
+            if (endpoint := find_endpoint(request)) is None:
+                reply = Reply(401, error.message.encode() + b"\n")
+            else:
+                reply = turn_away(endpoint, request, error, self._settings.ingest_counts)
+            self._client.write(reply.encode(request, extra))
+            return None
 
     async def _check_partial_request(self, parser: RequestParser) -> bool:
         """Return True if the rest of a partly received request should be read.
@@ -168,14 +173,11 @@ class HttpConnection:
         if parser.refusal is not None:
             self._refuse(parser.refusal)
             return False
-        if parser.large_body_headers is not None:
+        if (request := parser.large_request) is not None:
             try:
-                await self._login.authenticate(parser.large_body_headers)
+                return await self._log_in(request) is not None
             except NotJoined as error:
                 self._refuse(Refusal(error.http_status, error.message))
-                return False
-            except Unauthorized as error:
-                self._refuse_login(error, parser.large_body_headers)
                 return False
         return True
 
@@ -197,17 +199,17 @@ class HttpConnection:
             return request.is_kept_alive
         endpoint = find_endpoint(request)
         try:
-            user = await self._login.authenticate(request.headers)
+            user = await self._log_in(request)
         except NotJoined as error:
             if endpoint is not None:
-                self._client.write(endpoint.describe_error(request, 503, error).encode(request, extra))
+                self._client.write(
+                    turn_away(endpoint, request, error, self._settings.ingest_counts).encode(request, extra)
+                )
                 return request.is_kept_alive
             body, is_head = replies.error_body(error, None), request.method == "HEAD"
             self._client.write(replies.reply(error.http_status, body, extra=extra, is_head=is_head))
             return request.is_kept_alive
-        except Unauthorized as error:
-            described = None if endpoint is None else endpoint.describe_error(request, 401, error)
-            self._refuse_login(error, request.headers, is_head=request.method == "HEAD", described=described)
+        if user is None:
             return False
         if endpoint is not None:
             await self._handle_agent(endpoint, request, user, extra)
@@ -236,7 +238,14 @@ class HttpConnection:
             session = self._open_session(request, user)
             session.settings.set(COMPATIBILITY, CRATEDB)  # The statements are ours, whatever the user's default is.
         try:
-            reply = await serve(endpoint, request, session, settings.ingest_load, settings.body_bytes_max)
+            reply = await serve(
+                endpoint,
+                request,
+                session,
+                load=settings.ingest_load,
+                counts=settings.ingest_counts,
+                body_bytes_max=settings.body_bytes_max,
+            )
         finally:
             if session is not self._session:
                 self._services.sessions.remove(session.id)
@@ -248,7 +257,7 @@ class HttpConnection:
         """Answer ``/metrics`` with the node's metrics, or with 403 if the user lacks DQL on ``sys.nodes``."""
         status, body = 403, b"/metrics needs DQL on sys.nodes\n"
         if Access(self._services.cluster.state.roles, user).may("DQL", "sys", "nodes"):
-            status, body = 200, await trio.to_thread.run_sync(self._settings.metrics)
+            status, body = 200, await trio.to_thread.run_sync(self._settings.metrics, user)
         self._client.write(
             replies.reply(
                 status, body, content_type="text/plain; version=0.0.4; charset=utf-8", extra=extra, is_head=is_head

@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from cratepy import limits
+from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.protocols.http import replies
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientTls
@@ -29,8 +30,8 @@ _CONNECTION_CLOSE: Final = "connection: close\r\n"
 class HttpServer(ClientListener):
     """The HTTP listener. ``await nursery.start(server.serve, sockets)`` runs it until cancelled.
 
-    ``is_ready`` decides ``/health/ready`` (default: the node has joined). ``metrics`` renders ``/metrics`` and is
-    called on a worker thread.
+    ``is_ready`` decides ``/health/ready`` (default: the node has joined). ``metrics`` renders ``/metrics`` for a
+    user, and is called on a worker thread.
     """
 
     def __init__(
@@ -39,7 +40,8 @@ class HttpServer(ClientListener):
         *,
         node_name: str,
         is_ready: Callable[[], bool] | None = None,
-        metrics: Callable[[], bytes] = bytes,
+        metrics: Callable[[str], bytes] = lambda _user: b"",
+        ingest_counts: IngestCounts | None = None,
         authenticator: Authenticator | None = None,
         tls: Callable[[], ClientTls | None] = lambda: None,
         connections_max: int = limits.CONNECTIONS_MAX,
@@ -52,6 +54,7 @@ class HttpServer(ClientListener):
             is_ready=is_ready or (lambda: services.cluster.is_joined),
             body_bytes_max=body_bytes_max,
             metrics=metrics,
+            ingest_counts=ingest_counts or IngestCounts(services.clock),
         )
         self._tls = tls
         self._authenticator = authenticator or default_authenticator(services)

@@ -96,4 +96,5 @@ INSERT: Final = Endpoint(
     methods=("POST", "PUT"),
     body_bytes_max=sys.maxsize,
     uses_sql_session=True,
+    protocol="arrow",
 )

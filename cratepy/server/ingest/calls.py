@@ -31,10 +31,14 @@ class IngestLoad:
         self._requests = 0
         self._last_arrival_us = 0
 
-    def next_arrival_us(self, now_ms: int) -> int:
-        """Return the time for points that have none. It differs for each request, so that none overwrites another."""
-        self._last_arrival_us = max(self._last_arrival_us + 1, now_ms * 1000)
-        return self._last_arrival_us
+    def next_arrival_us(self, now_ms: int, *, span_us: int = 1) -> int:
+        """Return the time for points that have none. It differs for each request, so that none overwrites another.
+
+        The caller may use ``span_us`` microseconds from then on.
+        """
+        first_us = max(self._last_arrival_us + 1, now_ms * 1000)
+        self._last_arrival_us = first_us + span_us - 1
+        return first_us
 
     @contextmanager
     def admit(self, call: Call) -> Iterator[None]:
@@ -72,12 +76,16 @@ class Call:
         self.arrival_us = load.next_arrival_us(session.services.clock.wall_ms())
         self.held_bytes = 0
         self.load = load
+        #: The schema to which the user may write, once that has been checked.
+        self.schema = ""
         #: The written and refused rows, once the endpoint has begun to write.
         self.outcome: Outcome | None = None
 
     def check_may_write(self, schema: str) -> None:
         """Raise CrateError if the user can insert into no table of the schema. Call this before decoding the body."""
-        check_may_write(self.session, table_name(schema, "").schema)
+        encoded = table_name(schema, "").schema
+        check_may_write(self.session, encoded)
+        self.schema = encoded
 
     async def decode(self, decoder: Callable[[bytes], _T]) -> _T:
         """Decompress the body and pass it to the decoder, both on a worker thread, and return the decoder's result."""

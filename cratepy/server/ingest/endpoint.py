@@ -1,7 +1,6 @@
 """Serves one request of an agent: admits it, lets its endpoint decode and write it, and turns errors into statuses.
 
-An agent decides by the status whether to send the request again. It does so after 429 and 5xx, and drops the data after
-400, so no error that may pass by itself gets a 400.
+Every request that brings data is counted, with its accepted and refused rows or the reason why it failed.
 """
 
 from __future__ import annotations
@@ -10,12 +9,14 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from cratepy import limits
-from cratepy.errors import BadRequest, BodyTooLarge, CrateError, InternalError, first_cause
+from cratepy.errors import BadRequest, BodyTooLarge, CrateError, InternalError, JobKilled, TooManyRequests, first_cause
+from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.protocols.http import replies
-from cratepy.protocols.http.requests import BodyRefused, Refusal, Request, is_forged
+from cratepy.protocols.http.requests import BodyRefused, Request, is_forged
 from cratepy.records import dataclass
 from cratepy.server.ingest.calls import Call, IngestLoad
-from cratepy.server.ingest.writer import status_of
+from cratepy.server.ingest.counting import count_failure, count_rows
+from cratepy.server.ingest.statuses import defuse_message, drops_when_denied, status_of
 from cratepy.server.session.session import Session
 
 _log = logging.getLogger(__name__)
@@ -53,25 +54,71 @@ class Endpoint:
     body_bytes_max: int = limits.INGEST_BODY_BYTES_MAX
     #: Whether a request runs in the SQL session of its connection, as the upload of a file does.
     uses_sql_session: bool = False
+    #: The name under which the requests are counted, or None if they bring no data.
+    protocol: str | None = None
 
 
-async def serve(endpoint: Endpoint, request: Request, session: Session, load: IngestLoad, body_bytes_max: int) -> Reply:
+async def serve(
+    endpoint: Endpoint,
+    request: Request,
+    session: Session,
+    *,
+    load: IngestLoad,
+    counts: IngestCounts,
+    body_bytes_max: int,
+) -> Reply:
     """Serve an authenticated request in the session, and return its reply or the reply for its error."""
     if request.method not in endpoint.methods:
         return Reply(405, headers=f"allow: {', '.join(endpoint.methods)}\r\n")
+    if is_forged(request.headers):
+        return endpoint.describe_error(request, 403, BadRequest("Pages of other sites may not send data"))
     call = Call(request, session, load, body_bytes_max=min(body_bytes_max, endpoint.body_bytes_max))
     try:
-        if is_forged(request.headers):
-            raise BodyRefused(Refusal(403, "Pages of other sites may not send data"))
         with load.admit(call):
-            return await endpoint.handle(call)
+            reply = await endpoint.handle(call)
     except Exception as raised:  # a bug must end only its request, not the server
-        match error := first_cause(raised):
-            case BodyRefused(refusal=refusal):
-                kind = BodyTooLarge if refusal.status == 413 else BadRequest
-                return endpoint.describe_error(request, refusal.status, kind(refusal.text))
-            case CrateError():
-                return endpoint.describe_error(request, status_of(error), error)
-            case _:
-                _log.exception("request to %r failed unexpectedly", request.path)
-                return endpoint.describe_error(request, 500, InternalError("internal error"))
+        error, status = _read_failure(raised, request)
+        reply = _describe_failure(endpoint, request, error, status)
+        if endpoint.protocol is not None and (call.outcome is None or not call.outcome.is_complete):
+            count_failure(counts, endpoint.protocol, error, status=reply.status, call=call)
+    except BaseException:
+        if endpoint.protocol is not None:
+            gone = JobKilled("The connection ended before the reply. The sender's timeout may be too short.")
+            count_failure(counts, endpoint.protocol, gone, status=503, call=call)
+        raise
+    if endpoint.protocol is not None and call.outcome is not None and call.outcome.is_complete:
+        count_rows(counts, endpoint.protocol, call.outcome, call)
+    return reply
+
+
+def turn_away(endpoint: Endpoint, request: Request, error: CrateError, counts: IngestCounts) -> Reply:
+    """Count a request whose sender could not log in, and return its reply."""
+    reply = _describe_failure(endpoint, request, error, status_of(error))
+    if endpoint.protocol is not None:
+        count_failure(counts, endpoint.protocol, error, status=reply.status, call=None)
+    return reply
+
+
+def _read_failure(raised: Exception, request: Request) -> tuple[CrateError, int]:
+    """Return the error that a sender is told for an exception, and its status."""
+    match error := first_cause(raised):
+        case BodyRefused(refusal=refusal):
+            return (BodyTooLarge if refusal.status == 413 else BadRequest)(refusal.text), refusal.status
+        case CrateError():
+            return error, status_of(error)
+        case _:
+            _log.error("request to %r failed unexpectedly", request.path, exc_info=raised)
+            return InternalError("internal error"), 503
+
+
+def _describe_failure(endpoint: Endpoint, request: Request, error: CrateError, status: int) -> Reply:
+    """Return the reply for an error, with a status that makes this sender keep its data unless that is at fault."""
+    if endpoint.protocol is None or endpoint.uses_sql_session:
+        # These clients are not agents, and get the statuses of ``/_sql``.
+        is_exact = isinstance(error, TooManyRequests | InternalError)
+        return endpoint.describe_error(request, error.http_status if is_exact else status, error)
+    if status in (401, 403) and drops_when_denied(request.headers.get("user-agent", "")):
+        status = 503
+    return endpoint.describe_error(
+        request, status, type(error)(defuse_message(error.message)) if status == 503 else error
+    )

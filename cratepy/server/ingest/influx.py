@@ -9,13 +9,19 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from typing import Any, Final
-from urllib.parse import unquote_plus
+from urllib.parse import unquote, unquote_plus
 
 import msgspec
+import trio
 
+from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, UnsupportedFeature
+from cratepy.model.catalog.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS
+from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.temporary_schemas import is_temporary
+from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.http.requests import Request
-from cratepy.protocols.ingest.batches import Outcome, TableBatch, shorten
+from cratepy.protocols.ingest.batches import Outcome, TableBatch, shorten, table_name
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply
 
@@ -36,14 +42,15 @@ _PRECISIONS: Final[dict[str, int | None]] = {
 }
 #: The error codes of InfluxDB 2, by status.
 _CODES: Final = {
+    401: "unauthorized",
     403: "forbidden",
     413: "request too large",
     415: "unsupported media type",
-    429: "too many requests",
-    500: "internal error",
     503: "unavailable",
 }
 _CREATE_DATABASE: Final = re.compile(r"\s*CREATE\s+DATABASE\s", re.IGNORECASE)
+_SHOW_DATABASES: Final = re.compile(r"\s*SHOW\s+DATABASES[\s;]*", re.IGNORECASE)
+_SHOW_POLICIES: Final = re.compile(r"\s*SHOW\s+RETENTION\s+POLICIES\b", re.IGNORECASE)
 
 
 def reply_without_login(request: Request, *, is_ready: Callable[[], bool]) -> Reply | None:
@@ -60,22 +67,33 @@ def reply_without_login(request: Request, *, is_ready: Callable[[], bool]) -> Re
 async def _write(call: Call) -> Reply:
     """Write the lines of a request into the schema that is named like its database or bucket."""
     query, path = call.query, call.request.path
-    parameter = "bucket" if path == _V2_PATH else "db"
-    schema = query.get(parameter, "")
-    if not schema:
-        raise BadRequest(f"The parameter {parameter} is required: it names the schema")
+    # QuestDB's clients name no database. They also escape more characters, and have more types.
+    is_questdb = path == "/write" and "db" not in query
+    schema = DEFAULT_SCHEMA if is_questdb else _read_schema(call)
+    call.check_may_write(schema)
     precision = query.get("precision") or ("auto" if path == _V3_PATH else "ns")
     if precision not in _PRECISIONS:
         raise BadRequest(f"The precision has to be ns, us, ms or s, not {shorten(precision)}")
+    now_us = call.arrival_us
+    if is_questdb:  # Each line takes a nanosecond, and has more than one byte.
+        lines_max = limits.INGEST_LINES_MAX if "content-encoding" in call.request.headers else len(call.request.body)
+        now_us = call.load.next_arrival_us(now_us // 1000, span_us=min(lines_max, limits.INGEST_LINES_MAX) // 1000 + 1)
 
     def decode(body: bytes) -> tuple[list[TableBatch], Outcome]:
         from cratepy.protocols.ingest.line_batches import decode_lines
 
-        return decode_lines(body, schema=schema, unit_ns=_PRECISIONS[precision], now_ns=call.arrival_us * 1000)
+        return decode_lines(
+            body, schema=schema, unit_ns=_PRECISIONS[precision], now_ns=now_us * 1000, is_questdb=is_questdb
+        )
 
     batches, outcome = await call.decode(decode)
     if outcome.refused and query.get("accept_partial") == "false":
-        return _describe_lines("parsing failed for write_lp endpoint", outcome)
+        reply = _describe_lines("parsing failed for write_lp endpoint", outcome)
+        for batch in batches:
+            assert batch.positions is not None
+            outcome.refuse(batch.positions, BadRequest("Another line of the request is malformed"), table=batch.table)
+        await call.write([], outcome)
+        return reply
     await call.write(batches, outcome)
     if not outcome.refused:
         return Reply(204, headers=_HEADERS)
@@ -84,12 +102,48 @@ async def _write(call: Call) -> Reply:
     return _describe_error(call.request, 400, BadRequest(f"partial write: {outcome.describe('line')}"))
 
 
+def _read_schema(call: Call) -> str:
+    """Return the schema that a request names. A bucket may be ``database/policy``, as in InfluxDB 1.8."""
+    parameter = "bucket" if call.request.path == _V2_PATH else "db"
+    schema = call.query.get(parameter, "")
+    if parameter == "bucket" and "/" in schema.lstrip("/"):
+        # Earlier versions named the schema after the whole bucket, and such a schema stays in use.
+        if not call.session.services.cluster.state.list_relation_names(table_name(schema, "").schema):
+            schema = schema.partition("/")[0] or schema
+    if not schema:
+        raise BadRequest(f"The parameter {parameter} is required: it names the schema")
+    return schema
+
+
 async def _query(call: Call) -> Reply:
-    """Accept the CREATE DATABASE that Telegraf sends when it starts. A schema exists as soon as it has a table."""
-    text = call.query.get("q") or await call.decode(_read_form_query)
-    if not _CREATE_DATABASE.match(text):
+    """Answer the statements with which senders prepare or check their database when they start.
+
+    CREATE DATABASE has no effect, because a schema exists as soon as it has a table.
+    """
+    text, result = call.query.get("q") or await call.decode(_read_form_query), dict[str, Any](statement_id=0)
+    if _SHOW_DATABASES.fullmatch(text):
+        names = await trio.to_thread.run_sync(_list_databases, call.session.services.cluster.state, call.session.user)
+        result["series"] = [{"name": "databases", "columns": ["name"], "values": [[name] for name in names]}]
+    elif _SHOW_POLICIES.match(text):
+        columns = ["name", "duration", "shardGroupDuration", "replicaN", "default"]
+        result["series"] = [{"columns": columns, "values": [["autogen", "0s", "168h0m0s", 1, True]]}]
+    elif not _CREATE_DATABASE.match(text):
         raise UnsupportedFeature("InfluxQL is not supported. Send SQL to /_sql.")
-    return _json_reply(200, results=[{"statement_id": 0}])
+    return _json_reply(200, results=[result])
+
+
+def _list_databases(state: ClusterState, user: str) -> list[str]:
+    """Return the schemas that the user can see, spelled as a sender names them.
+
+    A schema without a table is included if a privilege names it, because some senders do not start without it.
+    """
+    access = Access(state.roles, user)
+    schemas = {DEFAULT_SCHEMA, *(table.definition.name.schema for table in state.tables.values())}
+    for role in filter(None, map(state.roles.get, access.roles())):
+        schemas.update(privilege.on.schema for privilege in role.privileges)
+    return sorted(
+        {unquote(one) for one in schemas - SYSTEM_SCHEMAS if one and not is_temporary(one) and access.sees(one)}
+    )
 
 
 def _read_form_query(body: bytes) -> str:
@@ -115,5 +169,5 @@ def _json_reply(status: int, /, **body: Any) -> Reply:
     return Reply(status, msgspec.json.encode(body), "application/json; charset=utf-8", _HEADERS)
 
 
-WRITE: Final = Endpoint(handle=_write, describe_error=_describe_error)
+WRITE: Final = Endpoint(handle=_write, describe_error=_describe_error, protocol="line_protocol")
 QUERY: Final = Endpoint(handle=_query, describe_error=_describe_error, methods=("GET", "POST"))

@@ -57,6 +57,7 @@ def _declare_endpoint(signal: str, noun: str, rejected_field: str) -> Endpoint:
     return Endpoint(
         handle=partial(_export, signal=signal, noun=noun, rejected_field=rejected_field),
         describe_error=_describe_error,
+        protocol="otlp",
     )
 
 

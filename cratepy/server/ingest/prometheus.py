@@ -9,11 +9,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
-from cratepy.errors import BadRequest, CrateError
-from cratepy.protocols.http.requests import BodyRefused, Refusal, Request
+from cratepy.errors import BadRequest
+from cratepy.protocols.http.requests import BodyRefused, Refusal
 from cratepy.protocols.ingest.batches import Outcome, TableBatch
 from cratepy.server.ingest.calls import Call
-from cratepy.server.ingest.endpoint import Endpoint, Reply, describe_as_text
+from cratepy.server.ingest.endpoint import Endpoint, Reply
 
 if TYPE_CHECKING:
     from cratepy.server.ingest.remote_read import RemoteRead
@@ -59,10 +59,5 @@ async def _read(call: Call) -> Reply:
         return Reply(200, await read.run(), _PROTOBUF, "content-encoding: snappy\r\n")
 
 
-def _describe_error(request: Request, status: int, error: CrateError) -> Reply:
-    """Return an error as text. Overload gets the status 503, because by default Prometheus drops samples after 429."""
-    return describe_as_text(request, 503 if status == 429 else status, error)
-
-
-WRITE: Final = Endpoint(handle=_write, describe_error=_describe_error)
+WRITE: Final = Endpoint(handle=_write, protocol="remote_write")
 READ: Final = Endpoint(handle=_read, body_bytes_max=limits.REMOTE_READ_REQUEST_BYTES_MAX)

@@ -9,7 +9,14 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection
 
-from cratepy.errors import BadRequest, ClusterBlock, MissingPrivilege, NotJoined, OperationOnInaccessibleRelation
+from cratepy.errors import (
+    BadRequest,
+    ClusterBlock,
+    MissingPrivilege,
+    NotJoined,
+    Obstacle,
+    OperationOnInaccessibleRelation,
+)
 from cratepy.model.catalog.names import RelationName, check_relation_name, quoted_name
 from cratepy.model.catalog.retention import COLUMN, PERIOD
 from cratepy.model.catalog.roles import Access
@@ -72,7 +79,8 @@ def find_excess_tables(session: Session, names: Collection[RelationName]) -> dic
     for name in missing:
         counts[name.schema] += 1
         if counts[name.schema] > allowed:
-            excess[name] = BadRequest(f"Table {name} is not created, because ingest.max_tables_per_schema is {allowed}")
+            message = f"Table {name} is not created, because ingest.max_tables_per_schema is {allowed}"
+            excess[name] = BadRequest(message, obstacle=Obstacle.TABLE_LIMIT)
     return excess
 
 

@@ -11,54 +11,26 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from itertools import pairwise
-from typing import Final
 
 import numpy as np
 import pyarrow as pa
 import trio
 
 from cratepy import errors, limits
-from cratepy.errors import BadRequest, BodyTooLarge, ColumnUnknown, CrateError, InvalidColumnName, NotJoined
+from cratepy.errors import BadRequest, BodyTooLarge, CrateError, NotJoined, Obstacle
 from cratepy.model.catalog.guessed_types import may_reference
-from cratepy.model.catalog.names import RelationName, check_column_name, quoted_name
+from cratepy.model.catalog.names import RelationName, check_relation_name, quoted_name
 from cratepy.model.catalog.schema import (
-    SYSTEM_COLUMNS,
     TableDefinition,
-    allowed_columns,
-    too_many_columns,
-    total_columns,
 )
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.protocols.ingest.batches import OnDuplicate, Outcome, TableBatch
 from cratepy.protocols.ingest.row_sizes import measure_rows
 from cratepy.records import dataclass
+from cratepy.server.ingest.new_columns import select_columns
+from cratepy.server.ingest.statuses import is_fault_of_rows
 from cratepy.server.ingest.tables import create_table, find_excess_tables, find_table
 from cratepy.server.session.session import Session
-
-#: The errors below 500 that pass without a change of the data: by themselves, or once an operator has acted.
-_TEMPORARY: Final = (
-    errors.ClusterBlock,
-    errors.DiskFull,
-    errors.PartitionUnknown,
-    errors.ReadOnlyNode,
-    errors.RelationClosed,
-    errors.RelationUnknown,
-    errors.VersionConflict,
-)
-#: A schema in which the user has no privilege is unknown to them.
-_FORBIDDEN: Final = (errors.MissingPrivilege, errors.SchemaUnknown, errors.ReadOnlyTransaction)
-#: The errors from 500 on that a row's values cause.
-_PERMANENT: Final = (errors.RowOverflow, errors.ScriptFailed)
-
-
-def status_of(error: CrateError) -> int:
-    """Return the HTTP status that tells an agent what to do after an error. With 400, the data is at fault."""
-    if isinstance(error, _FORBIDDEN):
-        return 403
-    if isinstance(error, errors.InternalError | BodyTooLarge | errors.TooManyRequests):
-        return error.http_status
-    is_temporary = isinstance(error, _TEMPORARY) or (error.http_status >= 500 and not isinstance(error, _PERMANENT))
-    return 503 if is_temporary else 400
 
 
 async def write_batches(session: Session, batches: Sequence[TableBatch], outcome: Outcome) -> None:
@@ -66,6 +38,7 @@ async def write_batches(session: Session, batches: Sequence[TableBatch], outcome
 
     On return, all rows that were not refused are durable. If this raises CrateError, some rows may have been written.
     """
+    outcome.total = outcome.refused + sum(batch.rows.num_rows for batch in batches)
     if not session.services.cluster.is_joined:
         raise NotJoined("node has not joined the cluster yet")
     by_table: dict[RelationName, list[TableBatch]] = {}
@@ -73,28 +46,43 @@ async def write_batches(session: Session, batches: Sequence[TableBatch], outcome
         by_table.setdefault(batch.table, []).append(batch)
     if len(by_table) > limits.INGEST_TABLES_MAX:
         raise BodyTooLarge(f"A request may write to {limits.INGEST_TABLES_MAX} tables. Send smaller batches.")
+    for name in list(by_table):
+        if (invalid := _find_name_error(name)) is not None:
+            for batch in by_table.pop(name):
+                outcome.refuse(_positions(batch), invalid, table=name)
     excess = find_excess_tables(session, by_table)
-    waiting, failures = iter(by_table.items()), list[CrateError]()
+    waiting = ((name, own) for name, own in by_table.items() if name not in excess)
+    failures: dict[RelationName, CrateError] = {}
 
     async def write_tables() -> None:
         # A failure does not cancel the other tables, whose rows would then be written in part.
         for name, own in waiting:
+            part = Outcome(table=name)
             try:
                 for batch in own:
-                    if name in excess:
-                        outcome.refuse(_positions(batch), excess[name])
-                    else:
-                        await _write_batch(session, batch, outcome)
+                    await _write_batch(session, batch, part)
             except CrateError as error:
-                failures.append(error)
-            if failures:
+                failures[name] = error
+            outcome.include(part)
+            if any(error.obstacle is None for error in failures.values()):
                 return
 
     async with trio.open_nursery() as nursery:
         for _ in range(min(len(by_table), limits.INGEST_CONCURRENT_TABLES_MAX)):
             nursery.start_soon(write_tables)
-    if failures:
-        raise failures[0]
+    for name, error in (failures | excess).items():
+        outcome.failed_table = name
+        raise error
+    outcome.is_complete = True
+
+
+def _find_name_error(name: RelationName) -> CrateError | None:
+    """Return the error for a name that no table can have, or None."""
+    try:
+        check_relation_name(name)
+    except CrateError as error:
+        return error
+    return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,13 +105,11 @@ async def _write_batch(session: Session, batch: TableBatch, outcome: Outcome) ->
     """Write one batch to its table, which is created if it is missing."""
     try:
         if (table := find_table(session, batch.table)) is None:
-            table = await create_table(session, batch.table, await trio.to_thread.run_sync(batch.build_template))
+            table = await _create_table(session, batch)
         blocks, refused = await trio.to_thread.run_sync(_prepare_blocks, batch, table)
     except CrateError as error:
         _refuse(outcome, _positions(batch), error)
         return
-    for positions, reason in refused:
-        outcome.refuse(positions, reason)
     for block in blocks:
         skipped = await _insert(session, table, block, batch.on_duplicate, outcome)
         if len(skipped) and batch.on_duplicate is OnDuplicate.MERGE:
@@ -131,11 +117,27 @@ async def _write_batch(session: Session, batch: TableBatch, outcome: Outcome) ->
         else:
             outcome.written += len(skipped)
             outcome.skipped += len(skipped)
+    for positions, reason in refused:
+        if len(positions):
+            _refuse(outcome, positions, reason)
+
+
+async def _create_table(session: Session, batch: TableBatch) -> TableDefinition:
+    """Create the table of a batch from its template."""
+    template = await trio.to_thread.run_sync(batch.build_template)
+    try:
+        return await create_table(session, batch.table, template)
+    except CrateError as error:
+        if type(error) is BadRequest:  # The master has no other reason to refuse a valid statement with this class.
+            error.obstacle = Obstacle.SHARD_LIMIT
+        elif error.obstacle is Obstacle.COLUMN_LIMIT:
+            error.obstacle = None  # No operator can raise the limit of a table that does not exist.
+        raise
 
 
 def _refuse(outcome: Outcome, positions: np.ndarray, error: CrateError) -> None:
     """Count the rows as refused if they are the cause of the error, and raise it otherwise."""
-    if status_of(error) != 400:
+    if not is_fault_of_rows(error):
         raise error
     outcome.refuse(positions, error)
 
@@ -151,40 +153,17 @@ def _prepare_blocks(
     Also return the positions of the rows that have a value in another column, with the reason.
     """
     given = batch.rows if batch.adapt is None else batch.adapt(batch.rows, table)
-    positions, is_kept = _positions(batch), np.ones(given.num_rows, dtype=bool)
-    known = {column.name: column for column in table.columns}
-    free = allowed_columns(table) - total_columns(table.columns)
-    kept, refused = [], []
-    for index, (name, array) in enumerate(zip(given.schema.names, given.columns, strict=True)):
-        if name not in known and name in batch.derived:
-            continue
-        try:
-            if name not in known:
-                _check_new_column(table, name, has_room=free > 0)
-                free -= 1
-            elif known[name].generated_sql is not None and batch.on_duplicate is OnDuplicate.MERGE:
-                # The writer would compare the NULLs of the other rows with the generated values.
-                raise BadRequest(f"Column {name} is generated, so no value can be merged into it")
-            kept.append(index)
-        except CrateError as error:
-            is_refused = is_kept & array.is_valid().to_numpy(zero_copy_only=False)
-            refused.append((positions[is_refused], error))
-            is_kept &= ~is_refused
-    rows = _Rows(given.select(kept), positions)
-    if not kept:
-        return [], [*refused, (positions[is_kept], BadRequest(f"The row has no value for table {table.name}"))]
-    return _split(rows.take(np.flatnonzero(is_kept)) if refused else rows), refused
-
-
-def _check_new_column(table: TableDefinition, name: str, *, has_room: bool) -> None:
-    """Raise CrateError if the table cannot get a column of this name."""
-    if table.column_policy == "strict":
-        raise ColumnUnknown(f"Column {name} unknown in table {table.name}, whose column_policy is strict")
-    check_column_name(name)
-    if not name or name in SYSTEM_COLUMNS:
-        raise InvalidColumnName(f'A column cannot be named "{name}"')
-    if not has_room:
-        raise too_many_columns(table)
+    positions = _positions(batch)
+    given, is_kept, refused = select_columns(
+        given, table, derived=batch.derived, merges=batch.on_duplicate is OnDuplicate.MERGE
+    )
+    reasons = [(positions[indexes], error) for indexes, error in refused]
+    if not given.num_columns:
+        return [], [*reasons, (positions[is_kept], BadRequest(f"The row has no value for table {table.name}"))]
+    rows = _Rows(given, positions)
+    if refused:
+        return _split(rows.take(np.flatnonzero(is_kept))) if is_kept.any() else [], reasons
+    return _split(rows), []
 
 
 def _split(rows: _Rows) -> list[_Rows]:
@@ -270,7 +249,7 @@ def _group_results(
     """
     groups: dict[object, tuple[CrateError, list[int]]] = {}
     for rank, row in enumerate(sorted(failed)):
-        key = row if rank < limits.INGEST_ERRORS_MAX else type(failed[row])
+        key = row if rank < limits.INGEST_ERRORS_MAX else (type(failed[row]), failed[row].obstacle)
         groups.setdefault(key, (failed[row], []))[1].append(row)
     return [(error, np.array(rows)) for error, rows in groups.values()], np.array(sorted(skipped), dtype=np.int64)
 

@@ -1,7 +1,8 @@
 """Renders this node's metrics in Prometheus' text format, for ``GET /metrics``.
 
-No series is labelled with a table or user, so their number is fixed. On a machine with several processes, any of them
-answers with the series of all, labelled by process. A sum would fall whenever one of them restarts.
+The counters of agents' rows are labelled with tables, as far as the reader may see those. No other series names a table
+or user. On a machine with several processes, any of them answers with the series of all, labelled by process. A sum
+would fall whenever one of them restarts.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import itertools
 import shutil
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any, Final
 
 import msgspec
@@ -19,17 +21,26 @@ import trio
 from cratepy import limits, machine
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.siblings import ask_siblings
+from cratepy.execution.ingest_counts import restrict_counts
 from cratepy.execution.job_metrics import DURATION_BOUNDS, DurationHistogram
+from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.table_health import table_health
 from cratepy.model.cluster.view_dependencies import list_materialized_views
 from cratepy.server.statement_services import StatementServices, engine_memory_bytes
 from cratepy.storage.shard_stats import SHARD_METRICS
 
 _COLLECT_ACTION: Final = "node/metrics"
+_INGEST_OUTCOMES: Final = {
+    "accepted": "the node has acknowledged",
+    "refused": "the node has refused for good",
+    "deferred": "the sender has to send again",
+}
 
 
 class _Collect(msgspec.Struct, frozen=True):
-    """A request for the metrics of another process of the same machine."""
+    """A request for the metrics of another process of the same machine, as ``user`` may see them."""
+
+    user: str = ""
 
 
 class _Family(msgspec.Struct, frozen=True):
@@ -64,16 +75,14 @@ class Metrics:
             await trio.sleep_until(due)
             self._delays.add(trio.current_time() - due)
 
-    def render(self) -> bytes:
-        """Return all metrics in Prometheus' text format.
+    def render(self, user: str) -> bytes:
+        """Return all metrics in Prometheus' text format, as the user may see them.
 
         Call on a worker thread; the first call imports the client library.
         """
-        from prometheus_client import generate_latest
+        return _render(self.collect(user))
 
-        return generate_latest(self)
-
-    def collect(self) -> Iterator[Any]:
+    def collect(self, user: str) -> Iterator[Any]:
         """Yield the node's current metrics as Prometheus metric families."""
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 
@@ -107,6 +116,26 @@ class Metrics:
         ):
             yield GaugeMetricFamily(f"cratepy_{name}", text, value)
         yield from self._collect_view_gauges()
+        yield from self._collect_ingest_counters(user)
+
+    def _collect_ingest_counters(self, user: str) -> Iterator[Any]:
+        """Yield the counters of the rows and requests of agents, a pair for each outcome."""
+        from prometheus_client.core import CounterMetricFamily
+
+        access = Access(self._cluster.state.roles, user)
+        counts = restrict_counts(self._services.execution.ingest_counts.list_counts(), access)
+        for outcome, text in _INGEST_OUTCOMES.items():
+            labels = ["protocol", "schema", "table", *(() if outcome == "accepted" else ("reason",))]
+            rows = CounterMetricFamily(f"cratepy_ingest_{outcome}_rows", f"Rows of agents that {text}", labels=labels)
+            requests = CounterMetricFamily(
+                f"cratepy_ingest_{outcome}_requests", f"Requests of agents with data that {text}", labels=labels
+            )
+            for count in counts:
+                if count.key.outcome == outcome:
+                    values = [getattr(count.key, label) for label in labels]
+                    rows.add_metric(values, count.rows)
+                    requests.add_metric(values, count.requests)
+            yield from (rows, requests)
 
     def _collect_view_gauges(self) -> Iterator[Any]:
         """Yield the gauges of each materialized view. Only the master reports them, so that each has one series.
@@ -191,6 +220,14 @@ class Metrics:
         yield "disk_free_bytes", "Free space on the data disk", shutil.disk_usage(self._services.store.path.parent).free
 
 
+def _render(families: Iterator[Any]) -> bytes:
+    """Return metric families in Prometheus' text format."""
+    from prometheus_client import generate_latest
+
+    collector: Any = SimpleNamespace(collect=lambda: families)
+    return generate_latest(collector)
+
+
 def _buckets(durations: DurationHistogram) -> list[tuple[str, float]]:
     """Return Prometheus histogram buckets: each upper bound with its cumulative count."""
     return list(zip((*map(str, DURATION_BOUNDS), "+Inf"), itertools.accumulate(durations.counts), strict=True))
@@ -203,18 +240,16 @@ class MachineMetrics:
         self._own, self._cluster, self._number, self._count = own, cluster, number, count
         cluster.transport.register(_COLLECT_ACTION, _Collect, self._on_collect)
 
-    def render(self) -> bytes:
+    def render(self, user: str) -> bytes:
         """Return the metrics of all processes in Prometheus' text format. Call on a worker thread of trio."""
-        from prometheus_client import generate_latest
+        return _render(self._collect(user))
 
-        return generate_latest(self)
-
-    def collect(self) -> Iterator[Any]:
+    def _collect(self, user: str) -> Iterator[Any]:
         """Yield the metric families of the processes that answer, and the number of those that do not."""
         from prometheus_client.core import GaugeMetricFamily, Metric
 
-        others = trio.from_thread.run(ask_siblings, self._cluster, _COLLECT_ACTION, _Collect(), _Collected)
-        replies = sorted((self._collect_own(), *others), key=lambda reply: reply.process)
+        others = trio.from_thread.run(ask_siblings, self._cluster, _COLLECT_ACTION, _Collect(user), _Collected)
+        replies = sorted((self._collect_own(user), *others), key=lambda reply: reply.process)
         merged: dict[str, Metric] = {}
         for reply in replies:
             for family in reply.families:
@@ -225,12 +260,12 @@ class MachineMetrics:
         missing = self._count - sum(reply.process < self._count for reply in replies)
         yield GaugeMetricFamily("cratepy_missing_processes", "Processes of this machine that did not answer", missing)
 
-    async def _on_collect(self, _source: str, _: _Collect) -> _Collected:
-        return await trio.to_thread.run_sync(self._collect_own)
+    async def _on_collect(self, _source: str, request: _Collect) -> _Collected:
+        return await trio.to_thread.run_sync(self._collect_own, request.user)
 
-    def _collect_own(self) -> _Collected:
+    def _collect_own(self, user: str) -> _Collected:
         families = [
             _Family(one.name, one.documentation, one.type, [(s.name, s.labels, float(s.value)) for s in one.samples])
-            for one in self._own.collect()
+            for one in self._own.collect(user)
         ]
         return _Collected(self._number, families)

@@ -12,14 +12,13 @@ from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportM
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from cratepy import limits
-from cratepy.errors import BadRequest, BodyTooLarge, TooManyRequests
+from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.protocols.http.requests import BodyRefused
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.otlp import decode_export_request
 from cratepy.protocols.ingest.prometheus_messages import ReadRequest, ReadResponse, WriteRequest
 from cratepy.protocols.ingest.prometheus_read import ResponseBuilder, decode_read_request
 from cratepy.protocols.ingest.prometheus_write import decode_write_request
-from cratepy.server.ingest import prometheus
 from harness.prometheus import STALE, encode_fields, encode_query, encode_series
 
 SIGNALS = {
@@ -154,10 +153,6 @@ def test_a_request_has_a_limited_number_of_records_and_matchers(monkeypatch):
         decode_read_request(encode_query(0, 1, []) * (limits.REMOTE_READ_MATCHERS_MAX + 1))
     with pytest.raises(BadRequest, match="SAMPLES"):
         decode_read_request(encode_fields((2, 1)))
-
-
-def test_overload_gets_a_status_after_which_prometheus_retries():
-    assert prometheus.WRITE.describe_error(None, 429, TooManyRequests("busy")).status == 503
 
 
 def build_rows(*labels):

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import dataclasses
+
 import pytest
 import trio
 import trio.testing
 
 from cratepy import errors, limits
+from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.protocols.http.requests import Request
 from cratepy.server.ingest.calls import Call, IngestLoad
 from cratepy.server.ingest.endpoint import Endpoint, Reply, serve
@@ -16,9 +19,10 @@ from tests.server.fakes import Fakes
 REQUEST = Request(method="POST", path="/", query="", headers={}, body=b"12", is_kept_alive=True, is_http_1_0=False)
 
 
-async def answer(endpoint: Endpoint, load: IngestLoad) -> bytes:
+async def answer(endpoint: Endpoint, load: IngestLoad, request: Request = REQUEST) -> bytes:
     session = Session(Fakes().services(), user="crate", aborts_transactions=False, protocol="http")
-    return (await serve(endpoint, REQUEST, session, load, 100)).encode(REQUEST, "")
+    counts = IngestCounts(session.services.clock)
+    return (await serve(endpoint, request, session, load=load, counts=counts, body_bytes_max=100)).encode(request, "")
 
 
 @pytest.mark.parametrize("limit", ["INGEST_REQUESTS_MAX", "INGEST_HELD_BYTES_MAX"])
@@ -49,19 +53,45 @@ def test_an_overloaded_node_answers_429_until_a_request_has_ended(limit: str, mo
     [
         (errors.CheckViolation, 400),
         (errors.RowDivisionByZero, 400),
-        (errors.PartitionBlocked, 400),
+        (errors.BodyTooLarge, 413),
+        (errors.PartitionBlocked, 503),
+        (errors.OperationOnInaccessibleRelation, 503),
+        (errors.SequenceExhausted, 503),
+        (errors.TooManyRequests, 503),
+        (errors.upgrade_needed, 503),
         (errors.SchemaUnknown, 403),
         (errors.OutcomeUnknown, 503),
         (errors.ShardUnavailable, 503),
         (errors.DiskFull, 503),
         (errors.CircuitBreaking, 503),
         (errors.VersionConflict, 503),
-        (errors.InternalError, 500),
-        (KeyError, 500),
+        (errors.InternalError, 503),
+        (KeyError, 503),
     ],
 )
 def test_only_errors_of_the_data_tell_the_sender_to_drop_it(error: type[Exception], status: int) -> None:
     async def handle(_call: Call) -> Reply:
         raise error("reason")
 
-    assert trio.run(answer, Endpoint(handle=handle), IngestLoad()).startswith(b"HTTP/1.1 %d" % status)
+    assert trio.run(answer, Endpoint(handle=handle, protocol="any"), IngestLoad()).startswith(b"HTTP/1.1 %d" % status)
+
+
+@pytest.mark.parametrize(
+    ("user_agent", "status"),
+    [
+        ("Telegraf/1.37.2 Go/1.25", 503),
+        ("Prometheus/3.5.0", 503),
+        ("OpenTelemetry Collector Contrib/0.130.0 (linux/amd64)", 503),
+        ("curl/8.1", 403),
+    ],
+)
+def test_a_sender_that_would_drop_its_data_for_lack_of_a_privilege_is_told_to_retry(
+    user_agent: str, status: int
+) -> None:
+    async def handle(_call: Call) -> Reply:
+        raise errors.MissingPrivilege('column "partial write"')
+
+    request = dataclasses.replace(REQUEST, headers={"user-agent": user_agent})
+    reply = trio.run(answer, Endpoint(handle=handle, protocol="any"), IngestLoad(), request)
+    assert reply.startswith(b"HTTP/1.1 %d" % status)
+    assert (b"partial write" in reply) == (status != 503)

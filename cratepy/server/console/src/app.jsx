@@ -3,6 +3,7 @@ import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { select, setCredentials } from "./api.js";
 import { ErrorMessage } from "./components.jsx";
+import { Agents } from "./views/agents.jsx";
 import { Checks } from "./views/checks.jsx";
 import { Editor } from "./views/editor.jsx";
 import { Import } from "./views/import.jsx";
@@ -23,6 +24,7 @@ const VIEWS = [
   ["Users", Users, ["users", "roles", "privileges"]],
   ["Checks", Checks, ["checks", "cluster_health", "node_checks", "nodes"]],
   ["Import", Import, []],
+  ["Agents", Agents, ["ingest_counts"]],
 ];
 
 async function fetchUser() {
