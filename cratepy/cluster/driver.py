@@ -64,6 +64,7 @@ from cratepy.cluster.state.diff import BaseMismatch, StateDiff, diff, patch
 from cratepy.cluster.state.state_log import StateLogFull
 from cratepy.cluster.state.state_saver import Done
 from cratepy.cluster.transport.transport import Transport
+from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.cluster.new_types import find_new_type
 from cratepy.model.cluster.state import ClusterState, NodeInfo, TableState
 from cratepy.model.cluster.view_dependencies import has_materialized_views
@@ -235,6 +236,16 @@ class Driver:
             and any(table.definition.rewrite for table in self._core.coordination_state.accepted.tables.values())
         ):
             logger.warning("node %s may not join yet: its version cannot take part in a rewrite", packet.node.name)
+            return
+        if (
+            isinstance(packet, JoinRequest)
+            and self._transport.message_version(packet.node.id) < Capability.AGENT_CREDENTIALS
+            and has_agent_credentials(self._core.coordination_state.accepted.roles.values())
+        ):
+            logger.warning(
+                "node %s may not join: its version does not have INSERT privileges, tokens or limits of users",
+                packet.node.name,
+            )
             return
         self.post(arrived)
 

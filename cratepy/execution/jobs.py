@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import itertools
+import math
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final, Protocol
@@ -267,10 +268,15 @@ class JobRegistry:
         return len(self._jobs) < self._jobs_max
 
     def start(self, context: StatementContext, *, classification: str, timeout_s: float | None) -> Job:
-        """Register a statement as a running job. Raises TooManyRequests if the node is at its limit."""
+        """Register a statement as a running job. Raises TooManyRequests if the node is at its limit.
+
+        The user's ceiling on the time of a statement applies even if ``timeout_s`` is None.
+        """
         assert context.job_id not in self._jobs, f"job {context.job_id} is already running"
         if len(self._jobs) >= self._jobs_max:
             raise TooManyRequests(f"too many statements are running on this node (limit {self._jobs_max})")
+        if context.duration_ms_max is not None:
+            timeout_s = min(timeout_s or math.inf, context.duration_ms_max / 1000)
         clock = self._clock
         job = Job(
             context,

@@ -142,7 +142,7 @@ class PlanExecutor:
         """
         state = self._cluster.state
         if state.version > compiled.state_version:  # A privilege may have been revoked since the plan was made.
-            authorize_plan(plan, state, Access(state.roles, context.user))
+            authorize_plan(plan, state, Access(state.roles, context.user, is_ingest=compiled.is_ingest))
         match plan:
             case InsertPlan():
                 return await self._writes.insert(plan, context)
@@ -204,7 +204,7 @@ class PlanExecutor:
             case KillPlan():
                 return await self._killer.kill(plan, context)
             case RolePlan():
-                return await run_role_command(plan, context, self._cluster, self._value_of)
+                return await run_role_command(plan, compiled, context, self._cluster, self._value_of)
             case ExplainPlan():
                 assert compiled.columns is not None
                 return await explain(

@@ -12,7 +12,8 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from cratepy import limits
-from cratepy.model.settings.session_settings import DEFINITIONS
+from cratepy.model.catalog.named_tokens import TOKEN_PREFIX, TOKEN_SECRET
+from cratepy.model.settings.session_settings import DEFINITIONS, MAX_STATEMENT_MEMORY, MAX_STATEMENT_TIME
 
 _STARS: Final = "********"
 MASK: Final = f"'{_STARS}'"
@@ -81,11 +82,19 @@ def mask_secrets(text: str) -> str:
     return split_secrets(text)[0]
 
 
+def mask_tokens(text: str) -> str:
+    """Return any text with the secrets of named tokens masked."""
+    return TOKEN_SECRET.sub(_STARS, text)
+
+
 def split_secrets(text: str, parameters: Sequence[object] = ()) -> tuple[str, tuple[str, ...]]:
     """Return the statement or URL with its secrets masked, and the secrets found in it and in URL parameters.
 
     For a data statement that is recognized as holding no secret, ``parameters`` is not searched.
     """
+    if TOKEN_PREFIX in text and (tokens := TOKEN_SECRET.findall(text)):
+        masked, others = split_secrets(mask_tokens(text), parameters)
+        return masked, (*(token.removeprefix(TOKEN_PREFIX) for token in tokens), *others)
     lowered = text.lower()
     if (first := _DATA_STATEMENT.match(lowered)) and "read_" not in lowered and ";" not in lowered.rstrip("; \n"):
         # Data statements are frequent and can be long, so they are tokenized only if they may hold a secret.
@@ -189,9 +198,11 @@ def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Spa
         is_secret = _SECRET_NAME.search(name.text[-40:]) or (is_definition and name.text in _SECRET_OPTIONS)
         if subject in ("user", "role") and depth == 1 and following.text == "=":
             # An unknown option of a user is probably a mistyped password.
-            is_secret = name.text != "jwt" and name.text not in DEFINITIONS
+            is_secret = (
+                name.text not in ("jwt", MAX_STATEMENT_TIME, MAX_STATEMENT_MEMORY) and name.text not in DEFINITIONS
+            )
         elif subject in ("user", "role") and depth == 0 and following.kind == "string":
-            is_secret = True
+            is_secret = name.text not in ("until", MAX_STATEMENT_TIME, MAX_STATEMENT_MEMORY)
         if not is_secret or (name.kind == "string" and not is_definition and following.kind != "sign"):
             continue
         first = index + is_assigned

@@ -183,6 +183,7 @@ class StatementServices:
             search_path=context.search_path,
             settings=context.settings,
             sees_blob_parts=compiled.sees_blob_parts,
+            is_ingest=compiled.is_ingest,
         )
         state = self._cluster.state
         if without:

@@ -82,7 +82,11 @@ def compile_text(
         settings=session.settings,
     )
     catalog = CatalogView(
-        state, session.search_path, session.user, has_postgres_types=session.settings.get(CATALOG_TYPES) == "postgres"
+        state,
+        session.search_path,
+        session.user,
+        has_postgres_types=session.settings.get(CATALOG_TYPES) == "postgres",
+        is_ingest=session.is_ingest,
     )
     catalog.sees_blob_content = session.sees_blob_parts
     if (maintained := state.tables.get(session.maintained_uuid)) is not None:
@@ -119,6 +123,7 @@ def compile_text(
                 calls_user_functions=analysis.calls_user_functions,
                 notices=analysis.notices,
                 sees_blob_parts=session.sees_blob_parts,
+                is_ingest=session.is_ingest,
             )
         )
     return compiled

@@ -26,6 +26,8 @@ class SessionView(msgspec.Struct, frozen=True, kw_only=True):
     settings: Mapping[str, SettingValue] = {}
     #: True for the internal sessions that serve ``/_blobs``.
     sees_blob_parts: bool = False
+    #: True for a statement that an ingest endpoint has written. See :class:`Access`.
+    is_ingest: bool = False
     #: For the internal session that refreshes a materialized view, the uuid of the table that it fills.
     maintained_uuid: str = ""
     #: The files that have been inspected for this statement.

@@ -7,11 +7,13 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psutil
+import pytest
 
 from harness.processes import Cluster, SqlError, checked_out, polls
 from tests.processes.web import request
 
 FIRST_FORMAT, WITH_REPLICAS, LATEST_RELEASE = "790f2d3", "c5023aa", "d204bc2"
+WITHOUT_USER_LIMITS = "08eecb55"
 #: Queries that old and new nodes run together, with their answers. The latest release alone answers them correctly.
 MIXED_QUERIES = {
     "SELECT count(*) FROM m a JOIN m b ON a.x = b.x AND a.id = b.id": 60_000,
@@ -141,3 +143,24 @@ def test_a_node_with_another_protocol_version_logs_why_it_cannot_join(tmp_path):
         stranger.start()
         stack.callback(stranger.stop)
         assert any("protocol version 99 is not" in stranger.log.read_text() for _ in polls(30))
+
+
+def test_a_node_that_would_ignore_nologin_delays_it_and_cannot_join_afterwards(tmp_path):
+    cluster = Cluster(tmp_path)
+    first, _, old = cluster.nodes
+    old.prefix = checked_out(WITHOUT_USER_LIMITS, tmp_path / "old")
+    with cluster:
+        first.sql("CREATE USER u PASSWORD 'x'")
+        for text in ("GRANT ALL TO u", "REVOKE ALL FROM u", "ALTER USER u RESET ALL"):
+            first.sql(text)
+        assert old.sql("SELECT password FROM sys.users WHERE name = 'u'")["rows"] == [["********"]]
+        with pytest.raises(SqlError) as refused:
+            first.sql("ALTER USER u NOLOGIN")
+        assert refused.value.status == 503
+        old.stop()
+        assert any(first.is_ready_among(2, "joined") for _ in polls(60))
+        first.sql("ALTER USER u NOLOGIN")
+        old.start()
+        assert any("may not join" in node.log.read_text() for _ in polls(60) for node in cluster.nodes)
+        upgrade(cluster, [old])
+        assert old.sql("SELECT can_login FROM sys.users WHERE name = 'u'")["rows"] == [[False]]

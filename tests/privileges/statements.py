@@ -41,6 +41,7 @@ SETUP = (
     "CREATE FOREIGN TABLE vault.abroad (id int, abroad_column text) SERVER remote",
     "CREATE ANALYZER words (TOKENIZER standard)",
     "CREATE USER victim",
+    "CREATE TOKEN issued FOR victim",
     "CREATE ROLE staff",
     "GRANT staff TO victim",
     "GRANT DQL ON TABLE vault.wages TO victim",
@@ -103,8 +104,12 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
     "DQL vault.abroad": ("EXPLAIN SELECT * FROM vault.abroad",),
     "DQL blob.scans": ("SELECT * FROM blob.scans",),
     "DQL vault": ("SELECT vault.formula()", "CREATE TABLE own.made (a text DEFAULT vault.formula())"),
-    "DML vault.wages": (
+    "INSERT vault.wages": (
         "INSERT INTO vault.wages (id) VALUES (2) [ON CONFLICT DO NOTHING] [RETURNING *]",
+        "COPY vault.wages (id) FROM [STDIN|'$DIR/rows.json']",
+    ),
+    "INSERT vault.shifts": ("INSERT INTO vault.shifts (day) VALUES (3)",),
+    "DML vault.wages": (
         "INSERT INTO vault.wages (id) VALUES (1) ON CONFLICT (id) DO UPDATE SET wages_spare = 2 [RETURNING *]",
         "UPDATE vault.wages SET wages_spare = 2 [WHERE id = 1] [RETURNING *]",
         "DELETE FROM vault.wages [WHERE id = 1] [RETURNING *]",
@@ -112,13 +117,11 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "WITH gone AS (DELETE FROM vault.wages RETURNING *) SELECT * FROM gone",
         "MERGE INTO vault.wages w USING own.decoy d ON w.id = d.id WHEN MATCHED THEN DELETE",
         "PREPARE p AS DELETE FROM vault.wages; EXECUTE p",
-        "COPY vault.wages (id) FROM [STDIN|'$DIR/rows.json']",
         "SELECT [nextval('vault.wages_id_seq')|setval('vault.wages_id_seq', 9)]",
         "ALTER CLUSTER SWAP TABLE vault.wages TO own.decoy",
     ),
     "DML vault.shifts": (
         "DELETE FROM vault.shifts WHERE day = 1",
-        "INSERT INTO vault.shifts (day) VALUES (3)",
         "ALTER TABLE vault.shifts ALTER id TYPE bigint USING id + 1",
     ),
     "DML vault.tickets": (
@@ -209,6 +212,9 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
     "AL": (
         "CREATE [USER|ROLE] made",
         "ALTER USER victim SET (password = 'stolen')",
+        "ALTER USER victim [NOLOGIN|CONNECTION LIMIT 0|VALID UNTIL '2000-01-01'|SET (max_statement_time = 1)]",
+        "CREATE TOKEN made FOR victim",
+        "DROP TOKEN [IF EXISTS] issued FOR victim",
         "DROP USER [IF EXISTS] victim",
         "[GRANT DQL TO victim|REVOKE staff FROM victim]",
         "[SET GLOBAL stats.enabled = false|RESET GLOBAL stats.jobs_log_size]",

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from random import Random
 
 PERMISSIONS = ("DQL", "DML", "DDL", "AL")
+_WITH_INSERT = (*PERMISSIONS, "INSERT")
 #: The securables (the cluster, schemas and relations), each with its ON clause.
 SECURABLES = {
     "": "",
@@ -41,7 +42,7 @@ class User:
 
     def sees(self, name: str) -> bool:
         grants = (on for held in (self.privileges, *self.roles) for (_, on), is_granted in held.items() if is_granted)
-        return any(self.may(one, name) for one in PERMISSIONS) or any(on.startswith(f"{name}.") for on in grants)
+        return any(self.may(one, name) for one in _WITH_INSERT) or any(on.startswith(f"{name}.") for on in grants)
 
     def lacks(self, needs: str) -> bool:
         """Return True if the user lacks one of the privileges in a list such as ``DDL vault.wages, AL``."""
@@ -57,8 +58,12 @@ class User:
 
 
 def _find_narrowest(privileges: Privileges, permission: str, name: str) -> bool | None:
-    keys = ((permission, on) for on in (name, name.partition(".")[0], ""))
-    return next((privileges[key] for key in keys if key in privileges), None)
+    """Return the answer of the narrowest privilege. DML decides inserting too, and on one object a denial wins."""
+    deciding = ("INSERT", "DML") if permission == "INSERT" else (permission,)
+    for on in (name, name.partition(".")[0], ""):
+        if answers := [privileges[one, on] for one in deciding if (one, on) in privileges]:
+            return False not in answers
+    return None
 
 
 def _write_grants(role: str, privileges: Privileges) -> list[str]:
@@ -80,6 +85,7 @@ _ALL = _on_each([""], is_granted=True) | {("FILES", ""): True}
 FIXED_USERS = (
     User("guest"),
     User("neighbour", _OWN),
+    User("agent", _OWN | {("INSERT", ""): True}),
     User("schemas_denied", _ALL | _on_each(["vault", "blob"], is_granted=False)),
     User("relations_denied", roles=(_ALL, _on_each(_RELATIONS, is_granted=False))),
     *(User(f"without_{one.lower()}", _ALL | _OWN | {(one, ""): False}) for one in PERMISSIONS),
@@ -92,7 +98,7 @@ def draw_user(seed: int) -> User:
 
     def draw_privileges() -> dict[tuple[str, str], bool]:
         density = chance.choice((0.1, 0.3, 0.6))
-        keys = [(permission, on) for on in SECURABLES if on != "own" for permission in PERMISSIONS]
+        keys = [(permission, on) for on in SECURABLES if on != "own" for permission in _WITH_INSERT]
         return {key: chance.random() < (0.5 if key[1] else 0.8) for key in keys if chance.random() < density}
 
     return User(f"drawn{seed}", draw_privileges() | _OWN, tuple(draw_privileges() for _ in range(chance.randrange(3))))

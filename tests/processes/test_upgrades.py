@@ -15,6 +15,7 @@ All fixtures were made by killing the nodes.
 - ``nodes_10``: timestamps with microseconds and intervals, beside a table that release 0.1 made with ``TIMESTAMP(6)``.
 - ``nodes_11``: materialized views, one of them a rollup with sketches, an expired day and a row that it has not seen; a
   finished and a running rewrite; columns and SQL of ``compatibility = postgres``; and a snapshot with the views.
+- ``nodes_12``: users with the privilege INSERT, named tokens and limits, and a snapshot of them.
 """
 
 from __future__ import annotations

@@ -56,6 +56,7 @@ from cratepy.model.cluster.commands import (
     CreateSequence,
     CreateSubscription,
     CreateTable,
+    CreateToken,
     CreateView,
     DiskFilled,
     DropAnalyzer,
@@ -69,6 +70,7 @@ from cratepy.model.cluster.commands import (
     DropSequences,
     DropSubscription,
     DropTable,
+    DropToken,
     DropView,
     EnableSubscription,
     EndRefresh,
@@ -173,7 +175,7 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return rerouting.move_copies(state, moves)
         case RerouteShard():
             return rerouting.reroute_shard(state, command)
-        case CreateRole() | AlterRole() | DropRole() | ChangePrivileges() | GrantRoles():
+        case CreateRole() | AlterRole() | DropRole() | ChangePrivileges() | GrantRoles() | CreateToken() | DropToken():
             if isinstance(command, DropRole):
                 _check_owns_nothing(state, command.name)
             changed = roles.change_roles(state.roles, command)

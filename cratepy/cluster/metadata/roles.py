@@ -14,21 +14,35 @@ import msgspec
 from cratepy.errors import (
     BadRequest,
     DependentObjects,
+    DuplicateObject,
     RoleAlreadyExists,
     RoleUnknown,
     SQLParseError,
     UnsupportedFeature,
+    VersionConflict,
 )
+from cratepy.model.catalog.named_tokens import TOKENS_PER_USER_MAX
 from cratepy.model.catalog.names import SUPERUSER, RelationName
+from cratepy.model.catalog.passwords import parse_verifier
 from cratepy.model.catalog.roles import Access, GrantedRole, Privilege, Role, Securable
-from cratepy.model.cluster.commands import AlterRole, ChangePrivileges, CreateRole, DropRole, GrantRoles
+from cratepy.model.cluster.commands import (
+    AlterRole,
+    ChangePrivileges,
+    CreateRole,
+    CreateToken,
+    DropRole,
+    DropToken,
+    GrantRoles,
+)
 
 replace = msgspec.structs.replace
 Roles = dict[str, Role]
 Change = Callable[[Role], Iterable[Privilege]]
 
 
-def change_roles(roles: Roles, command: CreateRole | AlterRole | DropRole | ChangePrivileges | GrantRoles) -> Roles:
+def change_roles(
+    roles: Roles, command: CreateRole | AlterRole | DropRole | ChangePrivileges | GrantRoles | CreateToken | DropToken
+) -> Roles:
     """Apply a command about users, roles or privileges, and return the new roles."""
     match command:
         case CreateRole():
@@ -41,6 +55,10 @@ def change_roles(roles: Roles, command: CreateRole | AlterRole | DropRole | Chan
             return _change_privileges(roles, command)
         case GrantRoles():
             return _grant_roles(roles, command)
+        case CreateToken():
+            return _create_token(roles, command)
+        case DropToken():
+            return _drop_token(roles, command)
         case _:
             assert_never(command)
 
@@ -55,9 +73,11 @@ def _create_role(roles: Roles, command: CreateRole) -> Roles:
 
 
 def _alter_role(roles: Roles, command: AlterRole) -> Roles:
-    role = _get_role(roles, command.name)
+    role = _change_limits(roles, _get_role(roles, command.name), command.limits)
     if command.password and not role.is_user:
         raise UnsupportedFeature("Setting a password to a ROLE is not allowed")
+    if command.password and role.tokens:
+        _check_shared_salt(role, command.password)
     settings = {} if command.resets_settings else dict(role.settings)
     for name, value in command.settings.items():
         if value is None:
@@ -70,7 +90,50 @@ def _alter_role(roles: Roles, command: AlterRole) -> Roles:
     if command.jwt is not None or command.drops_jwt:
         jwt = command.jwt
     changed = replace(role, password=password, jwt=jwt, settings=settings)
-    return roles if changed == role else {**roles, role.name: changed}
+    return roles if changed == roles[role.name] else {**roles, role.name: changed}
+
+
+def _change_limits(roles: Roles, role: Role, changes: dict[str, bool | int | None]) -> Role:
+    """Return the role with new limits. LOGIN turns a role into a user."""
+    limits = replace(role.limits, **changes)
+    if role.is_user:
+        return replace(role, limits=limits)
+    if changes.get("is_locked") is False:
+        if any(granted.name == role.name for other in roles.values() for granted in other.granted):
+            raise DependentObjects(f"Role '{role.name}' cannot get LOGIN while it is granted to others")
+        return replace(role, is_user=True, limits=limits)
+    if limits.statement_ms_max or limits.statement_bytes_max:
+        raise UnsupportedFeature("Setting a ceiling on the statements of a ROLE is not allowed")
+    return replace(role, limits=replace(limits, is_locked=False))
+
+
+def _create_token(roles: Roles, command: CreateToken) -> Roles:
+    _refuse_superuser(command.user, "tokens")
+    role, token = _get_role(roles, command.user), command.token
+    if not role.is_user:
+        raise UnsupportedFeature("Creating a token for a ROLE is not allowed")
+    if token.name in role.tokens:
+        raise DuplicateObject(f"Token '{token.name}' of user '{role.name}' already exists")
+    if len(role.tokens) >= TOKENS_PER_USER_MAX:
+        raise BadRequest(f"A user has at most {TOKENS_PER_USER_MAX} tokens")
+    _check_shared_salt(role, token.verifier)
+    return {**roles, role.name: replace(role, tokens={**role.tokens, token.name: token})}
+
+
+def _drop_token(roles: Roles, command: DropToken) -> Roles:
+    role = roles.get(command.user) if command.if_exists else _get_role(roles, command.user)
+    if role is None or command.name not in role.tokens:
+        if command.if_exists:
+            return roles
+        raise RoleUnknown(f"Token '{command.name}' of user '{command.user}' does not exist")
+    kept = {name: token for name, token in role.tokens.items() if name != command.name}
+    return {**roles, role.name: replace(role, tokens=kept)}
+
+
+def _check_shared_salt(role: Role, verifier: str) -> None:
+    """Raise VersionConflict unless a new verifier has the salt of the user's others. See ``named_tokens``."""
+    if role.first_verifier is not None and parse_verifier(role.first_verifier).salt != parse_verifier(verifier).salt:
+        raise VersionConflict(f"The credentials of user '{role.name}' were changed at the same time. Try again")
 
 
 def _drop_role(roles: Roles, command: DropRole) -> Roles:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.snapshots import get_repository, running_snapshot
+from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import (
     RepositoryAlreadyExists,
     RepositoryFailed,
@@ -23,11 +24,13 @@ from cratepy.errors import (
     SnapshotUnknown,
 )
 from cratepy.execution.results import Result
+from cratepy.model.catalog.roles import UpgradePending, has_agent_credentials
 from cratepy.model.cluster.commands import AbortSnapshot, BeginRestore, BeginSnapshot, EndSnapshot, PutRepository
 from cratepy.model.cluster.repositories import REPOSITORY_TYPES
 from cratepy.model.cluster.snapshots import RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CreateSnapshotPlan, DropSnapshotPlan, PutRepositoryPlan, RestoreSnapshotPlan
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.shards.snapshots.restore_selection import build_restore_command
 from cratepy.shards.snapshots.verification import RepositoryVerifier
@@ -187,6 +190,8 @@ class SnapshotStatements:
             started_ms=self._clock.wall_ms(),
             new_id=self._clock.new_id,
         )
+        if has_agent_credentials(command.roles) and lowest_protocol_level(self._cluster) < Capability.AGENT_CREDENTIALS:
+            raise UpgradePending("The snapshot's users cannot be restored until all nodes of the cluster are upgraded")
         await self._cluster.submit(command)
         if plan.waits:
             await self._wait_restored(command)

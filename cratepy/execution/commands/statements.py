@@ -63,6 +63,7 @@ from cratepy.model.cluster.commands import (
     CreateSequence,
     CreateSubscription,
     CreateTable,
+    CreateToken,
     CreateView,
     DiskFilled,
     DropAnalyzer,
@@ -76,6 +77,7 @@ from cratepy.model.cluster.commands import (
     DropSequences,
     DropSubscription,
     DropTable,
+    DropToken,
     DropView,
     EnableSubscription,
     EndRefresh,
@@ -295,8 +297,10 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             return sum(
                 _count_role_changes(before.roles.get(name), after.roles.get(name)) for name in set(command.roles)
             )
-        case CreateRole() | AlterRole():
+        case CreateRole() | AlterRole() | CreateToken():
             return 1
+        case DropToken():
+            return int(command.user in before.roles and command.name in before.roles[command.user].tokens)
         case DropRole():
             return int(command.name in before.roles)
         case (

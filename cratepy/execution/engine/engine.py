@@ -424,12 +424,12 @@ class Engine:
         """Return a statement's memory limit in bytes: ``memory.operation_limit``, at most the node's pool size.
 
         The session's setting takes precedence over the cluster's, and is raised to
-        ``limits.OPERATION_MEMORY_BYTES_MIN`` if lower. If neither is set, the limit is the pool size.
+        ``limits.OPERATION_MEMORY_BYTES_MIN`` if lower. If neither is set, the limit is the pool size. The user's
+        ceiling applies in any case.
         """
         asked = int(str(context.settings.get(OPERATION_LIMIT, 0))) or self._operation_limit()
-        return (
-            min(max(asked, limits.OPERATION_MEMORY_BYTES_MIN), self._memory_bytes) if asked > 0 else self._memory_bytes
-        )
+        most = min(self._memory_bytes, context.memory_bytes_max or self._memory_bytes)
+        return min(max(asked, limits.OPERATION_MEMORY_BYTES_MIN), most) if asked > 0 else most
 
     def _translate_error(self, error: BaseException, status: FragmentStatus, context: StatementContext) -> CrateError:
         """Convert an exception from the engine into the error for the client."""

@@ -74,6 +74,24 @@ def _users(view: SystemView) -> Iterator[Row]:
                 "jwt": None if role.jwt is None else msgspec.to_builtins(role.jwt),
                 "granted_roles": _granted_roles(role),
                 "session_settings": role.settings,
+                "can_login": role.can_login,
+                "connection_limit": role.limits.connections_max,
+                "valid_until": role.limits.valid_until_ms,
+                "max_statement_time": role.limits.statement_ms_max,
+                "max_statement_memory": role.limits.statement_bytes_max,
+            }
+
+
+def _tokens(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``sys.tokens``, which have nothing that is derived from a secret."""
+    for role in view.state.roles.values():
+        for token in role.tokens.values():
+            yield {
+                "name": token.name,
+                "username": role.name,
+                "created": token.created_ms,
+                "created_by": token.created_by,
+                "valid_until": token.valid_until_ms,
             }
 
 
@@ -132,9 +150,10 @@ def _pg_roles(view: SystemView) -> Iterator[Row]:
             "rolinherit": True,
             "rolcreaterole": is_superuser or Access(view.state.roles, role.name).may("AL"),
             "rolcreatedb": is_superuser,
-            "rolcanlogin": role.is_user,
+            "rolcanlogin": role.can_login,
             "rolreplication": is_superuser,
-            "rolconnlimit": -1,
+            "rolconnlimit": -1 if role.limits.connections_max is None else role.limits.connections_max,
+            "rolvaliduntil": role.limits.valid_until_ms,
             "rolpassword": None if role.password is None else MASK,
             "rolbypassrls": is_superuser,
         }
@@ -142,7 +161,7 @@ def _pg_roles(view: SystemView) -> Iterator[Row]:
 
 def _pg_user(view: SystemView) -> Iterator[Row]:
     for role in _all_roles(view):
-        if role.is_user:
+        if role.can_login:
             is_superuser = role is _SUPERUSER
             yield {
                 "usename": role.name,
@@ -152,6 +171,7 @@ def _pg_user(view: SystemView) -> Iterator[Row]:
                 "userepl": is_superuser,
                 "usebypassrls": is_superuser,
                 "passwd": MASK,
+                "valuntil": role.limits.valid_until_ms,
             }
 
 
@@ -180,7 +200,7 @@ def _pg_group(view: SystemView) -> Iterator[Row]:
             yield {"groname": role.name, "grosysid": role_oid(role.name), "grolist": members}
 
 
-SYS: Final[Mapping[str, Provider]] = {"users": _users, "roles": _roles, "privileges": _privileges}
+SYS: Final[Mapping[str, Provider]] = {"users": _users, "roles": _roles, "privileges": _privileges, "tokens": _tokens}
 INFORMATION_SCHEMA: Final[Mapping[str, Provider]] = {
     "enabled_roles": _enabled_roles,
     "applicable_roles": _applicable_roles,

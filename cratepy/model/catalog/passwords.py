@@ -60,12 +60,18 @@ def parse_verifier(text: str) -> Verifier:
     return Verifier(base64.b64decode(salt), base64.b64decode(stored), base64.b64decode(server), int(iterations))
 
 
-def make_verifier(password: str) -> Verifier:
-    """Create a verifier for a password, with a random salt. Raises BadRequest if the password is empty or too long."""
+def make_verifier(password: str, like: str | None = None) -> Verifier:
+    """Create a verifier for a password, with a random salt or with the salt and cost of the stored verifier ``like``.
+
+    Raises BadRequest if the password is empty or too long.
+    """
     if not password:
         raise BadRequest("A password must not be empty")
     if len(password) > limits.PASSWORD_CHARS_MAX:
         raise BadRequest(f"A password has at most {limits.PASSWORD_CHARS_MAX} characters, this one has {len(password)}")
+    if like is not None:
+        model = parse_verifier(like)
+        return _derive_verifier(_saslprep(password), model.salt, model.iterations)
     return _derive_verifier(_saslprep(password), secrets.token_bytes(_SALT_BYTES), limits.PASSWORD_ITERATIONS)
 
 

@@ -6,28 +6,41 @@ denies a permission on the cluster, a schema, a table or a view.
 The rule is CrateDB's. Among one role's privileges, the one on the most specific object decides. If the role has none,
 the roles granted to it decide, and a denial by any of them overrides all grants. The superuser may do everything and is
 not stored.
+
+Inserting is governed by both INSERT and DML. On one object, a denial of either overrides a grant of the other.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final, Literal
 
 import msgspec
 
-from cratepy.errors import MissingPrivilege, RelationUnknown, SchemaUnknown
+from cratepy.errors import CrateError, MissingPrivilege, RelationUnknown, SchemaUnknown
+from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.temporary_schemas import belongs_to, is_temporary
 
 #: DQL allows queries, DML changes of rows, DDL changes of tables, views and similar objects, and AL administration.
-Permission = Literal["DQL", "DML", "DDL", "AL", "FILES", "PYTHON"]
+#: INSERT is the part of DML that only adds rows.
+Permission = Literal["DQL", "DML", "DDL", "AL", "FILES", "PYTHON", "INSERT"]
+#: The permissions that ALL grants.
 PERMISSIONS: Final[tuple[Permission, ...]] = ("DQL", "DML", "DDL", "AL")
 #: FILES allows reading the nodes' files and fetching URLs; PYTHON allows writing functions in Python. Both apply to the
 #: whole cluster, and ALL does not include them.
 NODE_PERMISSIONS: Final[tuple[Permission, ...]] = ("FILES", "PYTHON")
 #: Schemas that every user may read. Their rows are filtered by the user's privileges.
 OPEN_SCHEMAS: Final = frozenset({"information_schema", "pg_catalog"})
+#: The permissions whose grants and denials decide whether a user may insert.
+_INSERTING: Final[tuple[Permission, ...]] = ("INSERT", "DML")
+
+
+class UpgradePending(CrateError):
+    """A feature can be used only once all nodes of the cluster have it."""
+
+    code, sqlstate, label = 5030, "55000", "UpgradePendingException"
 
 
 class Securable(msgspec.Struct, frozen=True, gc=False, array_like=True, order=True):
@@ -79,6 +92,22 @@ class JwtIdentity(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     aud: str | None = None
 
 
+class UserLimits(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """The restrictions that an administrator has put on a user, and that the user cannot change. None is no limit."""
+
+    is_locked: bool = False
+    #: The user's connections to one node, over both protocols together.
+    connections_max: int | None = None
+    #: The time from which the user's password and named tokens are refused.
+    valid_until_ms: int | None = None
+    statement_ms_max: int | None = None
+    #: The memory of one statement on each node.
+    statement_bytes_max: int | None = None
+
+
+NO_LIMITS: Final = UserLimits()
+
+
 class Role(msgspec.Struct, frozen=True, kw_only=True):
     """A user or role. ``password`` is a SCRAM verifier in PostgreSQL's format, which cannot be used to log in."""
 
@@ -90,13 +119,39 @@ class Role(msgspec.Struct, frozen=True, kw_only=True):
     settings: dict[str, SettingValue] = {}
     granted: tuple[GrantedRole, ...] = ()
     privileges: tuple[Privilege, ...] = ()
+    limits: UserLimits = NO_LIMITS
+    #: The user's named tokens, by name.
+    tokens: dict[str, NamedToken] = {}
+
+    @property
+    def can_login(self) -> bool:
+        """True for a user without NOLOGIN."""
+        return self.is_user and not self.limits.is_locked
+
+    @property
+    def first_verifier(self) -> str | None:
+        """The verifier of the password, or else of a token. All verifiers of a user have its salt."""
+        return self.password or next((token.verifier for token in self.tokens.values()), None)
+
+
+def has_agent_credentials(roles: Iterable[Role]) -> bool:
+    """Return True if a role has limits, tokens or the privilege INSERT, which older nodes would drop or misread."""
+    return any(
+        role.limits != NO_LIMITS or role.tokens or any(one.permission == "INSERT" for one in role.privileges)
+        for role in roles
+    )
 
 
 class Access:
-    """Checks the privileges of one user against the roles of one cluster state."""
+    """Checks the privileges of one user against the roles of one cluster state.
 
-    def __init__(self, roles: Mapping[str, Role], user: str) -> None:
+    ``is_ingest`` marks a statement that an ingest endpoint has written. With the privilege INSERT, such a statement may
+    also create a table and complete a stored row.
+    """
+
+    def __init__(self, roles: Mapping[str, Role], user: str, *, is_ingest: bool = False) -> None:
         self.user = user
+        self.is_ingest = is_ingest
         self.is_superuser = user == SUPERUSER
         self._roles = roles
         #: A cache by role name: for each privilege key, True if it is granted and False if it is denied.
@@ -112,11 +167,31 @@ class Access:
             return True
         if is_temporary(schema):
             return permission != "AL" and belongs_to(schema, self.user)
-        return self._resolve_permission(self.user, permission, schema, relation) is True
+        return self._decide(permission, schema, relation) is True
 
     def is_denied(self, permission: Permission, schema: str = "", relation: str = "") -> bool:
         """Return True if a DENY decides the permission on this object, as opposed to a GRANT or no privilege at all."""
-        return not is_temporary(schema) and self._resolve_permission(self.user, permission, schema, relation) is False
+        return not is_temporary(schema) and self._decide(permission, schema, relation) is False
+
+    def may_insert_somewhere(self, schema: str) -> bool:
+        """Return True if the user may insert into the schema's tables in general, or into one of them."""
+        return self.may("INSERT", schema) or any(
+            self.may("INSERT", schema, on.relation) for on in self._granted_relations if on.schema == schema
+        )
+
+    def require_to_create_table(self, name: RelationName) -> None:
+        """Raise an error like :meth:`require` unless the user may create a table of this name.
+
+        That takes DDL on the schema. For an ingest endpoint, a grant of INSERT itself on the schema or the cluster is
+        enough, unless DDL is denied. DML is not enough.
+        """
+        if not (
+            self.is_ingest
+            and self._resolve(self.user, ("INSERT",), name.schema, "")
+            and self.may("INSERT", name.schema, name.name)
+            and not self.is_denied("DDL", name.schema)
+        ):
+            self.require("DDL", name.schema)
 
     def sees(self, schema: str, relation: str = "") -> bool:
         """Return True if the user has any permission on the object or, for a schema, on anything in it.
@@ -125,9 +200,9 @@ class Access:
         """
         if self.is_superuser or schema in OPEN_SCHEMAS:
             return True
-        if any(self.may(permission, schema, relation) for permission in PERMISSIONS):
+        if any(self.may(permission, schema, relation) for permission in (*PERMISSIONS, "INSERT")):
             return True
-        return not relation and schema in self._schemas_of_relations
+        return not relation and any(on.schema == schema for on in self._granted_relations)
 
     def require(self, permission: Permission, schema: str = "", relation: str = "") -> None:
         """Raise MissingPrivilege unless the user has the permission on the object.
@@ -140,6 +215,8 @@ class Access:
             if relation and self.sees(schema):
                 raise RelationUnknown(f"Relation '{RelationName(schema, relation)}' unknown")
             raise SchemaUnknown(f"Schema '{schema}' unknown")
+        if permission == "INSERT" and not self.may("DML", schema, relation):
+            permission = "DML"  # Clients know CrateDB's message.
         raise MissingPrivilege(f"Missing '{permission}' privilege for user '{self.user}'")
 
     def roles(self) -> list[str]:
@@ -155,18 +232,22 @@ class Access:
         return list(found)
 
     @property
-    def _schemas_of_relations(self) -> set[str]:
-        """The schemas in which the user has been granted a privilege on some relation."""
+    def _granted_relations(self) -> set[Securable]:
+        """The relations on which the user has been granted a privilege."""
         return {
-            privilege.on.schema
+            privilege.on
             for name in self.roles()
             if name in self._roles
             for privilege in self._roles[name].privileges
             if privilege.on.relation and not privilege.is_denied
         }
 
-    def _resolve_permission(self, name: str, permission: Permission, schema: str, relation: str) -> bool | None:
-        """Return True if the named role is granted the permission, False if denied, and None if nothing applies.
+    def _decide(self, permission: Permission, schema: str, relation: str) -> bool | None:
+        """Return True if the user is granted the permission, False if denied, and None if nothing applies."""
+        return self._resolve(self.user, _INSERTING if permission == "INSERT" else (permission,), schema, relation)
+
+    def _resolve(self, name: str, permissions: tuple[Permission, ...], schema: str, relation: str) -> bool | None:
+        """Return True if the named role is granted one of the permissions, False if denied, and None if neither.
 
         The role's own most specific privilege decides: on the relation, then the schema, then the cluster. Without one,
         the roles that are granted to it decide, and among them a denial wins.
@@ -177,12 +258,12 @@ class Access:
         known = self._privileges_by_role.get(name)
         if known is None:
             known = self._privileges_by_role[name] = {p.key: not p.is_denied for p in role.privileges}
-        for key in dict.fromkeys(((permission, schema, relation), (permission, schema, ""), (permission, "", ""))):
-            if key in known:
-                return known[key]
+        for on in ((schema, relation), (schema, ""), ("", "")):
+            if answers := [known[key] for permission in permissions if (key := (permission, *on)) in known]:
+                return all(answers)
         found: bool | None = None
         for granted in role.granted:
-            answer = self._resolve_permission(granted.name, permission, schema, relation)
+            answer = self._resolve(granted.name, permissions, schema, relation)
             if answer is False:
                 return False
             found = found or answer

@@ -14,6 +14,7 @@ from cratepy.model.catalog.catalog_objects import CatalogObject
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition
 from cratepy.model.catalog.materialized_views import RefreshClaim
 from cratepy.model.catalog.mirrors import MirrorCheckpoint
+from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import JwtIdentity, Privilege, Role
 from cratepy.model.catalog.rollups import RollupProgress
@@ -342,7 +343,7 @@ class AlterRole(msgspec.Struct, frozen=True, tag_field="$", tag="alter_role", kw
     """Changes a user or role.
 
     ``password`` is a verifier; empty removes the password, and None leaves it unchanged. A setting whose value is None
-    is removed.
+    is removed. ``limits`` holds new values for fields of :class:`UserLimits`. Unlocking a role makes it a user.
     """
 
     name: str
@@ -351,6 +352,18 @@ class AlterRole(msgspec.Struct, frozen=True, tag_field="$", tag="alter_role", kw
     drops_jwt: bool = False
     settings: dict[str, SettingValue] = {}
     resets_settings: bool = False
+    limits: dict[str, bool | int | None] = {}
+
+
+class CreateToken(msgspec.Struct, frozen=True, tag_field="$", tag="create_token", kw_only=True):
+    user: str
+    token: NamedToken
+
+
+class DropToken(msgspec.Struct, frozen=True, tag_field="$", tag="drop_token", kw_only=True):
+    user: str
+    name: str
+    if_exists: bool = False
 
 
 class DropRole(msgspec.Struct, frozen=True, tag_field="$", tag="drop_role", kw_only=True):
@@ -625,6 +638,8 @@ Command = (
     | RerouteShard
     | CreateRole
     | AlterRole
+    | CreateToken
+    | DropToken
     | DropRole
     | ChangePrivileges
     | GrantRoles

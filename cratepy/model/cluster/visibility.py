@@ -8,7 +8,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cratepy.model.catalog.catalog_objects import CatalogObject, UserType, user_types_in
-from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.roles import PERMISSIONS, Access
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.types.registry import type_oid
 
@@ -25,7 +26,7 @@ def filter_visible(state: ClusterState, access: Access) -> ClusterState:
     tables = {
         uuid: _hide_columns(table) if table.definition.rollup else table
         for uuid, table in state.tables.items()
-        if not table.definition.is_hidden and access.sees(table.definition.name.schema, table.definition.name.name)
+        if _is_visible(table.definition, access)
     }
     return replace(
         state,
@@ -37,6 +38,15 @@ def filter_visible(state: ClusterState, access: Access) -> ClusterState:
         },
         objects=_filter_objects(state, access),
     )
+
+
+def _is_visible(table: TableDefinition, access: Access) -> bool:
+    """Return True if the user may see a table or partition. INSERT shows no partition, as its name holds values."""
+    if table.is_hidden:
+        return False
+    if table.partition is None:
+        return access.sees(table.name.schema, table.name.name)
+    return any(access.may(permission, table.name.schema, table.name.name) for permission in PERMISSIONS)
 
 
 def _hide_columns(table: TableState) -> TableState:

@@ -48,7 +48,10 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
     match plan:
         case plans.QueryPlan() | plans.DeclarePlan() | plans.ExplainPlan():
             pass  # These only read.
-        case plans.InsertPlan() | plans.UpdatePlan() | plans.DeletePlan():
+        case plans.InsertPlan():
+            if not _owns_view(access, state, plan.table_uuid):
+                _authorize_insert(plan, access)
+        case plans.UpdatePlan() | plans.DeletePlan():
             if not _owns_view(access, state, plan.table_uuid):
                 _require(access, "DML", plan.table)
         case plans.MultiStepPlan():
@@ -56,7 +59,7 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
                 authorize_plan(step, state, access)
         case plans.CopyFromPlan():
             access.require("FILES")
-            _require(access, "DML", plan.table)
+            _authorize_insert(plan.insert, access)
         case plans.CopyToPlan():
             raise MissingPrivilege(f"Only '{SUPERUSER}' may write files")
         case (
@@ -164,6 +167,10 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
         case commands.AlterRole():
             if command.name != access.user:
                 access.require("AL")
+            elif command.limits:
+                raise MissingPrivilege(f"User '{access.user}' may not change their own limits")
+        case commands.CreateToken() | commands.DropToken():
+            access.require("AL")
         case commands.ChangePrivileges():
             access.require("AL")
             for privilege in command.privileges:  # A grantor can only pass on what the grantor has.
@@ -237,9 +244,18 @@ def refuse_denied_name(access: Access, name: RelationName) -> None:
             _require_on_all(access, permission, (name,))
 
 
+def _authorize_insert(plan: plans.InsertPlan, access: Access) -> None:
+    """Require INSERT. Changing a stored row also takes DML, and returning rows takes DML or DQL."""
+    _require(access, "INSERT", plan.table)
+    if plan.conflict is not None and plan.conflict.assignments and not access.is_ingest:
+        _require(access, "DML", plan.table)
+    if plan.returning and not access.may("DQL", plan.table.schema, plan.table.name):
+        _require(access, "DML", plan.table)
+
+
 def _authorize_new_table(table: TableDefinition, state: ClusterState, access: Access) -> None:
-    """Require DDL on the table's schema, and DML on the sequences that its defaults use."""
-    access.require("DDL", table.name.schema)
+    """Require the privilege to create the table, and DML on the sequences that its defaults use."""
+    access.require_to_create_table(table.name)
     # LIKE copies defaults, and each insert into the new table would advance their sequences.
     defaults = {column.default_sql for column in table.columns if column.default_sql}
     used = [sequence for sequence in state.all_sequences() if sequence.default_sql in defaults] if defaults else []
@@ -299,7 +315,7 @@ def _authorize_swap(command: commands.SwapTables, state: ClusterState, access: A
     for name, _ in moves:
         _require(access, "DDL", name)
     for old, new in moves[:1] if command.drops_source else moves:
-        for permission in _ROW_PERMISSIONS:
+        for permission in (*_ROW_PERMISSIONS, "INSERT"):
             if access.may(permission, new.schema, new.name):
                 _require(access, permission, old)
     source, target = state.table(command.source), state.table(command.target)
@@ -394,8 +410,8 @@ def _authorize_restore(command: commands.BeginRestore, state: ClusterState, acce
     tables = [table.definition.name for table in command.tables]
     _require_on_all(access, "DDL", (*tables, *(view.name for view in command.views)))
     # A partition that is restored into an existing table adds rows to that table.
-    denied = (name for name in dict.fromkeys(tables) if access.is_denied("DML", name.schema, name.name))
-    _require_on_all(access, "DML", (name for name in denied if state.table(name) is not None))
+    denied = (name for name in dict.fromkeys(tables) if access.is_denied("INSERT", name.schema, name.name))
+    _require_on_all(access, "INSERT", (name for name in denied if state.table(name) is not None))
     _authorize_new_objects([known for known in command.objects if state.objects.get(known.key) != known], access)
 
 

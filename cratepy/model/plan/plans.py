@@ -26,7 +26,15 @@ from cratepy.model.catalog.catalog_facts import CatalogFacts
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, SettingValue, TableDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
-from cratepy.model.cluster.commands import AlterRole, ChangeTable, Command, CreateRole, CreateTable
+from cratepy.model.cluster.commands import (
+    AlterRole,
+    ChangeTable,
+    Command,
+    CreateRole,
+    CreateTable,
+    CreateToken,
+    DropToken,
+)
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.model.plan.expressions import Expression, Literal
@@ -338,12 +346,12 @@ class CommandPlan(msgspec.Struct, frozen=True, tag_field="$", tag="command", kw_
 
 
 class RolePlan(msgspec.Struct, frozen=True, tag_field="$", tag="role", kw_only=True):
-    """The plan of CREATE USER or ALTER USER.
+    """The plan of CREATE USER, ALTER USER, CREATE TOKEN or DROP TOKEN.
 
-    The password's verifier is added to the command when the statement runs.
+    The verifier of the password or token is added to the command when the statement runs.
     """
 
-    command: CreateRole | AlterRole
+    command: CreateRole | AlterRole | CreateToken | DropToken
     password: Expression | None = None
 
 
@@ -730,6 +738,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     is_described: bool = False
     #: See :class:`SessionView`.
     sees_blob_parts: bool = False
+    #: True if an ingest endpoint has written the statement.
+    is_ingest: bool = False
     #: Notices that are sent with every result.
     notices: tuple[str, ...] = ()
 
@@ -770,6 +780,9 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     #: The values that ``set_config`` set on the handler node, each with its is-local flag. The session applies them
     #: later.
     written_settings: dict[str, tuple[str, bool]] = {}
+    #: The user's ceilings on the statement's time and on its memory on each node. No setting can raise them.
+    duration_ms_max: int | None = None
+    memory_bytes_max: int | None = None
 
     def with_parameters(self, parameters: Sequence[Any]) -> StatementContext:
         """Return a copy of the context with other parameters, for one row of a bulk request."""

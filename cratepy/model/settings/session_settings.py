@@ -132,6 +132,9 @@ def _declare_rule_setting(name: str) -> Setting:
 
 READ_OWN_WRITES: Final = "read_own_writes"
 OPERATION_LIMIT: Final = "memory.operation_limit"
+#: The options of a user that put ceilings on ``statement_timeout`` and ``memory.operation_limit``.
+MAX_STATEMENT_TIME: Final = "max_statement_time"
+MAX_STATEMENT_MEMORY: Final = "max_statement_memory"
 UNENFORCED: Final = "unenforced"
 VIEW_READS: Final = "materialized_view_reads"
 TIMESTAMP_PRECISION: Final = "default_timestamp_precision"

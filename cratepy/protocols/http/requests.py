@@ -19,6 +19,7 @@ from urllib.parse import parse_qsl, unquote
 import httptools
 
 from cratepy import limits
+from cratepy.model.catalog.named_tokens import TOKEN_PREFIX
 from cratepy.records import dataclass
 
 _INFLATE_AUTO: Final = 47
@@ -275,10 +276,14 @@ def _parse_target(url: bytes) -> tuple[str, str]:
 
 
 def _query_credentials(url: bytes) -> dict[str, str]:
-    """Return the Authorization header for the parameters ``u`` and ``p`` of a request target, if it names a user."""
+    """Return the Authorization header for the parameters ``u`` and ``p`` of a request target.
+
+    It has to name a user, or else to have a named token as its password.
+    """
     query = dict(parse_qsl(_parse_target(url)[1]))
-    credentials = base64.b64encode(f"{query.get('u')}:{query.get('p', '')}".encode()).decode()
-    return {"authorization": f"Basic {credentials}"} if "u" in query else {}
+    credentials = base64.b64encode(f"{query.get('u', '')}:{query.get('p', '')}".encode()).decode()
+    has_login = "u" in query or query.get("p", "").startswith(TOKEN_PREFIX)
+    return {"authorization": f"Basic {credentials}"} if has_login else {}
 
 
 def _too_large_text(bytes_max: int) -> str:

@@ -32,6 +32,7 @@ class Capability(IntEnum):
     MATERIALIZED_VIEWS = 7  # Knows the tables that store materialized views, and the commands that refresh them.
     TABLE_REWRITES = 7  # Rewrites tables to another schema, and answers ``table/earlier_writes``.
     DECLARED_VARCHAR = 7  # Keeps ``ColumnDefinition.is_varchar`` in the cluster state.
+    AGENT_CREDENTIALS = 8  # Knows the privilege INSERT, named tokens and the limits of users.
 
 
 #: The protocol level of this node.

@@ -18,6 +18,7 @@ import binascii
 import hashlib
 import hmac
 import re
+from collections.abc import Iterable
 from typing import Final
 
 from cratepy.errors import Unauthorized
@@ -44,6 +45,8 @@ class ScramServer:
         self._binding = binding
         self._nonce = nonce
         self._header = self._client_first = self._server_first = ""
+        #: The verifier that the client's proof has matched.
+        self.proven: Verifier | None = None
 
     def first(self, message: str) -> str:
         """Process the client's first message and return the server's.
@@ -65,23 +68,27 @@ class ScramServer:
         self._server_first = f"r={self._nonce},s={salt},i={self._verifier.iterations}"
         return self._server_first
 
-    def final(self, message: str) -> str | None:
+    def final(self, message: str, others: Iterable[Verifier] = ()) -> str | None:
         """Verify the client's proof and return the server's final message, or None if the password is wrong.
 
-        Raises Unauthorized if the message is malformed.
+        ``others`` are further verifiers with the same salt that the proof may match. Raises Unauthorized if the message
+        is malformed.
         """
         match = _FINAL.fullmatch(message)
         bound = self._binding if self._binding is not None and self._header.startswith("p") else b""
         if match is None or match[3] != self._nonce or _decode_base64(match[2]) != self._header.encode() + bound:
             raise Unauthorized("malformed SCRAM message")
         signed = f"{self._client_first},{self._server_first},{match[1]}".encode()
-        proof, signature = _decode_base64(match[4]), hmac.digest(self._verifier.stored_key, signed, "sha256")
-        if len(proof) != len(signature):
+        proof = _decode_base64(match[4])
+        if len(proof) != hashlib.sha256().digest_size:
             raise Unauthorized("malformed SCRAM message")
-        client_key = bytes(a ^ b for a, b in zip(proof, signature, strict=True))
-        if not hmac.compare_digest(hashlib.sha256(client_key).digest(), self._verifier.stored_key):
-            return None
-        return f"v={base64.b64encode(hmac.digest(self._verifier.server_key, signed, 'sha256')).decode()}"
+        for verifier in (self._verifier, *others):
+            signature = hmac.digest(verifier.stored_key, signed, "sha256")
+            client_key = (int.from_bytes(proof) ^ int.from_bytes(signature)).to_bytes(len(proof))
+            if hmac.compare_digest(hashlib.sha256(client_key).digest(), verifier.stored_key):
+                self.proven = verifier
+                return f"v={base64.b64encode(hmac.digest(verifier.server_key, signed, 'sha256')).decode()}"
+        return None
 
 
 def _decode_base64(text: str) -> bytes:

@@ -1,7 +1,8 @@
 """Authenticates clients with the method that the rules of :mod:`cratepy.server.auth.host_based` select.
 
 PostgreSQL clients prove their password with SCRAM-SHA-256, and HTTP clients send it. An unknown user is challenged and
-rejected exactly like a user with a wrong password, with the same message and after the same work.
+rejected exactly like a user with a wrong password, with the same message and after the same work. A named token
+is accepted wherever the rules ask for a password.
 
 Each failure delays the next rejection of the same user from the same address, by a few seconds at most. That slows down
 guessing without letting an attacker lock a user out.
@@ -30,6 +31,7 @@ from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.postgres.scram import ScramServer
 from cratepy.records import dataclass
 from cratepy.server.auth.host_based import DEFAULT_RULES, Client, Rule
+from cratepy.server.auth.logins import Login, TokenIndex, admit, admit_by_secret
 from cratepy.server.auth.refused_logins import RefusedLogins
 from cratepy.server.auth.tokens import TokenChecker
 
@@ -71,6 +73,7 @@ class Authenticator:
         self._tokens = TokenChecker(
             roles=roles, clock=clock, cluster_uuid=cluster_uuid, outside=outside or ExternalAccessPolicy()
         )
+        self._named_tokens = TokenIndex(roles)
         self._failures: OrderedDict[tuple[str, str], _Failures] = OrderedDict()
         #: Keyed digests of verified passwords, with their verifiers, so that a client that reconnects for each request
         #: pays for the hashing once.
@@ -119,17 +122,15 @@ class Authenticator:
             return False
         return True
 
-    async def trust(self, client: Client) -> str:
-        """Return the client's user name without checking credentials. Raises Unauthorized if there is no such user."""
-        if client.user == SUPERUSER:
-            return client.user
+    async def trust(self, client: Client) -> Login:
+        """Log the client in without checking credentials. Raises Unauthorized if there is no such user."""
         role = self._roles().get(client.user)
-        if role is None or not role.is_user:
+        if client.user != SUPERUSER and (role is None or not role.is_user):
             raise await self._record_failure(client)
-        return client.user
+        return admit(self._roles(), client.user)
 
-    async def check_certificate(self, client: Client, name: str | None) -> str:
-        """Return the client's user name if it equals ``name``, the name in its verified certificate.
+    async def check_certificate(self, client: Client, name: str | None) -> Login:
+        """Log the client in if its user name equals ``name``, the name in its verified certificate.
 
         Raises Unauthorized otherwise.
         """
@@ -137,10 +138,23 @@ class Authenticator:
             raise await self._record_failure(client)
         return await self.trust(client)
 
-    async def check_token(
-        self, token: str, address: str, *, is_encrypted: bool, browser_host: str = ""
-    ) -> tuple[str, float]:
-        """Authenticate a bearer token, and return its user and the number of seconds for which it remains valid.
+    async def check_named_token(self, secret: str, claim: Client) -> Login | None:
+        """Log an HTTP client in by a named token. Return None if the claimed user has no token with this secret.
+
+        An empty user stands for the owner of the token. Raises Unauthorized if the token has expired, or the user may
+        not log in with a password.
+        """
+        found = self._named_tokens.find(secret)
+        if found is None or claim.user not in ("", found[0]):
+            return None
+        user, token = found
+        client = Client(user=user, address=claim.address, protocol=claim.protocol, is_encrypted=claim.is_encrypted)
+        if (method := await self.select_method(client)) not in ("password", "trust"):
+            raise Unauthorized(f'User "{user}" has to log in by {method}, not by a named token')
+        return admit_by_secret(self._roles(), user, token, now_ms=self._clock.wall_ms())
+
+    async def check_token(self, token: str, address: str, *, is_encrypted: bool, browser_host: str = "") -> Login:
+        """Log a client in by a JSON Web Token.
 
         If the user's method is ``trust`` and :meth:`trusts_browser_at` accepts ``browser_host``, the token only names
         the user: it is not verified and never expires. Raises Unauthorized if the token is invalid or the user must log
@@ -150,18 +164,19 @@ class Authenticator:
         client = Client(user=role.name, address=address, protocol="http", is_encrypted=is_encrypted)
         match await self.select_method(client):
             case "trust" if self.trusts_browser_at(browser_host):
-                return await self.trust(client), float("inf")
+                return await self.trust(client)
             case "trust" | "jwt":
-                return role.name, await self._tokens.check(token, role)
+                valid_s = await self._tokens.check(token, role)
+                return Login(admit(self._roles(), role.name).user, valid_s=valid_s)
             case method:
                 raise Unauthorized(f'User "{role.name}" has to log in by {method}, not by a token')
 
-    async def check_password(self, client: Client, password: str | None) -> str:
-        """Return the client's user name if the password is correct. Raises Unauthorized otherwise."""
+    async def check_password(self, client: Client, password: str | None) -> Login:
+        """Log the client in if the password is correct and has not expired. Raises Unauthorized otherwise."""
         text, verifier = self._get_verifier(client.user)
         proof = hmac.digest(self._key, f"{client.user}\0{password}".encode("utf-8", "surrogatepass"), "sha256")
         if text is not None and self._verified_passwords.get(proof) == text:
-            return client.user
+            return admit_by_secret(self._roles(), client.user, None, now_ms=self._clock.wall_ms())
         is_right = password is not None and await trio.to_thread.run_sync(
             verify_password, password, verifier, limiter=self._checks
         )
@@ -171,18 +186,29 @@ class Authenticator:
         if len(self._verified_passwords) > limits.PROVEN_PASSWORDS_MAX:
             self._verified_passwords.popitem(last=False)
         self._failures.pop((client.user, client.address), None)
-        return client.user
+        return admit_by_secret(self._roles(), client.user, None, now_ms=self._clock.wall_ms())
 
     def start_scram(self, client: Client, binding: bytes | None) -> ScramServer:
-        """Start a SCRAM exchange for the client. It always fails for a user who does not exist or has no password."""
+        """Start a SCRAM exchange for the client. It always fails for a user without a password or a token."""
         return ScramServer(self._get_verifier(client.user)[1], secrets.token_urlsafe(_NONCE_BYTES), binding)
 
-    async def finish_scram(self, client: Client, *, is_proven: bool) -> str:
-        """Finish a SCRAM exchange: return the client's user name if ``is_proven``, and raise Unauthorized otherwise."""
-        if not is_proven:
+    async def finish_scram(self, client: Client, exchange: ScramServer, message: str) -> tuple[Login, str]:
+        """Check the client's final SCRAM message against the user's password and tokens.
+
+        Return the login and the server's final message. Raises Unauthorized.
+        """
+        role = self._roles().get(client.user)
+        tokens = {} if role is None else {token.verifier: token for token in role.tokens.values()}
+        if tokens:
+            others = map(parse_verifier, tokens)
+            last = await trio.to_thread.run_sync(exchange.final, message, others, limiter=self._checks)
+        else:
+            last = exchange.final(message)
+        if last is None:
             raise await self._record_failure(client)
         self._failures.pop((client.user, client.address), None)
-        return client.user
+        token = tokens.get(str(exchange.proven))
+        return admit_by_secret(self._roles(), client.user, token, now_ms=self._clock.wall_ms()), last
 
     def _get_verifier(self, user: str) -> tuple[str | None, Verifier]:
         """Return the user's password verifier, as stored text and parsed. For a user without one, return None and a
@@ -195,7 +221,11 @@ class Authenticator:
         if role is not None and role.is_user and role.password is not None:
             return role.password, parse_verifier(role.password)
         salt = hashlib.sha256(f"{self._cluster_uuid()} {user}".encode("utf-8", "surrogatepass")).digest()
-        return None, Verifier(salt, secrets.token_bytes(32), secrets.token_bytes(32), limits.PASSWORD_ITERATIONS)
+        iterations = limits.PASSWORD_ITERATIONS
+        if role is not None and role.is_user and role.first_verifier is not None:  # The user's tokens need their salt.
+            shared = parse_verifier(role.first_verifier)
+            salt, iterations = shared.salt, shared.iterations
+        return None, Verifier(salt, secrets.token_bytes(32), secrets.token_bytes(32), iterations)
 
     async def _record_failure(self, client: Client) -> Unauthorized:
         """Record a failed login and return the error to raise, after a delay that grows with the number of recent

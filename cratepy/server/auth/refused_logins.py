@@ -9,6 +9,7 @@ import logging
 
 from cratepy import limits
 from cratepy.clock import Clock
+from cratepy.model.masking import mask_tokens
 
 log = logging.getLogger("cratepy.node")
 
@@ -34,4 +35,5 @@ class RefusedLogins:
             self._since, self._count = now, 0
         self._count += 1
         if self._count <= limits.REFUSED_LOGINS_TOLD_MAX:
-            log.warning("refused a login from %s: %s", address or "this machine", reason[: limits.LOG_TEXT_CHARS_MAX])
+            shown = mask_tokens(reason[: limits.LOG_TEXT_CHARS_MAX])  # A client may send its token as the user name.
+            log.warning("refused a login from %s: %s", address or "this machine", shown)

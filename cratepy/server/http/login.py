@@ -1,6 +1,6 @@
 """Authenticates the requests of one HTTP connection from their headers.
 
-A successful login is reused for later requests with the same credentials, until the roles change or the token expires.
+A successful login is reused for later requests with the same credentials, until the roles change or they expire.
 """
 
 from __future__ import annotations
@@ -10,10 +10,12 @@ import binascii
 from collections.abc import Callable, Mapping
 
 from cratepy.errors import NotJoined, Unauthorized
+from cratepy.model.catalog.named_tokens import TOKEN_PREFIX, NamedToken
 from cratepy.model.catalog.roles import Role
 from cratepy.protocols.http.requests import browser_host
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.host_based import Client
+from cratepy.server.auth.logins import Login
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.session.session import SessionServices
 
@@ -32,14 +34,27 @@ class HttpLogin:
         self._services = services
         self._authenticator = authenticator
         self._on_login = on_login
-        #: The last successful login: (credentials, browser's host), the roles at that time, the user, and the expiry
+        #: The last successful login: (credentials, browser's host), the roles at that time, the login, and the expiry
         #: time.
-        self._admitted: tuple[tuple[str | None, str], Mapping[str, Role], str, float] | None = None
+        self._admitted: tuple[tuple[str | None, str], Mapping[str, Role], Login, float] | None = None
+        #: The user towards whose CONNECTION LIMIT this connection counts.
+        self._counted_user: str | None = None
+
+    @property
+    def token(self) -> NamedToken | None:
+        """The named token by which the last request was authenticated, or None."""
+        return None if self._admitted is None else self._admitted[2].token
+
+    def close(self) -> None:
+        """Stop counting the connection for its user."""
+        if self._counted_user is not None:
+            self._services.sessions.remove_connection(self._counted_user)
+            self._counted_user = None
 
     async def authenticate(self, headers: Mapping[str, str]) -> str:
         """Authenticate a request and return its user name.
 
-        Raises Unauthorized, or NotJoined while the node does not know the users yet.
+        Raises Unauthorized, TooManyConnections, or NotJoined while the node does not know the users yet.
         """
         if not self._services.cluster.is_joined and "authorization" in headers:
             raise NotJoined("node has not joined the cluster yet")
@@ -47,17 +62,20 @@ class HttpLogin:
         admitted, now = self._admitted, self._services.clock.monotonic()
         if admitted is None or admitted[0] != claim or admitted[1] is not roles or now >= admitted[3]:
             self._admitted = None
-            user, seconds = await self._log_in(*claim)
-            self._admitted = admitted = claim, roles, user, now + seconds
+            login = await self._log_in(*claim)
+            if login.user != self._counted_user:
+                self.close()
+                self._services.sessions.add_connection(roles, login.user)
+                self._counted_user = login.user
+            self._admitted = admitted = claim, roles, login, now + login.valid_s
             self._on_login()
-        return admitted[2]
+        return admitted[2].user
 
-    async def _log_in(self, header: str | None, host: str) -> tuple[str, float]:
+    async def _log_in(self, header: str | None, host: str) -> Login:
         """Authenticate the client by its Authorization header.
 
         Without a header, the user is the one in its certificate, or else the default user. ``host`` is the host name
-        that a browser requested, or "" for other clients. Return the user and the number of seconds for which the
-        credentials are valid. Raises Unauthorized.
+        that a browser requested, or "" for other clients. Raises Unauthorized.
         """
         client = self._client
         header = _from_influx_token(header)
@@ -70,13 +88,14 @@ class HttpLogin:
         if header is None and client.certified_name is not None:
             name = client.certified_name
         claim = Client(user=name, address=client.peer_address, protocol="http", is_encrypted=client.is_encrypted)
-        return await self._verify_claim(claim, password, host=host), float("inf")
+        if password and (login := await self._authenticator.check_named_token(password, claim)) is not None:
+            return login
+        if not name and password and password.startswith(TOKEN_PREFIX):
+            raise Unauthorized("The token is unknown, or has been revoked")
+        return await self._verify_claim(claim, password, host=host)
 
-    async def _verify_claim(self, claim: Client, password: str | None, *, host: str) -> str:
-        """Authenticate the claimed user with the method that the rules select, and return the user name.
-
-        Raises Unauthorized.
-        """
+    async def _verify_claim(self, claim: Client, password: str | None, *, host: str) -> Login:
+        """Authenticate the claimed user with the method that the rules select. Raises Unauthorized."""
         match await self._authenticator.select_method(claim):
             case "trust" if self._authenticator.trusts_browser_at(host):
                 return await self._authenticator.trust(claim)
@@ -113,12 +132,14 @@ class HttpLogin:
 def _from_influx_token(header: str | None) -> str | None:
     """Return the standard form of the Authorization header that InfluxDB's clients send, and any other unchanged.
 
-    Their token is ``user:password``, as in InfluxDB 1.8, or a JSON Web Token, which has no colon. They send the scheme
-    even if they have no token.
+    Their token is ``user:password``, as in InfluxDB 1.8, or a named token or JSON Web Token, which have no colon. A
+    named token becomes the password of an empty user. They send the scheme even if they have no token.
     """
     scheme, _, token = (header or "").partition(" ")
     if scheme.lower() not in ("token", "bearer"):
         return header
+    if ":" not in token and token.strip().startswith(TOKEN_PREFIX):
+        token = f":{token.strip()}"
     if ":" in token:
         return f"Basic {base64.b64encode(token.encode('latin-1')).decode()}"
     if scheme.lower() == "bearer" or token.count(".") == 2:

@@ -1,7 +1,7 @@
 """Finds the table for an agent's rows, or creates it from its template and the cluster settings ``ingest.*``.
 
-The table is created by ``CREATE TABLE IF NOT EXISTS`` in the sender's session. The sender therefore needs the privilege
-for that statement, and the master lets only one of several nodes that try at once create it.
+The table is created by ``CREATE TABLE IF NOT EXISTS`` in the sender's session. The sender needs DDL or INSERT on the
+schema, and the master lets only one of several nodes that try at once create it.
 """
 
 from __future__ import annotations
@@ -26,16 +26,15 @@ from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.protocols.ingest.batches import PARTITION_COLUMN, TableTemplate
-from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
 
 
 def check_may_write(session: Session, schema: str) -> None:
-    """Raise CrateError if the user has no privilege on the schema or on any table in it."""
+    """Raise CrateError if the user may insert into no table of the schema."""
     if not session.services.cluster.is_joined:
         raise NotJoined("node has not joined the cluster yet")
-    if not Access(session.services.cluster.state.roles, session.user).sees(schema):
+    if not Access(session.services.cluster.state.roles, session.user).may_insert_somewhere(schema):
         raise MissingPrivilege(f"User '{session.user}' may not insert into any table of the schema '{schema}'")
 
 
@@ -47,7 +46,7 @@ def find_table(session: Session, name: RelationName) -> TableDefinition | None:
     catalog, parts = session_catalog(session), (name.schema, name.name)
     if catalog.find(parts) is None:
         return None
-    if isinstance(found := catalog.relation(parts, permission="DML"), TableDefinition):
+    if isinstance(found := catalog.relation(parts, permission="INSERT"), TableDefinition):
         try:
             check_blocks(found, "INSERT")
         except OperationOnInaccessibleRelation as error:
@@ -55,10 +54,16 @@ def find_table(session: Session, name: RelationName) -> TableDefinition | None:
     return catalog.table(parts, "INSERT")
 
 
+def may_overwrite(session: Session, name: RelationName) -> bool:
+    """Return True if the user may replace and read the stored values of the table, which INSERT alone forbids."""
+    return Access(session.services.cluster.state.roles, session.user).may("DML", name.schema, name.name)
+
+
 async def create_table(session: Session, name: RelationName, template: TableTemplate) -> TableDefinition:
     """Create the table unless another request has done so, and return it."""
     check_relation_name(name)
-    await run_text(session, create_statement(name, template, session.services.cluster.state))
+    text = create_statement(name, template, session.services.cluster.state)
+    await session.execute(await session.compile(text, is_ingest=True))
     if (table := find_table(session, name)) is None:
         raise MissingPrivilege(f"Missing 'DML' privilege on {name} for user '{session.user}'")
     return table

@@ -81,13 +81,17 @@ class PostgresServer(ClientListener):
             return None
         if self._is_full_for(client):
             raise TooManyRequests("sorry, too many clients already")
-        user = await authenticate(client, decoder, message, self._services, self._authenticator, tls)
+        login = await authenticate(client, decoder, message, self._services, self._authenticator, tls)
         decoder.message_bytes_max = limits.PG_MESSAGE_BYTES_MAX
-        session = open_session(message, self._services, user, client)
-        key = self._new_key()
-        session.backend_pid, session.backend_secret = key.process_id, key.secret
-        write_greeting(client, message, session, key)
-        await client.flush()
+        session = open_session(message, self._services, login, client)
+        try:
+            key = self._new_key()
+            session.backend_pid, session.backend_secret = key.process_id, key.secret
+            write_greeting(client, message, session, key)
+            await client.flush()
+        except BaseException:
+            self._services.sessions.remove(session.id)
+            raise
         return PostgresConnection(client, decoder, session, self._open_connections)
 
     async def _serve_connection(self, client: ClientSocket, connection: PostgresConnection) -> None:

@@ -27,6 +27,7 @@ from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientTls
 from cratepy.server.auth.host_based import Client
+from cratepy.server.auth.logins import Login
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.session.session import Session, SessionServices
 from cratepy.server.session.session_settings import SessionSettings
@@ -90,8 +91,8 @@ async def authenticate(
     services: SessionServices,
     authenticator: Authenticator,
     tls: ClientTls | None,
-) -> str:
-    """Authenticate the client and return its user name.
+) -> Login:
+    """Authenticate the client and return its login.
 
     Raises Unauthorized or ProtocolViolation, and NotJoined while the node does not know the users yet.
     """
@@ -115,11 +116,10 @@ async def authenticate(
             if mechanism.decode("latin-1") not in mechanisms or len(response) < 4:
                 raise Unauthorized(f"client selected another SASL mechanism than {' or '.join(mechanisms)}")
             client.write(encoder.authentication_sasl_continue(exchange.first(_decode_scram_message(response[4:]))))
-            last = exchange.final(_decode_scram_message(await _read_password(client, decoder)))
-            user = await authenticator.finish_scram(claim, is_proven=last is not None)
-            assert last is not None
+            proof = _decode_scram_message(await _read_password(client, decoder))
+            login, last = await authenticator.finish_scram(claim, exchange, proof)
             client.write(encoder.authentication_sasl_final(last))
-            return user
+            return login
         case method:
             raise Unauthorized(f'User "{name}" has to log in by {method}, which works over HTTP only')
 
@@ -141,20 +141,28 @@ def _decode_scram_message(data: bytes) -> str:
         raise Unauthorized("malformed SCRAM message: it is not UTF-8") from error
 
 
-def open_session(message: StartupMessage, services: SessionServices, user: str, client: ClientSocket) -> Session:
-    """Create a session with the settings of the startup message. Raises a CrateError for an invalid setting.
-
-    A database name other than ``crate`` becomes the search path.
-    """
-    parameters = dict(message.parameters)
-    parameters.pop("user")
+def open_session(message: StartupMessage, services: SessionServices, login: Login, client: ClientSocket) -> Session:
+    """Create a session with the settings of the startup message. Raises a CrateError for an invalid setting."""
     session = Session(
         services,
-        user=user,
+        user=login.user,
         aborts_transactions=True,
         client_address=client.peer_address,
         is_encrypted=client.is_encrypted,
     )
+    session.token = login.token
+    try:
+        _apply_parameters(message, session)
+    except BaseException:
+        services.sessions.remove(session.id)
+        raise
+    return session
+
+
+def _apply_parameters(message: StartupMessage, session: Session) -> None:
+    """Apply the settings of the startup message. A database name other than ``crate`` becomes the search path."""
+    parameters = dict(message.parameters)
+    parameters.pop("user")
     database = parameters.pop("database", "")
     # CrateDB uses the database name as the default schema. The name ``crate`` is an exception: current_database()
     # returns it and psql sends it by default, so it means the catalog and not a schema.
@@ -164,12 +172,11 @@ def open_session(message: StartupMessage, services: SessionServices, user: str, 
     _apply_options(parameters.pop("options", ""), session.settings)
     # The time zone comes last, because it depends on the compatibility. pgjdbc sends the zone of its JVM without being
     # asked, and programs that were written for CrateDB must keep their answers.
-    uses_zone = services.cluster.state.setting("cluster.use_client_time_zone") is True
+    uses_zone = session.services.cluster.state.setting("cluster.use_client_time_zone") is True
     for name, value in sorted(parameters.items(), key=lambda pair: pair[0].lower() == TIME_ZONE):
         if name.lower() != TIME_ZONE or uses_zone or session.settings.is_postgres:
             session.settings.set(name, value)
     session.settings.keep_as_defaults()
-    return session
 
 
 def _apply_options(options: str, settings: SessionSettings) -> None:

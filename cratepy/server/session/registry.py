@@ -6,12 +6,13 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
-from cratepy.errors import TooManyRequests
+from cratepy.errors import CrateError, TooManyRequests
 from cratepy.execution.local_view import CursorEntry, SessionEntry
+from cratepy.model.catalog.roles import Role
 from cratepy.server.session.signals import SessionSignals
 
 if TYPE_CHECKING:
@@ -22,6 +23,12 @@ if TYPE_CHECKING:
 _IDLE: Final = {"I": "idle", "T": "idle in transaction", "E": "idle in transaction (aborted)"}
 
 
+class TooManyConnections(CrateError):
+    """A user has reached their CONNECTION LIMIT. Over HTTP the status is 503, after which every agent tries again."""
+
+    code, sqlstate, label = 5030, "53300", "TooManyConnectionsException"
+
+
 class SessionRegistry:
     """The open sessions by id. It is changed on the event loop and may be listed from any thread."""
 
@@ -29,18 +36,22 @@ class SessionRegistry:
         self._next_id = itertools.count(1)
         self._sessions: dict[int, Session] = {}
         self._by_user: Counter[str] = Counter()
+        #: The connections of each user. A session of PostgreSQL's protocol is one, and HTTP reports its own.
+        self._connections: Counter[str] = Counter()
         self.signals = SessionSignals(self)
 
     def add(self, session: Session) -> int:
         """Register a session and return its id. The caller must remove it when the client disconnects.
 
-        Raises TooManyRequests if the user already has the maximum number of sessions.
+        Raises TooManyRequests if the user already has the maximum number of sessions, or TooManyConnections.
         """
         user = session.login_user
         if self._by_user[user] >= limits.CONNECTIONS_PER_USER_MAX:
             raise TooManyRequests(
                 f'user "{user}" already has the maximum of {limits.CONNECTIONS_PER_USER_MAX} connections'
             )
+        if session.protocol == "psql":
+            self.add_connection(session.services.cluster.state.roles, user)
         self._by_user[user] += 1
         number = next(self._next_id)
         self._sessions[number] = session
@@ -50,6 +61,19 @@ class SessionRegistry:
         session = self._sessions.pop(number, None)
         if session is not None:
             self._by_user[session.login_user] -= 1
+            if session.protocol == "psql":
+                self.remove_connection(session.login_user)
+
+    def add_connection(self, roles: Mapping[str, Role], user: str) -> None:
+        """Count a connection of the user. Raises TooManyConnections if that would exceed their CONNECTION LIMIT."""
+        allowed = roles[user].limits.connections_max if user in roles else None
+        if allowed is not None and self._connections[user] >= allowed:
+            raise TooManyConnections(f'too many connections for role "{user}": its CONNECTION LIMIT is {allowed}')
+        self._connections[user] += 1
+
+    def remove_connection(self, user: str) -> None:
+        """Stop counting a connection that :meth:`add_connection` has counted."""
+        self._connections[user] -= 1
 
     def get(self, number: int) -> Session | None:
         """Return the open session with this id, or None if there is none."""

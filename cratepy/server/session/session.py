@@ -27,6 +27,7 @@ from cratepy.errors import (
     CrateError,
     InFailedTransaction,
     JobKilled,
+    MissingPrivilege,
     NoTemporarySchema,
     ReadOnlyTransaction,
     RoleUnknown,
@@ -40,7 +41,9 @@ from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.results import BatchResult, BulkItem, Result
 from cratepy.execution.sequences import Sequences
 from cratepy.functions.catalog.pg_functions import visible_catalog
+from cratepy.model.catalog.named_tokens import TOKEN_PREFIX, NamedToken
 from cratepy.model.catalog.names import SUPERUSER, RelationName
+from cratepy.model.catalog.roles import NO_LIMITS, UserLimits
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.temporary_schemas import temporary_schema
 from cratepy.model.masking import split_secrets
@@ -95,6 +98,7 @@ from cratepy.model.settings.session_settings import (
 )
 from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
+from cratepy.server.auth.logins import admit_by_secret
 from cratepy.server.session.compiling import ClusterView, Compiler
 from cratepy.server.session.cursors import Cursor
 from cratepy.server.session.dumps import plan_refresh, warn_of_losses
@@ -255,6 +259,8 @@ class Session:
         self.services = services
         #: The user who logged in, and the user that statements run as. They differ after SET SESSION AUTHORIZATION.
         self.login_user = self.user = user
+        #: The named token by which the user logged in, if any.
+        self.token: NamedToken | None = None
         self.protocol = protocol
         self.client_address = client_address
         self.is_encrypted = is_encrypted
@@ -294,7 +300,6 @@ class Session:
         self._view = SessionView(user=user)
         self._view_key: tuple[Any, ...] = ()
         self._context_settings: dict[str, SettingValue] = {}
-        self.id = services.sessions.add(self)
         role = services.cluster.state.roles.get(user)
         given = {} if role is None else role.settings
         of_cluster = services.cluster.state.setting(COMPATIBILITY)
@@ -303,6 +308,7 @@ class Session:
             if value is not None and (name != COMPATIBILITY or protocol in _CLIENT_PROTOCOLS):
                 self.settings.set(name, value)
         self.settings.keep_as_defaults()
+        self.id = services.sessions.add(self)
 
     def on_deallocate(self, deallocate: Callable[[str | None], bool]) -> None:
         """Register the callback that removes a protocol-level prepared statement by name, or all of them for None."""
@@ -321,6 +327,19 @@ class Session:
             raise RoleUnknown(f"User '{user}' does not exist")
         self.user = user
         self._view_version = -1
+
+    def _get_limits(self) -> UserLimits:
+        """Return the user's current limits, so that a change applies to open sessions too."""
+        role = self.services.cluster.state.roles.get(self.user)
+        return NO_LIMITS if role is None else role.limits
+
+    def _check_token(self, token: NamedToken, plan: Plan) -> None:
+        """Raise Unauthorized if the session's token is no longer valid, and MissingPrivilege if the plan would let its
+        holder obtain other credentials.
+        """
+        admit_by_secret(self.services.cluster.state.roles, self.login_user, token, now_ms=self.services.clock.wall_ms())
+        if isinstance(plan, RolePlan):
+            raise MissingPrivilege("A session that has logged in with a token may not create or alter users or tokens")
 
     # --- compiling ---------------------------------------------------------------------------------------------------
 
@@ -366,21 +385,25 @@ class Session:
         *,
         origin: tuple[str, int] | None = None,
         files: Mapping[FileCall, FileTable] = {},
+        is_ingest: bool = False,
     ) -> CompiledStatement:
         """Compile one statement, or take it from the node's plan cache.
 
         If it reads files, they are inspected and the statement is compiled again. ``files`` holds those inspected so
-        far.
+        far. Only an ingest endpoint may set ``is_ingest``, for text that it has written itself: see :class:`Access`.
         """
         self.check_temporary_relations()
         self._update_view()
         view = replace(self._view, files=files) if files else self._view
+        view_key = self._view_key
+        if is_ingest:
+            view, view_key = replace(view, is_ingest=True), (*view_key, "ingest")
         try:
             compiled = await self.services.compiler.compile(
                 text,
                 parameter_types=parameter_types,
                 view=view,
-                view_key=self._view_key,
+                view_key=view_key,
                 origin=origin,
                 off_loop=self._compile_as_job,
             )
@@ -463,6 +486,7 @@ class Session:
         """Return a new job context, with secrets masked, for a statement that has no plan yet."""
         services = self.services
         shown, secrets = split_secrets(text[: limits.STATEMENT_CHARS_MAX])
+        ceilings = self._get_limits()
         return StatementContext(
             job_id=services.clock.new_id(),
             session_id=self.id,
@@ -471,6 +495,8 @@ class Session:
             text=shown,
             secrets=secrets,
             now_ms=services.clock.wall_ms(),
+            duration_ms_max=ceilings.statement_ms_max,
+            memory_bytes_max=ceilings.statement_bytes_max,
         )
 
     # --- running -----------------------------------------------------------------------------------------------------
@@ -536,7 +562,7 @@ class Session:
         context = self.make_context(compiled, parameters)
         outcome: Answer | Unanswered = Unanswered.NEEDS_TASK
         try:
-            has_timeout = self.settings.statement_timeout_s is not None
+            has_timeout = self.settings.statement_timeout_s is not None or context.duration_ms_max is not None
             outcome = self.services.execution.start(compiled, context, on_answer, has_timeout=has_timeout)
         finally:
             if outcome is not Unanswered.PENDING:
@@ -630,12 +656,16 @@ class Session:
 
     def make_context(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> StatementContext:
         """Create the context of a new job for the statement, and make that job the target of cancel requests."""
+        if self.token is not None:
+            self._check_token(self.token, compiled.plan)
         self._update_view()
-        services = self.services
+        services, ceilings = self.services, self._get_limits()
         job_id = services.clock.new_id()
         self.running_job_id = self.last_job_id = job_id
         # Statements that read files or define objects are never cacheable.
-        has_secrets = not compiled.is_cacheable or isinstance(compiled.plan, _PLANS_WITH_SECRETS)
+        has_secrets = (
+            not compiled.is_cacheable or isinstance(compiled.plan, _PLANS_WITH_SECRETS) or TOKEN_PREFIX in compiled.text
+        )
         text, secrets = split_secrets(compiled.text, parameters) if has_secrets else (compiled.text, ())
         self.last_statement = text
         self.target_uuid = getattr(compiled.plan, "table_uuid", "")
@@ -661,6 +691,8 @@ class Session:
             drawn=self.sequence_values,
             traceparent=self.traceparent,
             catalog=visible_catalog(services.cluster.state, self.user) if compiled.reads_catalog else None,
+            duration_ms_max=ceilings.statement_ms_max,
+            memory_bytes_max=ceilings.statement_bytes_max,
         )
 
     def finish(self) -> None:

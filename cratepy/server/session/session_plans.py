@@ -138,7 +138,7 @@ async def _declare(session: Session, compiled: CompiledStatement, parameters: Se
         reads_catalog=compiled.reads_catalog,
     )
     context = session.make_context(query, parameters)
-    # No statement timeout applies, because the cursor outlives its DECLARE.
+    # No statement timeout applies, because the cursor outlives its DECLARE. The user's ceiling does apply.
     result = await session.services.execution.execute(query, context, timeout_s=None)
     session.cursors[plan.name] = Cursor(
         result,

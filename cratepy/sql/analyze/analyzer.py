@@ -138,6 +138,8 @@ def _analyze_statement(
         case (
             statement_tree.CreateRoleNode()
             | statement_tree.AlterRoleNode()
+            | statement_tree.CreateTokenNode()
+            | statement_tree.DropTokenNode()
             | statement_tree.DropRoleNode()
             | statement_tree.PrivilegesNode()
         ):

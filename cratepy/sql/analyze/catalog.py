@@ -100,7 +100,7 @@ def _get_index(state: ClusterState) -> _Index:
 
 #: The permission that each table operation requires. All other operations require DDL.
 _PERMISSIONS: Final[dict[str, Permission]] = {
-    "INSERT": "DML",
+    "INSERT": "INSERT",
     "UPDATE": "DML",
     "DELETE": "DML",
     "COPY TO": "DQL",
@@ -118,6 +118,7 @@ class CatalogView:
         user: str = SUPERUSER,
         *,
         has_postgres_types: bool = False,
+        is_ingest: bool = False,
     ) -> None:
         self._has_postgres_types = has_postgres_types
         self.state = state
@@ -132,7 +133,7 @@ class CatalogView:
         #: Oids of the types in the columns of the views that the statement has read so far.
         self._types_of_views: set[int] = set()
         self.search_path = search_path
-        self.access = Access(state.roles, user)
+        self.access = Access(state.roles, user, is_ingest=is_ingest)
         self._index = _get_index(state)
 
     @property
@@ -298,7 +299,8 @@ class CatalogView:
             raise OperationOnInaccessibleRelation(
                 f'The relation "{found.name}" doesn\'t support or allow {operation_display_name(operation)} operations'
             )
-        if found.materialized is not None and found is not self.maintained and _PERMISSIONS.get(operation) == "DML":
+        changes_rows = _PERMISSIONS.get(operation) in ("INSERT", "DML")
+        if found.materialized is not None and found is not self.maintained and changes_rows:
             raise OperationOnInaccessibleRelation(f'cannot change materialized view "{found.name}"')
         check_blocks(found, operation)
         if not is_local:
@@ -326,7 +328,7 @@ class CatalogView:
             if self.temporary_schema is None:
                 raise NoTemporarySchema("Temporary tables need a session over PostgreSQL's protocol")
             return RelationName(self.temporary_schema, name.name)
-        self.access.require("DDL", name.schema)
+        self.access.require_to_create_table(name)
         return name
 
     def _effective_search_path(self) -> tuple[str, ...]:

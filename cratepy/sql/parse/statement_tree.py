@@ -382,10 +382,19 @@ class NoOperation(msgspec.Struct, frozen=True):
     notice: str | None = None
 
 
+class LoginClauses(msgspec.Struct, frozen=True, kw_only=True):
+    """LOGIN or NOLOGIN, CONNECTION LIMIT and VALID UNTIL. None stands for a clause that is absent."""
+
+    can_login: bool | None = None
+    connection_limit: int | None = None
+    valid_until: str | None = None
+
+
 class CreateRoleNode(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     is_user: bool
     options: tuple[tuple[str, Node], ...] = ()
+    login: LoginClauses = LoginClauses()
 
 
 class AlterRoleNode(msgspec.Struct, frozen=True, kw_only=True):
@@ -395,6 +404,19 @@ class AlterRoleNode(msgspec.Struct, frozen=True, kw_only=True):
     options: tuple[tuple[str, Node], ...] = ()
     resets: tuple[str, ...] = ()
     resets_all: bool = False
+    login: LoginClauses = LoginClauses()
+
+
+class CreateTokenNode(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    user: str
+    valid_until: str | None
+
+
+class DropTokenNode(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    user: str
+    if_exists: bool
 
 
 class DropRoleNode(msgspec.Struct, frozen=True, kw_only=True):
@@ -682,6 +704,8 @@ Statement = (
     | CreateBlobTableNode
     | CreateRoleNode
     | AlterRoleNode
+    | CreateTokenNode
+    | DropTokenNode
     | DropRoleNode
     | PrivilegesNode
     | SwapTablesNode

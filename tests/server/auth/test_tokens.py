@@ -34,7 +34,8 @@ def _authenticator(issuer: Issuer, clock: FakeClock, *rules: Rule) -> Authentica
 
 
 def _check(authenticator: Authenticator, token: str) -> tuple[str, float]:
-    return trio.run(lambda: authenticator.check_token(token, "127.0.0.1", is_encrypted=False))
+    login = trio.run(lambda: authenticator.check_token(token, "127.0.0.1", is_encrypted=False))
+    return login.user, login.valid_s
 
 
 def test_a_signed_token_is_accepted_and_keys_are_cached_and_rotated(issuer: Issuer) -> None:

@@ -28,6 +28,8 @@ def check_statement_privileges(context: Context, node: statement_tree.Statement)
         case (
             statement_tree.CreateRoleNode()
             | statement_tree.DropRoleNode()
+            | statement_tree.CreateTokenNode()
+            | statement_tree.DropTokenNode()
             | statement_tree.PrivilegesNode()
             | statement_tree.AlterClusterStatement()
             | statement_tree.PublicationNode()

@@ -1,4 +1,4 @@
-"""Analyzes CREATE, ALTER and DROP of users and roles, and GRANT, DENY and REVOKE, into commands for the master.
+"""Analyzes CREATE, ALTER and DROP of users, roles and tokens, and GRANT, DENY and REVOKE, into commands for the master.
 
 A password stays an expression until the statement runs: it may be a parameter, and deriving its verifier takes
 milliseconds.
@@ -6,12 +6,18 @@ milliseconds.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from typing import Any, Final
 
+import msgspec
+
+from cratepy import limits
 from cratepy.errors import OperationOnInaccessibleRelation, RoleUnknown, SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.named_tokens import TOKEN_NAME_CHARS_MAX, NamedToken
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.roles import (
+    NO_LIMITS,
     NODE_PERMISSIONS,
     OPEN_SCHEMAS,
     PERMISSIONS,
@@ -20,14 +26,31 @@ from cratepy.model.catalog.roles import (
     Privilege,
     Role,
     Securable,
+    UpgradePending,
 )
 from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefinition
-from cratepy.model.cluster.commands import AlterRole, ChangePrivileges, Command, CreateRole, DropRole, GrantRoles
+from cratepy.model.cluster.commands import (
+    AlterRole,
+    ChangePrivileges,
+    Command,
+    CreateRole,
+    CreateToken,
+    DropRole,
+    DropToken,
+    GrantRoles,
+)
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import CommandPlan, RolePlan
-from cratepy.model.settings.session_settings import COMPATIBILITY, DEFINITIONS, TIME_ZONE
+from cratepy.model.plan.relations import OutputColumn
+from cratepy.model.settings.session_settings import (
+    COMPATIBILITY,
+    DEFINITIONS,
+    MAX_STATEMENT_MEMORY,
+    MAX_STATEMENT_TIME,
+    TIME_ZONE,
+)
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.sql.analyze.admin.settings import parse_cluster_value
+from cratepy.sql.analyze.admin.settings import parse_cluster_value, size_bytes, time_ms
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -35,16 +58,24 @@ from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import TEXT
+from cratepy.types.data_types import TEXT, TIMESTAMPTZ
 from cratepy.types.time_zones import parse_zone_setting
+from cratepy.types.zoned_casts import convert_in_zone
 
 _PERMISSIONS: Final[dict[str, Permission]] = {permission.lower(): permission for permission in PERMISSIONS}
 _JWT_FIELDS: Final = ("iss", "username", "aud")
+#: The options that only another user may set, with their fields in ``UserLimits``.
+_CEILINGS: Final = {MAX_STATEMENT_TIME: "statement_ms_max", MAX_STATEMENT_MEMORY: "statement_bytes_max"}
+#: The largest CONNECTION LIMIT and ``max_statement_memory``, which their columns in the system tables can hold.
+_CONNECTION_LIMIT_MAX: Final = 2**31 - 1
+_CEILING_BYTES_MAX: Final = 2**63 - 1
 
 _Node = (
     statement_tree.CreateRoleNode
     | statement_tree.AlterRoleNode
     | statement_tree.DropRoleNode
+    | statement_tree.CreateTokenNode
+    | statement_tree.DropTokenNode
     | statement_tree.PrivilegesNode
 )
 
@@ -59,6 +90,12 @@ def analyze_role_statement(context: Context, node: _Node) -> tuple[AnalyzedState
             return _alter_role(context, node), "ALTER"
         case statement_tree.DropRoleNode():
             return _wrap_command(DropRole(name=node.name, if_exists=node.if_exists)), "DROP"
+        case statement_tree.CreateTokenNode():
+            return _create_token(context, node), "CREATE"
+        case statement_tree.DropTokenNode():
+            _require_upgraded(context, "Tokens")
+            command = DropToken(user=node.user, name=node.name, if_exists=node.if_exists)
+            return AnalyzedDirect(plan=RolePlan(command=command), columns=None, tag="DROP"), "DROP"
         case statement_tree.PrivilegesNode():
             return _wrap_command(_analyze_grant_or_revoke(context, node)), node.verb.upper()
 
@@ -74,16 +111,27 @@ def _wrap_command(command: Command) -> AnalyzedStatement:
     return AnalyzedDirect(plan=CommandPlan(command=command), columns=None, tag="")
 
 
+def _require_upgraded(context: Context, what: str) -> None:
+    """Raise UpgradePending while the cluster has a node that would ignore the feature ``what``."""
+    if not context.all_nodes_have(Capability.AGENT_CREDENTIALS):
+        raise UpgradePending(f"{what} cannot be used until all nodes of the cluster are upgraded")
+
+
 # --- users and roles -------------------------------------------------------------------------------------------------
 
 
 def _create_role(context: Context, node: statement_tree.CreateRoleNode) -> AnalyzedStatement:
-    """Analyze CREATE ROLE or CREATE USER. Only a user may have options."""
+    """Analyze CREATE ROLE or CREATE USER. A role with LOGIN is a user, and only a user may have options."""
     password, jwt, settings = _analyze_options(context, node.options)
-    if not node.is_user and node.options:
+    is_user = node.is_user or node.login.can_login is True
+    if not is_user and node.options:
         what = "a password" if password is not None else "JWT properties" if jwt is not None else "session settings"
         raise UnsupportedFeature(f"Creating a ROLE with {what} is not allowed, use CREATE USER instead")
-    role = Role(name=node.name, is_user=node.is_user, jwt=jwt, settings=settings)
+    changes = _analyze_limits(context, node.login, node.options)
+    changes["is_locked"] = is_user and node.login.can_login is False
+    if (own := msgspec.structs.replace(NO_LIMITS, **changes)) != NO_LIMITS:
+        _require_upgraded(context, "The limits of a user")
+    role = Role(name=node.name, is_user=is_user, jwt=jwt, settings=settings, limits=own)
     return AnalyzedDirect(plan=RolePlan(command=CreateRole(role), password=password), columns=None, tag="CREATE")
 
 
@@ -96,8 +144,12 @@ def _alter_role(context: Context, node: statement_tree.AlterRoleNode) -> Analyze
         context.catalog.access.require("AL")
     for name in node.resets:
         _check_option(name)
-    resets = {*node.resets, *(("password", "jwt") if node.resets_all else ())}
-    removed: dict[str, SettingValue] = dict.fromkeys(resets - {"password", "jwt"})
+    resets = set(node.resets)
+    removed: dict[str, SettingValue] = dict.fromkeys(resets - {"password", "jwt", *_CEILINGS})
+    changes = _analyze_limits(context, node.login, node.options)
+    changes |= {field: None for name, field in _CEILINGS.items() if name in resets}
+    if changes:
+        _require_upgraded(context, "The limits of a user")
     command = AlterRole(
         name=node.name,
         password="" if "password" in resets else None,
@@ -105,8 +157,60 @@ def _alter_role(context: Context, node: statement_tree.AlterRoleNode) -> Analyze
         drops_jwt="jwt" in resets or any(name == "jwt" and jwt is None for name, _ in node.options),
         settings={**settings, **removed},
         resets_settings=node.resets_all,
+        limits=changes,
     )
     return AnalyzedDirect(plan=RolePlan(command=command, password=password), columns=None, tag="ALTER")
+
+
+def _analyze_limits(
+    context: Context, login: statement_tree.LoginClauses, options: Sequence[tuple[str, tree.Node]]
+) -> dict[str, bool | int | None]:
+    """Return the fields of ``UserLimits`` that a statement sets."""
+    changes: dict[str, bool | int | None] = {}
+    if login.can_login is not None:
+        changes["is_locked"] = not login.can_login
+    if (count := login.connection_limit) is not None:
+        if not -1 <= count <= _CONNECTION_LIMIT_MAX:
+            raise SQLParseError(f"invalid connection limit: {count}")
+        changes["connections_max"] = None if count == -1 else count
+    if login.valid_until is not None:
+        changes["valid_until_ms"] = _parse_valid_until(context, login.valid_until)
+    for name, node in options:
+        if name in _CEILINGS:
+            changes[_CEILINGS[name]] = _parse_ceiling(name, evaluate_constant(context, node))
+    return changes
+
+
+def _parse_valid_until(context: Context, text: str) -> int | None:
+    """Return the time of VALID UNTIL in milliseconds, or None for ``infinity``."""
+    if (word := text.strip().lower()) in ("infinity", "-infinity"):
+        return None if word == "infinity" else 0
+    return int(convert_in_zone(text, TEXT, TIMESTAMPTZ, context.session.zone, is_implicit=False))
+
+
+def _parse_ceiling(name: str, value: Any) -> int | None:
+    """Return a ceiling in milliseconds or bytes, or None for NULL and 0, which remove it."""
+    if value is None or value in (0, "0"):
+        return None
+    if name == MAX_STATEMENT_TIME:
+        parse, least, most, unit = time_ms, 1, limits.STATEMENT_TIMEOUT_MS_MAX, "ms"
+    else:
+        parse, least, most, unit = size_bytes, limits.OPERATION_MEMORY_BYTES_MIN, _CEILING_BYTES_MAX, "bytes"
+    with contextlib.suppress(OverflowError, ValueError):  # The value is infinite or not a number.
+        if least <= (number := parse(name, value)) <= most:
+            return number
+    raise SQLParseError(f"{name} has to be between {least} and {most} {unit}, or 0 for no ceiling")
+
+
+def _create_token(context: Context, node: statement_tree.CreateTokenNode) -> AnalyzedStatement:
+    """Analyze CREATE TOKEN. Its one row holds the secret, which is made when the statement runs."""
+    _require_upgraded(context, "Tokens")
+    if not 0 < len(node.name) <= TOKEN_NAME_CHARS_MAX:
+        raise SQLParseError(f"The name of a token has between 1 and {TOKEN_NAME_CHARS_MAX} characters")
+    valid_until_ms = None if node.valid_until is None else _parse_valid_until(context, node.valid_until)
+    token = NamedToken(name=node.name, created_by=context.session.user, valid_until_ms=valid_until_ms)
+    plan = RolePlan(command=CreateToken(user=node.user, token=token))
+    return AnalyzedDirect(plan=plan, columns=(OutputColumn(0, "token", TEXT),), tag="CREATE")
 
 
 def _analyze_options(
@@ -122,7 +226,7 @@ def _analyze_options(
             password = cast_to(context, ExpressionAnalyzer(context, Scope(), clause="PASSWORD").analyze(node), TEXT)
         elif name == "jwt":
             jwt = _parse_jwt_option(evaluate_constant(context, node))
-        else:
+        elif name not in _CEILINGS:
             value = evaluate_constant(context, node)
             if name == TIME_ZONE and value is not None:
                 value = parse_zone_setting(str(value)).name
@@ -134,9 +238,10 @@ def _analyze_options(
 
 
 def _check_option(name: str) -> None:
-    """Raise SQLParseError unless the name is ``password``, ``jwt`` or a writable session setting."""
+    """Raise SQLParseError unless the name is ``password``, ``jwt``, a ceiling or a writable session setting."""
     definition = DEFINITIONS.get(name)
-    if name not in ("password", "jwt", TIME_ZONE, COMPATIBILITY) and (definition is None or definition.is_read_only):
+    is_special = name in ("password", "jwt", TIME_ZONE, COMPATIBILITY, *_CEILINGS)
+    if not is_special and (definition is None or definition.is_read_only):
         raise SQLParseError(f"Setting '{name}' is not supported")
 
 
@@ -165,10 +270,12 @@ def _analyze_grant_or_revoke(context: Context, node: statement_tree.PrivilegesNo
     Raise MissingPrivilege for a privilege that the current user does not have.
     """
     grantor, is_revoked = context.session.user, node.verb == "revoke"
-    # If a role has the same name as a node permission, the name means the role.
+    # If a role has the same name as a node permission or INSERT, the name means the role.
     known = _PERMISSIONS | {
         p.lower(): p for p in NODE_PERMISSIONS if not node.kind and p.lower() not in context.catalog.state.roles
     }
+    if node.kind or "insert" not in context.catalog.state.roles:
+        known["insert"] = "INSERT"
     if not node.kind and node.names and not known.keys() >= set(node.names):
         if node.verb == "deny":
             raise SQLParseError("Roles can be granted and revoked, not denied")
@@ -184,11 +291,14 @@ def _analyze_grant_or_revoke(context: Context, node: statement_tree.PrivilegesNo
         for permission in permissions:
             # A user can grant only privileges that the user has.
             context.catalog.access.require(permission, on.schema, on.relation)
-    return ChangePrivileges(
-        privileges=tuple(Privilege(p, on, node.verb == "deny", grantor) for on in objects for p in permissions),
-        roles=node.roles,
-        is_revoked=is_revoked,
-    )
+    if "INSERT" in permissions:
+        _require_upgraded(context, "The privilege INSERT")
+    privileges = [Privilege(p, on, node.verb == "deny", grantor) for on in objects for p in permissions]
+    if is_revoked and not node.names and context.all_nodes_have(Capability.AGENT_CREDENTIALS):
+        # ALL grants INSERT as a part of DML, but has to remove it in its own right.
+        held = (on for on in objects if context.catalog.access.may("INSERT", on.schema, on.relation))
+        privileges += (Privilege("INSERT", on, False, grantor) for on in held)
+    return ChangePrivileges(privileges=tuple(privileges), roles=node.roles, is_revoked=is_revoked)
 
 
 def _resolve_securable(context: Context, node: statement_tree.PrivilegesNode, name: tuple[str, ...]) -> Securable:

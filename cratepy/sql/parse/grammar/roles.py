@@ -1,6 +1,8 @@
-"""Parses CREATE, ALTER and DROP of users and roles, and GRANT, DENY and REVOKE."""
+"""Parses CREATE, ALTER and DROP of users, roles and tokens, and GRANT, DENY and REVOKE."""
 
 from __future__ import annotations
+
+from typing import Any, Final
 
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
@@ -8,28 +10,58 @@ from cratepy.sql.parse.grammar.table_elements import parse_setting_name, parse_s
 from cratepy.sql.parse.statement_tree import Statement
 from cratepy.sql.parse.tokens import Cursor
 
+#: The first words of the clauses that PostgreSQL's CREATE ROLE and ALTER ROLE have, and cratepy too.
+_CLAUSES: Final = ("password", "login", "nologin", "connection", "valid")
+
 
 def parse_create_role(cursor: Cursor) -> Statement:
-    """Parse ``USER | ROLE name [[WITH] (option = value, …) | [WITH] PASSWORD value]`` after CREATE."""
+    """Parse ``USER | ROLE name [WITH] [(option = value, …)] [clause …]`` after CREATE."""
     is_user = cursor.advance() == "user"
     name = cursor.name()
-    options: tuple[tuple[str, tree.Node], ...] = ()
-    has_with = cursor.take("with")
-    if cursor.key == "(":
-        options = parse_settings(cursor)
-    elif cursor.take("password"):
-        options = (("password", parse_setting_value(cursor)),)
-    elif has_with:
+    options, login = _parse_clauses(cursor)
+    return statement_tree.CreateRoleNode(name=name, is_user=is_user, options=options, login=login)
+
+
+def _parse_clauses(cursor: Cursor) -> tuple[tuple[tuple[str, tree.Node], ...], statement_tree.LoginClauses]:
+    """Parse options in parentheses, PASSWORD, [NO]LOGIN, CONNECTION LIMIT and VALID UNTIL, in any order."""
+    if cursor.take("with") and cursor.key not in ("(", *_CLAUSES):
         raise cursor.error("expecting {'(', 'PASSWORD'}")
-    return statement_tree.CreateRoleNode(name=name, is_user=is_user, options=options)
+    options: list[tuple[str, tree.Node]] = []
+    login: dict[str, Any] = {}
+    seen: set[str] = set()
+    while cursor.key in ("(", *_CLAUSES):
+        if (clause := cursor.key.removeprefix("no")) in seen:
+            raise cursor.error("expecting each option only once")
+        seen.add(clause)
+        if clause == "(":
+            options += parse_settings(cursor)
+        elif clause == "login":
+            login["can_login"] = cursor.advance() == "login"
+        elif cursor.take("password"):
+            options.append(("password", parse_setting_value(cursor)))
+        elif cursor.take("connection"):
+            cursor.expect("limit")
+            login["connection_limit"] = cursor.signed_integer()
+        else:
+            login["valid_until"] = _parse_valid_until(cursor)
+    return tuple(options), statement_tree.LoginClauses(**login)
+
+
+def _parse_valid_until(cursor: Cursor) -> str:
+    cursor.expect("valid")
+    cursor.expect("until")
+    return cursor.string()
 
 
 def parse_alter_role(cursor: Cursor) -> Statement:
     """Parse ``name SET (option = value, …) | RESET option | RESET (option, …) | RESET ALL`` after ALTER USER.
 
-    As in PostgreSQL, a single option needs no parentheses.
+    As in PostgreSQL, a single option needs no parentheses, and the clauses of CREATE USER may follow the name.
     """
     name = cursor.name()
+    if cursor.key in ("with", *_CLAUSES):
+        options, login = _parse_clauses(cursor)
+        return statement_tree.AlterRoleNode(name=name, options=options, login=login)
     if cursor.take("set"):
         if cursor.key == "(":
             return statement_tree.AlterRoleNode(name=name, options=parse_settings(cursor))
@@ -55,6 +87,23 @@ def parse_drop_role(cursor: Cursor) -> Statement:
     return statement_tree.DropRoleNode(name=cursor.name(), if_exists=if_exists)
 
 
+def parse_create_token(cursor: Cursor) -> Statement:
+    """Parse ``name FOR user [VALID UNTIL 'time']`` after CREATE TOKEN."""
+    name = cursor.name()
+    cursor.expect("for")
+    user = cursor.name()
+    valid_until = _parse_valid_until(cursor) if cursor.key == "valid" else None
+    return statement_tree.CreateTokenNode(name=name, user=user, valid_until=valid_until)
+
+
+def parse_drop_token(cursor: Cursor) -> Statement:
+    """Parse ``[IF EXISTS] name FOR user`` after DROP TOKEN."""
+    if_exists = cursor.take_words("if", "exists")
+    name = cursor.name()
+    cursor.expect("for")
+    return statement_tree.DropTokenNode(name=name, user=cursor.name(), if_exists=if_exists)
+
+
 def parse_privileges(cursor: Cursor) -> Statement:
     """Parse ``GRANT names [ON kind objects] TO roles``, or the corresponding DENY or REVOKE."""
     verb = cursor.advance()
@@ -62,7 +111,8 @@ def parse_privileges(cursor: Cursor) -> Statement:
     if cursor.take("all"):
         cursor.take("privileges")
     else:
-        names = _parse_names(cursor)
+        while not names or cursor.take(","):
+            names.append("insert" if cursor.take("insert") else cursor.name())
     kind, objects = "", []
     if cursor.take("on"):
         if cursor.key not in ("schema", "table", "view"):

@@ -38,7 +38,14 @@ from cratepy.sql.parse.grammar.publications import (
     parse_read_publication,
 )
 from cratepy.sql.parse.grammar.queries import parse_qualified_name, parse_query
-from cratepy.sql.parse.grammar.roles import parse_alter_role, parse_create_role, parse_drop_role, parse_privileges
+from cratepy.sql.parse.grammar.roles import (
+    parse_alter_role,
+    parse_create_role,
+    parse_create_token,
+    parse_drop_role,
+    parse_drop_token,
+    parse_privileges,
+)
 from cratepy.sql.parse.grammar.sequences import parse_alter_sequence, parse_create_sequence
 from cratepy.sql.parse.grammar.session_statements import (
     parse_alter_cluster,
@@ -144,6 +151,8 @@ def _parse_create(cursor: Cursor) -> Statement:
         return parse_create_replication(cursor)
     if not or_replace and cursor.key in ("user", "role") and cursor.peek() != "mapping":
         return parse_create_role(cursor)
+    if not or_replace and cursor.take("token"):
+        return parse_create_token(cursor)
     return _parse_no_op_or_fail(cursor, start)
 
 
@@ -241,6 +250,8 @@ def _parse_drop(cursor: Cursor) -> Statement:
     if cursor.key in ("user", "role") and cursor.peek() != "mapping":
         cursor.advance()
         return parse_drop_role(cursor)
+    if cursor.take("token"):
+        return parse_drop_token(cursor)
     is_materialized = cursor.take_words("materialized", "view")
     if not is_materialized and cursor.key not in ("table", "view", "schema", "sequence", "type"):
         return parse_foreign(cursor, "drop") or _parse_no_op_or_fail(cursor, start)

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from cratepy.cluster.metadata.commands import apply
-from cratepy.errors import CrateError
-from cratepy.model.catalog.roles import JwtIdentity, Role
-from cratepy.model.cluster.commands import Command
+from cratepy.errors import CrateError, VersionConflict
+from cratepy.model.catalog.named_tokens import TOKENS_PER_USER_MAX, NamedToken
+from cratepy.model.catalog.passwords import make_verifier
+from cratepy.model.catalog.roles import JwtIdentity, Role, UpgradePending
+from cratepy.model.cluster.commands import AlterRole, Command, CreateToken
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import CommandPlan, RolePlan
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyzed_statements import AnalyzedDirect
+from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import TEXT
 from tests.sql.analyze.helpers import TABLES, analysis, error_of
 
@@ -138,3 +143,76 @@ def test_privileges_are_renamed_and_dropped_with_their_relation() -> None:
     assert [privilege.on.ident for privilege in state.roles["u"].privileges] == ["doc", "doc.t2"]
     state = apply(state, command_of("drop table t2", state))
     assert [privilege.on.ident for privilege in state.roles["u"].privileges] == ["doc"]
+
+
+def test_reset_all_removes_only_the_session_settings() -> None:
+    created = "create user u with (jwt = {iss = 'https://i', username = 'x'}, max_statement_time = '1s') nologin"
+    state = apply(after(created), AlterRole(name="u", password="verifier", settings={"search_path": "a"}))
+    reset = apply(state, command_of("alter user u reset all", state))
+    assert reset.roles["u"] == replace(state.roles["u"], settings={})
+
+
+def test_login_makes_a_user_of_a_role_that_nobody_has() -> None:
+    assert after("create role r nologin").roles["r"] == Role(name="r", is_user=False)
+    assert after("create role r", "alter role r with login").roles["r"] == Role(name="r", is_user=True)
+    with pytest.raises(CrateError, match="granted to others"):
+        after("create role r", "create user u", "grant r to u", "alter role r login")
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("create user v login nologin", "only once"),
+        ("create user v connection limit -2", "invalid connection limit"),
+        ("create user v valid until 'soon'", "soon"),
+        ("alter user u set (max_statement_time = -1)", "between 1 and"),
+        ("alter user u set (max_statement_time = '9999d')", "between 1 and"),
+        ("alter user u set (max_statement_memory = '1kb')", "between 1048576 and"),
+        ("alter role r set (max_statement_time = '1s')", "ROLE is not allowed"),
+        ("create token t for r", "ROLE is not allowed"),
+        ("create token t for crate", "superuser"),
+        ("create token t for nosuch", "does not exist"),
+        ('create token "" for u', "name of a token"),
+        ("drop token t for u", "does not exist"),
+    ],
+)
+def test_invalid_limits_and_tokens_are_refused(text: str, message: str) -> None:
+    with pytest.raises(CrateError, match=message):
+        after("create user u", "create role r", text)
+
+
+def test_the_tokens_of_a_user_are_limited_and_share_a_salt() -> None:
+    verifier, other = str(make_verifier("a")), str(make_verifier("b"))
+    state = after("create user u")
+
+    def add(name: str, verifier: str) -> ClusterState:
+        return apply(state, CreateToken(user="u", token=NamedToken(name=name, verifier=verifier)))
+
+    state = add("0", verifier)
+    with pytest.raises(CrateError, match="already exists"):
+        add("0", verifier)
+    with pytest.raises(VersionConflict):
+        add("1", other)
+    with pytest.raises(VersionConflict):
+        apply(state, AlterRole(name="u", password=other))
+    for number in range(1, TOKENS_PER_USER_MAX):
+        state = add(str(number), verifier)
+    with pytest.raises(CrateError, match="at most"):
+        add("more", verifier)
+
+
+def test_what_an_older_node_would_drop_waits_for_the_upgrade() -> None:
+    older = SessionView(protocol_level=Capability.AGENT_CREDENTIALS - 1)
+    for text in (
+        "create user v nologin",
+        "alter user u connection limit 1",
+        "alter user u valid until '2100-01-01'",
+        "alter user u set (max_statement_memory = '1gb')",
+        "deny insert to u",
+        "create token t for u",
+        "drop token if exists t for u",
+    ):
+        with pytest.raises(UpgradePending):
+            analysis(text, session=older)
+    for text in ("create user v login", "create role v nologin", "alter user u reset all", "revoke all from u"):
+        assert "INSERT" not in repr(analysis(text, session=older).statement)
