@@ -29,7 +29,7 @@ from cratepy.protocols.ingest.row_sizes import measure_rows
 from cratepy.records import dataclass
 from cratepy.server.ingest.new_columns import select_columns
 from cratepy.server.ingest.statuses import is_fault_of_rows
-from cratepy.server.ingest.tables import create_table, find_excess_tables, find_table
+from cratepy.server.ingest.tables import create_table, find_excess_tables, find_table, may_overwrite
 from cratepy.server.session.session import Session
 
 
@@ -198,7 +198,10 @@ async def _insert(
 
 
 async def _merge(session: Session, name: RelationName, rows: _Rows, outcome: Outcome) -> None:
-    """Set the values of the rows in the stored rows that have their keys."""
+    """Set the values of the rows in the stored rows that have their keys.
+
+    For a user who may only insert, the stored values stay, and only NULLs are filled.
+    """
     table = find_table(session, name)
     if table is None:
         raise errors.RelationUnknown(f"Relation '{name}' unknown")
@@ -208,14 +211,19 @@ async def _merge(session: Session, name: RelationName, rows: _Rows, outcome: Out
     if not assigned:
         return
     batch, groups = await trio.to_thread.run_sync(_combine_equal_keys, rows.batch, fixed)
+    overwrites = may_overwrite(session, name)
+    assignment = "{0} = coalesce(excluded.{0}, {0})" if overwrites else "{0} = coalesce({0}, excluded.{0})"
     text = (
         f"{_insert_statement(name, names, ())} ON CONFLICT ({', '.join(map(_quote_path, table.primary_key))})"
-        f" DO UPDATE SET {', '.join(f'{column} = coalesce(excluded.{column}, {column})' for column in assigned)}"
+        f" DO UPDATE SET {', '.join(map(assignment.format, assigned))}"
     )
     for error, indexes in (await _execute(session, table.name, text, batch, outcome))[0]:
         positions = rows.positions[np.isin(groups, indexes)]
         outcome.written -= len(positions)
-        _refuse(outcome, positions, error)
+        if overwrites or not is_fault_of_rows(error):
+            _refuse(outcome, positions, error)
+        else:  # The message may quote stored values.
+            _refuse(outcome, positions, type(error)(f"The row cannot be merged with the stored row of {name}"))
 
 
 def _insert_statement(table: RelationName, names: Sequence[str], defaulted: Collection[str]) -> str:
@@ -231,7 +239,7 @@ async def _execute(
     """Execute an INSERT for a batch. Return each error with the indexes of its rows, and the skipped rows' indexes."""
     try:
         find_table(session, name)  # A block may have been set meanwhile, which the compiler would not call temporary.
-        result = await session.insert_batch(await session.compile(text), batch)
+        result = await session.insert_batch(await session.compile(text, is_ingest=True), batch)
     except CrateError as error:
         return [(error, np.arange(batch.num_rows))], np.arange(0)
     outcome.warnings += [warning for warning in result.warnings if warning not in outcome.warnings]
