@@ -148,7 +148,7 @@ def test_a_node_with_another_protocol_version_logs_why_it_cannot_join(tmp_path):
 def test_a_node_that_would_ignore_nologin_delays_it_and_cannot_join_afterwards(tmp_path):
     cluster = Cluster(tmp_path)
     first, _, old = cluster.nodes
-    old.prefix = checked_out(WITHOUT_USER_LIMITS, tmp_path / "old")
+    old.prefix = prefix = checked_out(WITHOUT_USER_LIMITS, tmp_path / "old")
     with cluster:
         first.sql("CREATE USER u PASSWORD 'x'")
         for text in ("GRANT ALL TO u", "REVOKE ALL FROM u", "ALTER USER u RESET ALL"):
@@ -164,3 +164,8 @@ def test_a_node_that_would_ignore_nologin_delays_it_and_cannot_join_afterwards(t
         assert any("may not join" in node.log.read_text() for _ in polls(60) for node in cluster.nodes)
         upgrade(cluster, [old])
         assert old.sql("SELECT can_login FROM sys.users WHERE name = 'u'")["rows"] == [[False]]
+        old.stop()
+        old.prefix = prefix
+        old.start()
+        assert old.process.wait(60) != 0
+        assert "limits of users" in old.log.read_text()

@@ -36,6 +36,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.cluster.state.diff import BaseMismatch, StateDiff, diff, patch
+from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import has_materialized_views
 from cratepy.storage.io.filesystem import DISK_FULL_ERRNOS, AppendFile, FileSystem, RealFileSystem, is_disk_full
@@ -75,8 +76,18 @@ class DiffWithViews(DiffRecord, frozen=True, tag="change with materialized views
     """A diff that adds a materialized view, under a tag that earlier versions refuse."""
 
 
+class FullStateWithCredentials(FullStateRecord, frozen=True, tag="state with tokens or limits of users"):
+    """A full state whose users have tokens, limits or INSERT. Earlier versions refuse the tag, and so drop none."""
+
+
+class DiffWithCredentials(DiffRecord, frozen=True, tag="change with tokens or limits of users"):
+    """A diff with such a user, under a tag that earlier versions refuse."""
+
+
 _encode = msgspec.msgpack.Encoder().encode
-_record_decoder = msgspec.msgpack.Decoder(FullStateRecord | DiffRecord | FullStateWithViews | DiffWithViews)
+_record_decoder = msgspec.msgpack.Decoder(
+    FullStateRecord | DiffRecord | FullStateWithViews | DiffWithViews | FullStateWithCredentials | DiffWithCredentials
+)
 
 
 class StateLog:
@@ -194,6 +205,8 @@ class StateLog:
         self._is_usable = False
         if self._end <= self._renew_at or not self._try_begin_generation(term, state):
             kind = DiffWithViews if change is not None and has_materialized_views(change.new_tables) else DiffRecord
+            if change is not None and has_agent_credentials(change.roles.values()):
+                kind = DiffWithCredentials
             self._append(_frame_record(_encode(kind(term, change)), self._end))
         self.term, self.state = term, state
         self._is_usable = True
@@ -266,6 +279,8 @@ class StateLog:
         """
         old_file: AppendFile | None = getattr(self, "_file", None)
         kind = FullStateWithViews if has_materialized_views(state.tables) else FullStateRecord
+        if has_agent_credentials(state.roles.values()):
+            kind = FullStateWithCredentials
         record = _frame_record(_encode(kind(term, state)), 0)
         path = self._file_path(self._generation + 1)
         temporary = path.with_name(path.name + ".tmp")

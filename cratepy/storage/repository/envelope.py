@@ -20,17 +20,20 @@ from cratepy.storage.repository.object_store import ObjectDamaged
 
 T = TypeVar("T")
 
-#: The newest format. It differs from the first only in that the content may have materialized views, which earlier
-#: versions would restore as ordinary tables. Everything else is still written in the first format.
-FORMAT: Final = 2
+#: The later formats differ from the first only in what the content may have, and are written only if it does. Earlier
+#: versions would restore materialized views as ordinary tables, and users without their limits and tokens.
+FORMAT_WITH_VIEWS: Final = 2
+FORMAT_WITH_CREDENTIALS: Final = 3
+#: The newest format.
+FORMAT: Final = FORMAT_WITH_CREDENTIALS
 _HEADER: Final = struct.Struct("<8sIIQ")
 _CHECKSUM: Final = struct.Struct("<I")
 
 
-def encode_envelope(magic: bytes, content: Any, *, is_compressed: bool, has_views: bool = False) -> bytes:
+def encode_envelope(magic: bytes, content: Any, *, is_compressed: bool, format_number: int = 1) -> bytes:
     """Serialize ``content`` with msgpack, optionally compress it, and prepend the header and checksum."""
     data = msgspec.msgpack.encode(content)
-    header = _HEADER.pack(magic, FORMAT if has_views else 1, is_compressed, len(data))
+    header = _HEADER.pack(magic, format_number, is_compressed, len(data))
     body = pa.compress(data, codec="zstd", asbytes=True) if is_compressed else data
     return header + _CHECKSUM.pack(google_crc32c.extend(google_crc32c.value(header), body)) + body
 

@@ -24,10 +24,15 @@ from cratepy.errors import CrateError
 from cratepy.model.catalog.catalog_objects import CatalogObject
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.roles import Role
+from cratepy.model.catalog.roles import Role, has_agent_credentials
 from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefinition
 from cratepy.storage.manifest import FileEntry, Manifest
-from cratepy.storage.repository.envelope import decode_envelope, encode_envelope
+from cratepy.storage.repository.envelope import (
+    FORMAT_WITH_CREDENTIALS,
+    FORMAT_WITH_VIEWS,
+    decode_envelope,
+    encode_envelope,
+)
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore
 from cratepy.storage.segment.segment import segment_name
 
@@ -187,8 +192,10 @@ class SnapshotLibrary:
         ``describe`` builds the head from the name and size of the contents object. ``check`` raises if a cleanup may
         have removed the files, in which case no snapshot is created.
         """
-        has_views = any(table.materialized is not None for table in contents.tables)
-        data = encode_envelope(_CONTENTS, contents, is_compressed=self._is_compressed, has_views=has_views)
+        number = FORMAT_WITH_VIEWS if any(table.materialized is not None for table in contents.tables) else 1
+        if has_agent_credentials(contents.roles):
+            number = FORMAT_WITH_CREDENTIALS
+        data = encode_envelope(_CONTENTS, contents, is_compressed=self._is_compressed, format_number=number)
         name = f"{CONTENTS}/{snapshot_id}-{attempt}"
         self.store.put(name, [data], len(data))
         head = describe(name, len(data))
