@@ -15,7 +15,7 @@ All fixtures were made by killing the nodes.
 - ``nodes_10``: timestamps with microseconds and intervals, beside a table that release 0.1 made with ``TIMESTAMP(6)``.
 - ``nodes_11``: materialized views, one of them a rollup with sketches, an expired day and a row that it has not seen; a
   finished and a running rewrite; columns and SQL of ``compatibility = postgres``; and a snapshot with the views.
-- ``nodes_12``: users with the privilege INSERT, named tokens and limits, and a snapshot of them.
+- ``nodes_12``: users with the privilege INSERT, named tokens and limits, and a snapshot of them in format 3.
 """
 
 from __future__ import annotations
@@ -270,3 +270,28 @@ def test_views_rewrites_and_postgresqls_meanings_survive_an_upgrade(tmp_path: Pa
         node.sql("DROP TABLE readings CASCADE")
         node.sql("RESTORE SNAPSHOT r.first TABLE readings, daily WITH (wait_for_completion = true)")
         _check_rollup(node, [[10, 5.5, 10, 10], [10, 5.5, 10, 10], [9, 5, 9, 9]])
+
+
+def test_tokens_limits_and_insert_privileges_survive_an_upgrade(tmp_path: Path) -> None:
+    token = "cratepy_token_55a44e023ef4ccd78ec37709d4e870538a459dd6ea44b5eba42026387ec046e9"
+    cluster, _ = _cluster_of(FIXTURES / "nodes_12.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    node.settings = (*node.settings, f"path.repo={tmp_path / 'node-1/repos'}")
+    limits = "can_login, connection_limit, valid_until, max_statement_time, max_statement_memory"
+
+    def check() -> None:
+        assert node.sql(f"SELECT {limits} FROM sys.users WHERE NOT superuser ORDER BY name")["rows"] == [
+            [True, 9, 7258118400000, 60_000, 64 * 2**20],
+            [False, None, None, None, None],
+        ]
+        for schema, status in (("open", 204), ("closed", 403)):
+            assert request(node, "POST", f"/write?db={schema}&p={token}", "m v=1")[0] == status
+        for secret in (token, "pw"):
+            psycopg.connect(node.dsn, user="agent", password=secret).close()
+
+    with cluster:
+        check()
+        for text in ("DROP USER agent", "DROP USER shut", "RESTORE SNAPSHOT store.users USERMANAGEMENT"):
+            node.sql(text)
+        check()
