@@ -20,6 +20,7 @@ import contextlib
 import errno
 import gc
 import logging
+import math
 import os
 import platform
 import shutil
@@ -54,9 +55,11 @@ from cratepy.server.monitoring.metrics import MachineMetrics, Metrics
 from cratepy.server.monitoring.slow_statements import log_if_slow
 from cratepy.server.net.client_ports import ClientPort, ClientPorts, StartError, open_client_ports
 from cratepy.server.postgres.listener import PostgresServer
+from cratepy.server.processes.heartbeat import HEARTBEAT_INTERVAL_S
 from cratepy.server.processes.process_config import configure_process
 from cratepy.server.processes.supervised import SupervisedProcess
 from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
+from cratepy.server.processes.systemd import ServiceManager
 from cratepy.server.retention_schedule import RetentionSchedule
 from cratepy.server.session.temporary_relations import sweep_temporary_tables
 from cratepy.server.statement_services import StatementServices
@@ -69,7 +72,14 @@ http_log = logging.getLogger("cratepy.http")
 psql_log = logging.getLogger("cratepy.psql")
 
 
-def run_node(config: NodeConfig, *, node_name: str, clock: Clock, assignment: Assignment | None = None) -> None:
+def run_node(
+    config: NodeConfig,
+    *,
+    node_name: str,
+    clock: Clock,
+    service_manager: ServiceManager,
+    assignment: Assignment | None = None,
+) -> None:
     """Run a node until SIGTERM, SIGINT or its decommission. Raises StartError or SecurityError if it cannot start.
 
     With an ``assignment``, the configuration and the name are those of the whole machine.
@@ -119,6 +129,7 @@ def run_node(config: NodeConfig, *, node_name: str, clock: Clock, assignment: As
             certificates=certificates,
             options=options,
             assignment=assignment,
+            service_manager=service_manager,
         )
         node.install_statement_hooks(stack, clock)
         try:
@@ -281,8 +292,10 @@ class _Node:
         certificates: ClientCertificates | None,
         options: ClusterOptions,
         assignment: Assignment | None,
+        service_manager: ServiceManager,
     ) -> None:
         self._config = config
+        self._service_manager = service_manager
         self._rules = rules
         self._first_user = first_user
         self._certificates = certificates
@@ -335,6 +348,22 @@ class _Node:
             jobs.on_phase.append(traces.export_phase)
 
     async def run(self) -> None:
+        """Run the node, and show that its event loop is alive until its shards are closed."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._send_heartbeats)
+            await self._run_services()
+            nursery.cancel_scope.cancel()
+
+    async def _send_heartbeats(self) -> None:
+        """Show the supervisor or systemd's watchdog that the event loop runs, until cancelled."""
+        if self._supervised is None:
+            while math.isfinite(self._service_manager.interval_s):
+                self._service_manager.report_alive()
+                await trio.sleep(min(HEARTBEAT_INTERVAL_S, self._service_manager.interval_s))
+        else:
+            await self._supervised.send_heartbeats()
+
+    async def _run_services(self) -> None:
         """Run the node until a signal or a decommission stops it, and then close the shard store."""
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             try:
@@ -380,6 +409,7 @@ class _Node:
             nursery.start_soon(create_first_user, self._first_user, self._cluster)
         if supervised is not None:
             supervised.report(Report.READY)
+        self._service_manager.report_ready()
         self._log_ready()
         self._log_exposure_warning()
 

@@ -31,6 +31,7 @@ from cratepy.server.cli.unused_imports import hide_pandas
 from cratepy.server.monitoring.logs import configure_logging, escape_unprintable
 from cratepy.server.node_names import random_node_name
 from cratepy.server.processes import layout
+from cratepy.server.processes.systemd import ServiceManager, take_service_manager
 
 if TYPE_CHECKING:
     from cratepy.server.processes.supervisor import Assignment
@@ -184,22 +185,30 @@ def _start(parsed: argparse.Namespace) -> int:
     name = config.node_name or random_node_name(SystemClock())
     level = logging.DEBUG if parsed.verbose else logging.INFO
     configure_logging(name, level=level, is_json=config.log_format == "json")
+    faulthandler.enable()  # print a traceback on a fatal signal, such as that of a truncated file or of a watchdog
+    service_manager = take_service_manager(os.environ, pid=os.getpid())
     # The processes of an earlier start have shards, so they run until they have handed them over.
     surplus = [number for number in layout.find_further_processes(config.path_data) if number >= count]
     if count == 1 and not surplus:
-        return _run_node(config, name, level)
+        return _run_node(config, name, level, service_manager)
     from cratepy.server.processes.supervisor import Supervisor
 
-    run_process = partial(_run_node, config, name, level)
+    run_process = partial(_run_node, config, name, level, ServiceManager())
     return Supervisor(
-        config.path_data, count=count, surplus=surplus, run_process=run_process, clock=SystemClock()
+        config.path_data,
+        count=count,
+        surplus=surplus,
+        run_process=run_process,
+        clock=SystemClock(),
+        service_manager=service_manager,
     ).run()
 
 
-def _run_node(config: NodeConfig, name: str, log_level: int, assignment: Assignment | None = None) -> int:
+def _run_node(
+    config: NodeConfig, name: str, log_level: int, service_manager: ServiceManager, assignment: Assignment | None = None
+) -> int:
     """Prepare the interpreter and the libraries, and run a node in this process. Return the exit status."""
     sys.setswitchinterval(limits.THREAD_SWITCH_S)
-    faulthandler.enable()  # print a traceback on a fatal signal, such as one caused by a truncated file
     if assignment is not None:
         machine.divide_among(assignment.sharing)
         for variable in ("OMP_NUM_THREADS", "TOKIO_WORKER_THREADS"):  # The thread pools of Arrow and of the engine.
@@ -224,7 +233,7 @@ def _run_node(config: NodeConfig, name: str, log_level: int, assignment: Assignm
         own_name = format_process_name(name, assignment.number)
         configure_logging(own_name, level=log_level, is_json=config.log_format == "json")
     try:
-        run_node(config, node_name=name, clock=SystemClock(), assignment=assignment)
+        run_node(config, node_name=name, clock=SystemClock(), service_manager=service_manager, assignment=assignment)
     except CrateError as error:
         log.error("%s", error.message)
         return 1

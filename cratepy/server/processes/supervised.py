@@ -14,6 +14,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.tools import shards_on_disk
 from cratepy.model.cluster.machines import find_machine_nodes
 from cratepy.model.cluster.state import ClusterState
+from cratepy.server.processes.heartbeat import HEARTBEAT_INTERVAL_S
 from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
 
 log = logging.getLogger(__name__)
@@ -30,6 +31,15 @@ class SupervisedProcess:
 
     def report(self, message: Report | FirstProcess) -> None:
         self.assignment.connection.send(message)
+
+    async def send_heartbeats(self) -> None:
+        """Show the supervisor that the event loop runs, until cancelled."""
+        try:
+            while True:
+                self.assignment.heartbeat.beat()
+                await trio.sleep(HEARTBEAT_INTERVAL_S)
+        finally:
+            self.assignment.heartbeat.end()
 
     async def wait_for_all_processes(self) -> None:
         """Wait a limited time until all processes of the machine have joined, so that clients meet a whole server."""

@@ -1,4 +1,4 @@
-"""Starts the processes of a machine, restarts one that dies, and stops them together.
+"""Starts the processes of a machine, restarts one that dies or hangs, and stops them together.
 
 Process 0 starts alone, so that a wrong setting is reported once. It locks the data directory, chooses the ports and
 reports them; then the others start. The supervisor holds no data and handles no traffic. If it is killed, the kernel
@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import enum
+import faulthandler
 import logging
 import math
 import multiprocessing
@@ -23,6 +24,7 @@ import signal
 import socket
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import field
 from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
 from pathlib import Path
@@ -32,9 +34,15 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.records import dataclass
 from cratepy.server.processes import layout
+from cratepy.server.processes.heartbeat import HEARTBEAT_INTERVAL_S, HangDetector, Heartbeat, read_scheduling
+from cratepy.server.processes.systemd import ServiceManager
 
 log = logging.getLogger("cratepy.supervisor")
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+#: How long a hung process has to print its stacks before it is killed.
+PROCESS_STACK_DUMP_S: Final = 2.0
+#: Makes a process print the stacks of its threads and end. SIGABRT would also write a core file of its whole memory.
+_DUMP_SIGNAL: Final = signal.SIGUSR2
 #: The prctl(2) option that names the signal which a process gets when its parent dies.
 _PR_SET_PDEATHSIG: Final = 1
 
@@ -77,6 +85,7 @@ class Assignment:
     #: None when process 0 starts for the first time.
     first: FirstProcess | None
     connection: Connection
+    heartbeat: Heartbeat = field(default_factory=Heartbeat)
 
     @property
     def is_surplus(self) -> bool:
@@ -105,7 +114,11 @@ class _Running:
 
     process: BaseProcess
     connection: Connection
+    heartbeat: Heartbeat
     started_s: float
+    detector: HangDetector = field(default_factory=HangDetector)
+    #: The time at which the process is killed, once it was found to hang.
+    kill_s: float | None = None
     is_idle: bool = False
     may_exit: bool = False
     is_emptied: bool = False
@@ -136,13 +149,17 @@ class Supervisor:
         surplus: Sequence[int],
         run_process: Callable[[Assignment], int],
         clock: Clock,
+        service_manager: ServiceManager,
     ) -> None:
+        self._service_manager = service_manager
         self._data, self._count, self._run_process, self._clock = data, count, run_process, clock
         self._slots = [_Slot(number) for number in (*range(count), *surplus)]
         self._first: FirstProcess | None = None
         self._is_stopping = False
         #: The time at which the processes that have not stopped are killed.
         self._kill_s = math.inf
+        #: The time of the next look at the heartbeats.
+        self._check_s = clock.monotonic()
         self._status = 0
 
     def run(self) -> int:
@@ -157,6 +174,8 @@ class Supervisor:
                 for slot in list(self._slots):
                     self._watch(slot)
                 self._permit_exits()
+                self._check_heartbeats()
+                self._service_manager.report_alive()
                 if self._clock.monotonic() >= self._kill_s:
                     self._kill_all()
         return self._status
@@ -173,8 +192,8 @@ class Supervisor:
         """Wait for a signal, a report, the end of a process or the next deadline. Return what is readable."""
         sources: list[Connection | socket.socket | int] = [signals]
         sources += (one.process.sentinel if one.connection.closed else one.connection for one in self._list_running())
-        deadline_s = min([self._kill_s, *(slot.due_s for slot in self._list_waiting())])
-        return wait(sources, None if math.isinf(deadline_s) else max(0.0, deadline_s - self._clock.monotonic()))
+        deadline_s = min([self._kill_s, self._check_s, *(slot.due_s for slot in self._list_waiting())])
+        return wait(sources, min(max(0.0, deadline_s - self._clock.monotonic()), self._service_manager.interval_s))
 
     def _start(self, slot: _Slot) -> None:
         """Fork a process. If the system refuses, try again later."""
@@ -197,7 +216,7 @@ class Supervisor:
         finally:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
             theirs.close()
-        slot.running = _Running(process, ours, self._clock.monotonic())
+        slot.running = _Running(process, ours, given.heartbeat, self._clock.monotonic())
         log.info("process %d has pid %d", slot.number, process.pid)
 
     def _enter_process(self, assignment: Assignment, supervisor_pid: int) -> None:
@@ -205,6 +224,7 @@ class Supervisor:
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
         if os.getppid() != supervisor_pid:
             sys.exit(1)  # The supervisor died before the call above.
+        faulthandler.register(_DUMP_SIGNAL, chain=True)
         signal.set_wakeup_fd(-1)
         for number in _STOP_SIGNALS:
             signal.signal(number, signal.SIG_DFL)
@@ -228,6 +248,37 @@ class Supervisor:
             slot.running = None
             self._on_exit(slot, running, status)
 
+    def _check_heartbeats(self) -> None:
+        """Look at the heartbeats if that is due, and end the processes that hang."""
+        now_s = self._clock.monotonic()
+        if now_s < self._check_s:
+            return
+        if (late_s := now_s - self._check_s) > HEARTBEAT_INTERVAL_S:
+            self._kill_s += late_s  # The machine was paused, so the processes could not use that time to stop.
+        self._check_s = now_s + HEARTBEAT_INTERVAL_S
+        for slot in self._slots:
+            running = slot.running
+            if running is None:
+                continue
+            assert running.process.pid is not None
+            if running.kill_s is not None:
+                if now_s >= running.kill_s:
+                    running.process.kill()
+            elif not running.detector.observe_heartbeat(running.heartbeat.count):
+                running.detector.observe_silence(read_scheduling(running.process.pid))
+                if running.detector.is_hung:
+                    self._end_hung_process(slot.number, running)
+
+    def _end_hung_process(self, number: int, running: _Running) -> None:
+        """Make a process print its stacks and end. That closes its ports, so new clients reach the other processes."""
+        pid, silent_s = running.process.pid, running.detector.silent_s
+        assert pid is not None
+        log.error("process %d has hung for %d s, so it is ended; the stacks of its threads follow", number, silent_s)
+        running.kill_s = self._clock.monotonic() + PROCESS_STACK_DUMP_S
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, _DUMP_SIGNAL)
+            os.kill(pid, signal.SIGCONT)  # A stopped process handles no signal.
+
     def _on_report(self, slot: _Slot, running: _Running, report: Report | FirstProcess) -> None:
         match report:
             case FirstProcess():
@@ -235,6 +286,8 @@ class Supervisor:
                 layout.finish_removals(self._data)
             case Report.READY:
                 slot.was_ready = True
+                if all(one.was_ready for one in self._slots[: self._count]):
+                    self._service_manager.report_ready()
             case Report.IDLE:
                 running.is_idle = True
             case Report.DECOMMISSIONED:
