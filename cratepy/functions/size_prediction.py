@@ -43,7 +43,8 @@ def aggregate_growth_bytes(name: str, constants: tuple[Any, ...], *, groups: int
     """Predict how many bytes the constant arguments of an aggregate add to the values that it has gathered."""
     if name == "string_agg":
         return value_bytes(constants[0]) * values
-    return value_bytes(constants[0]) * groups if name == "percentile" else 0
+    has_fractions = name in ("percentile", "percentile_cont", "percentile_disc")
+    return value_bytes(constants[0]) * groups if has_fractions else 0
 
 
 def check_text_length(name: str, characters: int) -> None:

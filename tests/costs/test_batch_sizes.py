@@ -6,6 +6,7 @@ it refuses fragments which would succeed without the checks.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
@@ -22,6 +23,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, rows_input
 from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.partitioning import take
+from cratepy.execution.engine.rendering.set_pieces import SET_PIECE_ROWS
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import RowInput, try_run_in_python
 from cratepy.execution.writes.rows.row_expressions import evaluate
@@ -170,6 +172,27 @@ def test_unnest_may_not_repeat_a_long_array_for_each_of_its_elements(engine: Eng
     assert len(rows_of(engine, Project(unnested, (item(3, Column(2, "x", BIGINT)),)), given)) == 2_000
     with pytest.raises(CircuitBreaking):
         run(engine, unnested, given)
+
+
+def test_sets_that_are_cut_into_pieces_stay_side_by_side(engine: Engine) -> None:
+    lengths = [None, 0, 1, SET_PIECE_ROWS, SET_PIECE_ROWS + 1, 2 * SET_PIECE_ROWS + 5]
+    columns = tuple(OutputColumn(10 + place, "n", BIGINT) for place in range(4))
+    rows = [(one, other, 0, 0) for one in lengths for other in lengths]
+    sets = tuple(
+        item(place, call("generate_series", lit(1, BIGINT), Column(10 + place, "n", BIGINT), result=BIGINT))
+        for place in range(2)
+    )
+    expected = [
+        (*row, *pair) for row in rows for pair in itertools.zip_longest(*(range(1, (n or 0) + 1) for n in row[:2]))
+    ]
+    with small_node(256 * limits.MIB):
+        assert rows_of(engine, ProjectSet(ExchangeInput(0, columns), sets), rows_input(columns, rows)) == expected
+
+
+def test_a_long_select_list_makes_the_batches_short(engine: Engine) -> None:
+    items = tuple(item(10 + place, cast(N, BIGINT)) for place in range(100))
+    series = TableFunction(function="generate_series", arguments=(lit(1), lit(5_000)), columns=COLUMNS[1:])
+    assert_small_batches(run(engine, Project(series, items)), 5_000)
 
 
 def test_a_join_repeats_a_long_array_in_short_batches(engine: Engine) -> None:

@@ -12,10 +12,12 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import psutil
 import psycopg
 import pytest
 
 from harness.processes import Cluster, Node, polls, tail, wait_until_ended
+from tests.effort import choose
 
 _ROWS = 200
 _ENDLESS = "SELECT sum(n) FROM generate_series(1, 9000000000000) AS g(n)"
@@ -91,6 +93,20 @@ def test_the_processes_of_a_machine_import_a_local_file_once(machine: Node, tmp_
     copied = machine.sql(f"COPY imported FROM '{tmp_path}/rows.json' WITH (node_filters = {{name = '.*'}})")
     assert copied["rowcount"] == 2
     machine.sql("DROP TABLE imported")
+
+
+@pytest.mark.parametrize("number", choose(short=[0], long=[0, 1]))
+def test_a_hung_process_prints_its_stacks_and_is_replaced(machine: Node, number: int) -> None:
+    before = machine.log.read_text()
+    hung = psutil.Process(int(re.findall(rf"process {number} has pid (\d+)", before)[-1]))
+    (other,) = set(machine.list_processes()[1:]) - {hung}
+    hung.suspend()
+    wait_until_ended([hung])
+    wait_for_rows_on(machine, ["node-1", "node-1/1"])
+    logged = machine.log.read_text().removeprefix(before)
+    assert re.findall(r"process (\d) has hung", logged) == [str(number)]
+    assert " in run_node\n" in logged
+    assert other.is_running()
 
 
 def test_dead_processes_are_restarted_and_none_survives_the_supervisor(machine: Node) -> None:

@@ -32,6 +32,7 @@ from cratepy.execution.engine.layout import (
     NARROW_BATCH_ROWS,
     ONE_PARTITION_ROWS_MAX,
     choose_session_config,
+    computed_row_bytes,
     has_join,
     repeated_row_bytes,
 )
@@ -388,7 +389,7 @@ class Engine:
             inputs,
             mode,
             threads=self._partitions,
-            batch_rows_max=limit_batch_rows(batch_rows, row_bytes + ctx.literal_bytes),
+            batch_rows_max=limit_batch_rows(batch_rows, row_bytes + ctx.literal_bytes + computed_row_bytes(flat)),
             memory_bytes=memory_bytes,
             has_own_pool=memory_bytes < self._memory_bytes,
         )

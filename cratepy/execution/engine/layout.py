@@ -10,7 +10,16 @@ from cratepy.execution.batches import batch_bytes, widest_row_bytes
 from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS
 from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, unread_bytes
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
-from cratepy.model.plan.relations import Aggregation, Apply, Join, ProjectSet, Relation, SetOperation, WindowCalculation
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Apply,
+    Join,
+    Project,
+    ProjectSet,
+    Relation,
+    SetOperation,
+    WindowCalculation,
+)
 from cratepy.model.plan.walk import operators
 from cratepy.types.value_sizes import has_variable_size
 
@@ -32,6 +41,8 @@ _SMALL_GROUP_ROWS: Final = 4
 #: Spilling operators hold many batches at once, so batches must be short if the pool is small.
 _POOL_BYTES_PER_ROW: Final = 16 * limits.KIB
 _SHARED_BUILD_ROWS_MAX: Final = 2_000_000
+#: A string view or a decimal, or a number and one intermediate result.
+_VALUE_BYTES: Final = 16
 
 
 def choose_session_config(
@@ -88,6 +99,16 @@ def repeated_row_bytes(relation: Relation, inputs: Sequence[EngineInput]) -> int
     if not any(isinstance(node, Join | ProjectSet | WindowCalculation) for node in operators(relation)):
         return 0
     return sum(_row_bytes(given) for given in inputs if isinstance(given, FragmentInput))
+
+
+def computed_row_bytes(relation: Relation) -> int:
+    """Estimate the bytes per row of the longest select list or list of aggregates, which is computed all at once."""
+    counts = (
+        len(node.items if isinstance(node, Project) else node.aggregates)
+        for node in operators(relation)
+        if isinstance(node, Project | Aggregation)
+    )
+    return _VALUE_BYTES * max(counts, default=0)
 
 
 def _row_bytes(given: FragmentInput) -> int:

@@ -24,9 +24,12 @@ from cratepy.clock import SystemClock
 from cratepy.errors import BadRequest
 from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
 from cratepy.functions.scalar.text.regex_timeout import match_within
+from cratepy.types.memory_checks import reserve
 
 #: The free time allowance for one regex call, in addition to the allowance per character.
 _CALL_S: Final = 0.000_005
+#: The Python objects of a token, without its characters.
+_TOKEN_BYTES: Final = 150
 _FLAGS: Final = {
     "CASE_INSENSITIVE": regex.I,
     "MULTILINE": regex.M,
@@ -46,9 +49,10 @@ class AnalysisTooCostly(BadRequest):
 class _Budget:
     """The remaining time, tokens and characters for analyzing one string."""
 
-    __slots__ = ("characters", "seconds", "tokens")
+    __slots__ = ("characters", "reserves_for", "seconds", "tokens")
 
-    def __init__(self, patience: float) -> None:
+    def __init__(self, patience: float, reserves_for: str | None = None) -> None:
+        self.reserves_for = reserves_for
         self.seconds = limits.REGEX_S * patience
         self.tokens = limits.ANALYSIS_TOKENS_MAX
         self.characters = limits.ANALYSIS_CHARACTERS_MAX
@@ -58,9 +62,12 @@ _current_budget: ContextVar[_Budget | None] = ContextVar("spent", default=None)
 
 
 @contextlib.contextmanager
-def bounded_analysis(*, patience: float = 1.0) -> Iterator[None]:
-    """Make all analysis steps inside this context share one budget. ``patience`` multiplies its time limit."""
-    token = _current_budget.set(_Budget(patience))
+def bounded_analysis(*, patience: float = 1.0, reserves_for: str | None = None) -> Iterator[None]:
+    """Make all analysis steps inside this context share one budget. ``patience`` multiplies its time limit.
+
+    With ``reserves_for``, the name of an SQL function, the steps raise CircuitBreaking before they fill the node.
+    """
+    token = _current_budget.set(_Budget(patience, reserves_for))
     try:
         yield
     finally:
@@ -75,7 +82,7 @@ def collect_within_budget(made: Iterable[_T], length: Callable[[_T], int]) -> li
     budget = _current_budget.get() or _Budget(1.0)
     found: list[_T] = []
     tokens, characters = budget.tokens, budget.characters
-    for one in made:
+    for one in made if budget.reserves_for is None else _reserve_each(made, length, budget.reserves_for):
         found.append(one)
         characters -= length(one)
         if characters < 0 or len(found) > tokens:
@@ -85,6 +92,17 @@ def collect_within_budget(made: Iterable[_T], length: Callable[[_T], int]) -> li
             )
     budget.tokens, budget.characters = tokens - len(found), characters
     return found
+
+
+def _reserve_each(made: Iterable[_T], length: Callable[[_T], int], name: str) -> Iterator[_T]:
+    """Pass items through, and check the node's memory whenever they add up to a large value."""
+    size = 0
+    for one in made:
+        size += _TOKEN_BYTES + length(one)
+        if size >= limits.LARGE_VALUE_BYTES:
+            reserve(name, 0, work_bytes=size)
+            size = 0
+        yield one
 
 
 class BoundedRegex:

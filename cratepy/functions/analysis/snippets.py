@@ -9,21 +9,23 @@ from __future__ import annotations
 
 import bisect
 import collections
+import contextlib
 import functools
 import itertools
 import re
-from collections.abc import Collection, Iterator, Sequence
+import threading
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
 from cratepy import limits
 from cratepy.errors import BadRequest
-from cratepy.functions.analysis.analyzers import find_analyzer
+from cratepy.functions.analysis.analyzers import find_analyzer, may_be_costly
 from cratepy.functions.analysis.match_options import MatchOptions, match_options
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.catalog.full_text import AnalyzerDefinition
-from cratepy.types.memory_checks import require_worker_thread
+from cratepy.types.memory_checks import require_worker_thread, reserve
 
 if TYPE_CHECKING:
     from cratepy.functions.analysis.word_offsets import LocatedToken
@@ -31,6 +33,16 @@ if TYPE_CHECKING:
 HIGHLIGHT: Final = "highlight"
 #: The characters of the text that a snippet has unless the call says otherwise.
 DEFAULT_LENGTH: Final = 200
+#: The words that ``highlight`` compares to find one phrase in one text. It does not look for the phrase beyond them.
+HIGHLIGHT_PHRASE_STEPS_MAX: Final = 5_000_000
+#: The memory of a token that is kept until the queries have been matched, and of a hit without its query words.
+_TOKEN_BYTES: Final = 150
+_HIT_BYTES: Final = 200
+#: How many tokens an analyzer such as an n-gram tokenizer may make of a character.
+_COSTLY_TOKENS: Final = 32
+#: Long texts take turns, so that each check of the node's memory sees what the others use. They would share the
+#: interpreter's lock anyway.
+_LONG_TEXT_LOCK: Final = threading.Lock()
 _ESCAPES: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;", "'": "&#39;"})
 _FIRST_WORD_END: Final = re.compile(r"\S*\s+")
 
@@ -66,16 +78,19 @@ class _Query(NamedTuple):
 
 
 class _Hit(NamedTuple):
-    """A range of the text to mark, and the numbers of the query and of the position in it that found the range."""
+    """A range of the text to mark. ``origins`` has a bit set for each position of a query that found the range."""
 
     start: int
     end: int
-    origin: tuple[int, int]
+    origins: int
 
 
 def highlight(text: str, length: int = DEFAULT_LENGTH, searches: str = "{}", *values: str) -> str:
-    """Return the passage of at most ``length`` characters that has the most words of the searches, as HTML."""
-    from cratepy.functions.analysis.word_offsets import locate_tokens, strip_markup  # imports tantivy
+    """Return the passage of at most ``length`` characters that has the most words of the searches, as HTML.
+
+    Raises CircuitBreaking if the node lacks the memory to analyze the text.
+    """
+    from cratepy.functions.analysis.word_offsets import strip_markup  # imports tantivy
 
     if not 0 < length <= limits.HIGHLIGHT_CHARS_MAX:
         raise BadRequest(f"The length of highlight must be from 1 to {limits.HIGHLIGHT_CHARS_MAX}, not {length}")
@@ -84,14 +99,11 @@ def highlight(text: str, length: int = DEFAULT_LENGTH, searches: str = "{}", *va
     analyzers = dict.fromkeys(query.analyzer for query in queries)
     is_cut, text = len(text) > limits.HIGHLIGHT_CHARS_MAX, text[: limits.HIGHLIGHT_CHARS_MAX]
     text = min((strip_markup(text, analyzer) for analyzer in analyzers), key=len, default=text)
-    tokens = {analyzer: locate_tokens(text, analyzer) for analyzer in analyzers}
-    hits = sorted(
-        _Hit(token.start, token.end, (number, position))
-        for number, query in enumerate(queries)
-        for token, position in _find_matches(query, tokens[query.analyzer])
-    )
-    start, end = _choose_passage(text, hits, length)
-    return "…" * (start > 0) + _mark_hits(text, hits, start, end) + "…" * (is_cut or end < len(text))
+    tokens_max = len(text) * (_COSTLY_TOKENS if any(map(may_be_costly, analyzers)) else 1)
+    with _LONG_TEXT_LOCK if tokens_max >= limits.LARGE_VALUE_BYTES else contextlib.nullcontext():
+        hits = _find_hits(text, queries)
+        start, end = _choose_passage(text, hits, length)
+        return "…" * (start > 0) + _mark_hits(text, hits, start, end) + "…" * (is_cut or end < len(text))
 
 
 @functools.lru_cache(maxsize=limits.HIGHLIGHT_QUERIES_MAX)
@@ -116,19 +128,58 @@ def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[_Query, ...
 # --- matching, as ``storage.text.queries`` asks the index ------------------------------------------------------------
 
 
-def _find_matches(query: _Query, tokens: Sequence[LocatedToken]) -> Iterator[tuple[LocatedToken, int]]:
-    """Yield each token that the query finds, with the position in the query that it stands for."""
+def _find_hits(text: str, queries: Sequence[_Query]) -> list[_Hit]:
+    """Return the ranges that the queries find, in order. A range is listed once, however many query words find it."""
+    found: dict[tuple[int, int], int] = {}
+    first_bit = 0
+    for analyzer in dict.fromkeys(query.analyzer for query in queries):
+        by_term = _group_tokens(text, analyzer)
+        for query in queries:
+            if query.analyzer != analyzer:
+                continue
+            bits = {position: 1 << bit for bit, position in enumerate(query.terms, first_bit)}
+            first_bit += len(bits)
+            for token, origins in _find_matches(query, by_term, bits):
+                span = token.start, token.end
+                found[span] = found.get(span, 0) | origins
+        del by_term
+    hits = [_Hit(*span, origins) for span, origins in (found.popitem() for _ in range(len(found)))]
+    hits.sort()
+    return hits
+
+
+def _group_tokens(text: str, analyzer: AnalyzerDefinition) -> dict[str, list[LocatedToken]]:
+    """Analyze the text, and return the tokens of each term."""
+    from cratepy.functions.analysis.word_offsets import locate_tokens
+
     by_term: dict[str, list[LocatedToken]] = collections.defaultdict(list)
-    for token in tokens:
-        by_term[token.text].append(token)
-    found = {
-        position: [token for term in _expand_terms(query, position, by_term) for token in by_term[term]]
-        for position in query.terms
-    }
+    tokens = locate_tokens(text, analyzer)
+    while some := list(itertools.islice(tokens, limits.LARGE_VALUE_BYTES // _TOKEN_BYTES)):
+        reserve(HIGHLIGHT, 0, work_bytes=_TOKEN_BYTES * len(some))
+        for token in some:
+            by_term[token.text].append(token)
+    return by_term
+
+
+def _find_matches(
+    query: _Query, by_term: Mapping[str, list[LocatedToken]], bits: Mapping[int, int]
+) -> Iterator[tuple[LocatedToken, int]]:
+    """Yield each token that the query finds, with the ``bits`` of the positions in the query that it stands for."""
+    origins: dict[str, int] = collections.defaultdict(int)
+    candidates: dict[int, list[LocatedToken]] = {}
+    # The positions with the same words share one list, because a query may repeat a frequent word many times.
+    merge = functools.cache(lambda terms: sorted((one for term in terms for one in by_term[term]), key=_get_position))
+    for position, bit in bits.items():
+        terms = tuple(_expand_terms(query, position, by_term))
+        for term in terms:
+            origins[term] |= bit
+        if query.is_phrase:
+            candidates[position] = merge(terms)
+    hit_bytes = _HIT_BYTES + max(bits.values(), default=0).bit_length() // 8
+    reserve(HIGHLIGHT, 0, work_bytes=hit_bytes * sum(len(by_term[term]) for term in origins))
     if query.is_phrase:
-        yield from _find_phrases(found, query.options.slop)
-    else:
-        yield from ((token, position) for position, same in found.items() for token in same)
+        return ((token, bits[position]) for token, position in _find_phrases(candidates, query.options.slop))
+    return ((token, same) for term, same in origins.items() for token in by_term[term])
 
 
 def _expand_terms(query: _Query, position: int, present: Collection[str]) -> list[str]:
@@ -142,13 +193,14 @@ def _expand_terms(query: _Query, position: int, present: Collection[str]) -> lis
 
 
 def _find_phrases(found: dict[int, list[LocatedToken]], slop: int) -> Iterator[tuple[LocatedToken, int]]:
-    """Yield the tokens that form the phrase, given the candidates for each of its positions.
+    """Yield the tokens that form the phrase, given the candidates for each of its positions, in order.
 
     Each word is the candidate nearest to where the word before it suggests, and the distances add up to the slop.
     """
-    (first, openings), *others = ((at, sorted(same, key=_get_position)) for at, same in found.items())
+    (first, openings), *others = found.items()
     if not all(found.values()):
         return
+    steps = 0
     for opening in openings:
         phrase, spare = [(opening, first)], slop
         for position, candidates in others:
@@ -160,6 +212,8 @@ def _find_phrases(found: dict[int, list[LocatedToken]], slop: int) -> Iterator[t
             phrase.append((nearest, position))
         else:
             yield from phrase
+        if (steps := steps + len(phrase)) >= HIGHLIGHT_PHRASE_STEPS_MAX:
+            return
 
 
 def _get_position(token: LocatedToken) -> int:
@@ -184,18 +238,39 @@ def _choose_passage(text: str, hits: Sequence[_Hit], length: int) -> tuple[int, 
 
 def _choose_best_hits(hits: Sequence[_Hit], length: int) -> tuple[int, int]:
     """Return the range of the first hits within ``length`` that have the most different query words, then most hits."""
-    best, chosen, first = (0, 0), (0, 0), 0
-    origins: collections.Counter[tuple[int, int]] = collections.Counter()
+    best, chosen, first, count = (0, 0), (0, 0), 0, 0
+    # These count the hits in the range by their origins, and those origins by their bits.
+    origins: collections.Counter[int] = collections.Counter()
+    words: collections.Counter[int] = collections.Counter()
     for last, hit in enumerate(hits):
-        origins[hit.origin] += 1
+        count += hit.origins.bit_count()
+        origins[hit.origins] += 1
+        if origins[hit.origins] == 1:
+            words.update(_list_bits(hit.origins))
         while first < last and hit.end - hits[first].start > length:
-            origins[hits[first].origin] -= 1
-            if not origins[hits[first].origin]:
-                del origins[hits[first].origin]
-            first += 1
-        if (score := (len(origins), last - first)) > best:
+            dropped, first = hits[first].origins, first + 1
+            count -= dropped.bit_count()
+            if _count_down(origins, dropped):
+                for bit in _list_bits(dropped):
+                    _count_down(words, bit)
+        if (score := (len(words), count)) > best:
             best, chosen = score, (hits[first].start, hit.end)
     return chosen
+
+
+def _list_bits(number: int) -> Iterator[int]:
+    """Yield the index of each bit that is set."""
+    while number:
+        yield (bit := number.bit_length() - 1)
+        number ^= 1 << bit
+
+
+def _count_down(counts: collections.Counter[int], key: int) -> bool:
+    """Subtract one from a count. If that makes it zero, remove the key and return True."""
+    counts[key] -= 1
+    if is_last := not counts[key]:
+        del counts[key]
+    return is_last
 
 
 def _mark_hits(text: str, hits: Sequence[_Hit], start: int, end: int) -> str:

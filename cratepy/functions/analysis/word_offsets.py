@@ -7,10 +7,11 @@ non-blank characters separately, and a word in a run whose length they change is
 
 from __future__ import annotations
 
+import array
 import bisect
 import itertools
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from cratepy.functions.analysis.analyzers import tokenizer_kind
@@ -19,7 +20,11 @@ from cratepy.functions.analysis.filters import CharFilter
 from cratepy.functions.analysis.html_strip import strip_html
 from cratepy.functions.analysis.index_analyzers import get_analyzer
 from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.types.memory_checks import reserve
 
+#: The memory that analysis takes for each character before the words are counted, and then for each word.
+_CHARACTER_WORK_BYTES: Final = 64
+_WORD_WORK_BYTES: Final = 300
 _RUNS: Final = re.compile(r"\s+|\S+")
 #: The tokenizers whose next word can be a longer one with the same start.
 _GROWING_TOKENIZERS: Final = frozenset({"ngram", "edge_ngram", "path_hierarchy"})
@@ -41,53 +46,56 @@ def strip_markup(text: str, definition: AnalyzerDefinition) -> str:
     return strip_html(text).strip() if strip_html in get_analyzer(definition).char_filters else text
 
 
-def locate_tokens(text: str, definition: AnalyzerDefinition) -> list[LocatedToken]:
-    """Analyze a text that :func:`strip_markup` has returned. Raises AnalysisTooCostly."""
+def locate_tokens(text: str, definition: AnalyzerDefinition) -> Iterator[LocatedToken]:
+    """Analyze a text that :func:`strip_markup` has returned. Raises AnalysisTooCostly or CircuitBreaking."""
     analyzer, kind = get_analyzer(definition), tokenizer_kind(definition)
     changes: list[CharFilter] = [one for one in analyzer.char_filters if one is not strip_html]
     if kind == "lowercase":
         changes.append(str.lower)
-    with bounded_analysis():
+    reserve("highlight", 0, work_bytes=_CHARACTER_WORK_BYTES * len(text))
+    with bounded_analysis(reserves_for="highlight"):
         runs = filtered = _RUNS.findall(text) if changes else [text]
         for change in changes:
             filtered = list(map(change, filtered))
         joined = "".join(filtered)
         words = analyzer.split(joined)
+        reserve("highlight", 0, work_bytes=_WORD_WORK_BYTES * len(words))
         tokens = analyzer.filter_words(words)
     spans = _find_words(joined, words, kind)
     if changes:
         spans = _translate_spans(spans, runs, filtered)
+    offsets = array.array("q", itertools.chain.from_iterable(spans))
+    starts, ends = offsets[::2], offsets[1::2]
     is_joining = any(
         dict(settings).get("type", name) in _JOINING_FILTERS for name, settings in definition.token_filters
     )
-    return [
-        LocatedToken(term, at, spans[at][0], spans[_find_last_word(term, words, at) if is_joining else at][1])
+    return (
+        LocatedToken(term, at, starts[at], ends[_find_last_word(term, words, at) if is_joining else at])
         for term, at in tokens
-        if at < len(spans)
-    ]
+        if at < len(starts)
+    )
 
 
-def _find_words(text: str, words: Sequence[str], kind: str) -> list[tuple[int, int]]:
-    """Return the start and end of each word that a tokenizer of this kind has made of the text.
+def _find_words(text: str, words: Sequence[str], kind: str) -> Iterator[tuple[int, int]]:
+    """Yield the start and end of each word that a tokenizer of this kind has made of the text.
 
     If the tokenizer has changed a word, that word and all later ones stand for the rest of the text.
     """
-    spans: list[tuple[int, int]] = []
     start = end = 0
-    for word in words:
+    for number, word in enumerate(words):
         if not (kind in _GROWING_TOKENIZERS and len(word) > end - start and text.startswith(word, start)):
             found = text.find(word, start + 1 if kind in ("ngram", "path_hierarchy") else end)
             if found < 0:
-                return spans + [(start, len(text))] * (len(words) - len(spans))
+                yield from itertools.repeat((start, len(text)), len(words) - number)
+                return
             start = found
         end = start + len(word)
-        spans.append((start, end))
-    return spans
+        yield start, end
 
 
 def _translate_spans(
-    spans: Sequence[tuple[int, int]], runs: Sequence[str], filtered: Sequence[str]
-) -> list[tuple[int, int]]:
+    spans: Iterable[tuple[int, int]], runs: Sequence[str], filtered: Sequence[str]
+) -> Iterator[tuple[int, int]]:
     """Translate ranges in the concatenation of the filtered runs into ranges in that of the original runs."""
     starts = [0, *itertools.accumulate(map(len, runs))]
     filtered_starts = [0, *itertools.accumulate(map(len, filtered))]
@@ -98,7 +106,7 @@ def _translate_spans(
             return starts[run] + offset - filtered_starts[run]
         return starts[run + 1] - 1 if is_last else starts[run]
 
-    return [(translate(start, is_last=False), translate(end - 1, is_last=True) + 1) for start, end in spans]
+    return ((translate(start, is_last=False), translate(end - 1, is_last=True) + 1) for start, end in spans)
 
 
 def _find_last_word(term: str, words: Sequence[str], first: int) -> int:

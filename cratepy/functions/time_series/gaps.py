@@ -18,11 +18,14 @@ from cratepy.functions.signatures import Declaration, RowMaker, signatures
 from cratepy.functions.time_series.buckets import FORMS, from_ticks, make_buckets, to_ticks
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.memory_checks import reserve
 from cratepy.types.temporal import TICKS_PER_DAY
 
 Types = tuple[DataType, ...]
 _LOWEST: Final = -(2**63)
 _HIGHEST: Final = 2**63 - 1
+#: A generated bucket is in four arrays of 64-bit numbers at once.
+_BUCKET_WORK_BYTES: Final = 32
 
 
 def _make_gap_kernel(types: Types, result: DataType) -> Callable[..., Any]:
@@ -47,6 +50,7 @@ def _make_gap_kernel(types: Types, result: DataType) -> Callable[..., Any]:
                 f"time_bucket_gapfill would generate {count} buckets for each of {series} series, which is more than "
                 f"the limit of {limits.GAP_FILL_ROWS_MAX} rows. Use wider buckets or a shorter range"
             )
+        reserve("time_bucket_gapfill", 0, work_bytes=_BUCKET_WORK_BYTES * count * min(series or 1, len(own)))
         grid = buckets.starts_between(low, high)
         has_own = to_mask(own.is_valid())
         starts = np.where(has_own, to_ticks(own), _LOWEST)

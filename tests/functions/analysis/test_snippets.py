@@ -11,11 +11,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cratepy import limits
+from cratepy.errors import CircuitBreaking
+from cratepy.functions.analysis import snippets
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS
 from cratepy.functions.analysis.index_analyzers import get_analyzer
 from cratepy.functions.analysis.snippets import Search, Searches, highlight
 from cratepy.functions.analysis.word_offsets import locate_tokens
 from cratepy.model.catalog.full_text import AnalyzerDefinition
+from tests.costs.allocations import measure, small_node
 
 
 def custom(name, tokenizer="standard", *filters, char_filter=None, **settings):
@@ -112,6 +115,31 @@ def test_a_snippet_is_an_escaped_part_of_the_text(text, query, analyzer, kind, l
 
 @given(TEXTS, ANALYZERS.filter(lambda analyzer: analyzer.name not in ("markup", "mapped")))
 def test_located_tokens_are_those_of_the_index(text, analyzer):
-    located = locate_tokens(text, analyzer)
+    located = list(locate_tokens(text, analyzer))
     assert [token[:2] for token in located] == get_analyzer(analyzer).tokens(text)
     assert all(0 <= token.start < token.end <= len(text) for token in located)
+
+
+@pytest.mark.parametrize(("kind", "words"), [("best_fields", 1_000), ("phrase", 20)])
+def test_a_query_that_repeats_a_word_takes_no_more_memory(kind, words):
+    mark("a", "a " * words, kind=kind)
+    once, often = (measure(lambda n=n: mark("a " * 2_000, "a " * n, kind=kind, length=3)) for n in (1, words))
+    assert once.result.count("[a]") == often.result.count("[a]") == 2
+    assert often.peak_bytes < 2 * once.peak_bytes
+
+
+@pytest.mark.parametrize("by", ["standard", "grams", "prefixes", "pairs", "mapped"])
+@pytest.mark.parametrize("words", [8_000, 50_000])
+def test_a_text_that_the_node_cannot_analyze_is_refused_within_its_memory(by, words):
+    text, memory_bytes = "abcdefgh " * words, 2 * limits.MIB
+    mark("abcdefgh", "abcdefgh", by=by)
+    with small_node(memory_bytes):
+        outcome = measure(lambda: mark(text, "abcdefgh", by=by))
+        assert "[" in measure(lambda: mark(text[:900], text[:18], by=by)).result
+    assert isinstance(outcome.error, CircuitBreaking)
+    assert outcome.peak_bytes < memory_bytes
+
+
+def test_the_search_for_a_phrase_is_bounded(monkeypatch):
+    monkeypatch.setattr(snippets, "HIGHLIGHT_PHRASE_STEPS_MAX", 4)
+    assert mark("a b a b a b", "a b", kind="phrase") == "[a] [b] [a] [b] a b"

@@ -39,6 +39,7 @@ from cratepy.execution.engine.rendering.expressions import (
     render_set_call,
     render_sort_keys,
 )
+from cratepy.execution.engine.rendering.set_pieces import UNCUT_SET_COLUMNS_MAX, render_pieces
 from cratepy.execution.engine.rendering.short_circuit import guard_join_conditions
 from cratepy.execution.engine.rendering.window_memory import render_window_memory_check
 from cratepy.execution.engine.rewrite.float_keys import split_off_nan
@@ -456,6 +457,13 @@ class Renderer:
             checked = [check_unnested(column, relation.items, self._ctx) for column in output_columns(relation.child)]
             source = f"(SELECT {', '.join(passed + made)} FROM {source}) AS {self._new_alias()}"
             source = f"(SELECT {', '.join([*checked, *arrays.values()])} FROM {source}) AS {self._new_alias()}"
+        if len(passed) > UNCUT_SET_COLUMNS_MAX:
+            pieces = [
+                f"unnest({render_pieces(arrays[item.id], item.expression.type, self._ctx)}) AS p{item.id}"
+                for item in relation.items
+            ]
+            source = f"(SELECT {', '.join(passed + pieces)} FROM {source}) AS {self._new_alias()}"
+            arrays = {number: f"p{number}" for number in arrays}
         sets = [f"unnest({array}) AS c{number}" for number, array in arrays.items()]
         sql = f"SELECT {', '.join(passed + sets)} FROM {source}"
         return self._table(f"({sql}) AS {self._new_alias()}", output_columns(relation))

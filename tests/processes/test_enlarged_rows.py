@@ -1,0 +1,43 @@
+"""Queries that make much of a few rows stay within the memory of a real node, whose engine Python cannot trace."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from harness.processes import Cluster, Node, peak_memory_mib
+
+_MEMORY_MIB = 512
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    with Cluster(tmp_path_factory.mktemp("enlarged"), size=1, settings=(f"memory.limit={_MEMORY_MIB}mb",)) as cluster:
+        (node,) = cluster.nodes
+        node.sql("CREATE TABLE t (ts TIMESTAMPTZ, v DOUBLE PRECISION) CLUSTERED INTO 1 SHARDS")
+        node.sql("INSERT INTO t VALUES ('2026-01-01', 1), ('2026-01-02', 2)")
+        node.sql("REFRESH TABLE t")
+        yield node
+
+
+def repeat(template: str, count: int = 100) -> str:
+    return ", ".join(template.format(number) for number in range(count))
+
+
+def test_a_long_gap_is_filled_in_many_columns(node: Node) -> None:
+    bucket = "time_bucket_gapfill('1 second', ts, '2026-01-01', '2026-01-11')"
+    filled = f"SELECT {bucket}, {repeat('locf(avg(v + {0})) AS a{0}')} FROM t GROUP BY 1"
+    with peak_memory_mib(node) as peak:
+        rows = node.sql(f"SELECT count(*), {repeat('max(a{})')} FROM ({filled}) AS q", timeout_s=300)["rows"]
+    assert rows == [[864_000, *range(2, 102)]]
+    assert peak() < _MEMORY_MIB
+
+
+@pytest.mark.parametrize("function", ["percentile_cont", "percentile_disc"])
+def test_many_fractions_are_computed_for_a_few_groups_at_a_time(node: Node, function: str) -> None:
+    found = f"SELECT {function}(?::DOUBLE PRECISION[]) WITHIN GROUP (ORDER BY n) AS p"
+    query = f"SELECT sum(p[5000]) FROM ({found} FROM generate_series(1, 5000) AS s(n) GROUP BY n) AS q"
+    with peak_memory_mib(node) as peak:
+        assert node.sql(query, [[0.5] * 5_000], timeout_s=300)["rows"] == [[sum(range(5_001))]]
+    assert peak() < _MEMORY_MIB
