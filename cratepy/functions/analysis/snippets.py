@@ -253,7 +253,8 @@ def _choose_best_hits(hits: Sequence[_Hit], length: int) -> tuple[int, int]:
             if _count_down(origins, dropped):
                 for bit in _list_bits(dropped):
                     _count_down(words, bit)
-        if (score := (len(words), count)) > best:
+        score = (len(words), count) if hit.end - hit.start <= length else (1, 1)  # A hit that is cut counts once.
+        if score > best:
             best, chosen = score, (hits[first].start, hit.end)
     return chosen
 

@@ -24,8 +24,9 @@ from cratepy.types.temporal import TICKS_PER_DAY
 Types = tuple[DataType, ...]
 _LOWEST: Final = -(2**63)
 _HIGHEST: Final = 2**63 - 1
-#: A generated bucket is in four arrays of 64-bit numbers at once.
-_BUCKET_WORK_BYTES: Final = 32
+#: The temporary arrays of a generated row, and those of finding the start of a bucket in a time zone.
+_ROW_WORK_BYTES: Final = 32
+_ZONE_WORK_BYTES: Final = 110
 
 
 def _make_gap_kernel(types: Types, result: DataType) -> Callable[..., Any]:
@@ -50,7 +51,8 @@ def _make_gap_kernel(types: Types, result: DataType) -> Callable[..., Any]:
                 f"time_bucket_gapfill would generate {count} buckets for each of {series} series, which is more than "
                 f"the limit of {limits.GAP_FILL_ROWS_MAX} rows. Use wider buckets or a shorter range"
             )
-        reserve("time_bucket_gapfill", 0, work_bytes=_BUCKET_WORK_BYTES * count * min(series or 1, len(own)))
+        bucket_bytes = max(_ROW_WORK_BYTES * min(series or 1, len(own)), _ZONE_WORK_BYTES if buckets.zone else 0)
+        reserve("time_bucket_gapfill", 0, work_bytes=count * bucket_bytes)
         grid = buckets.starts_between(low, high)
         has_own = to_mask(own.is_valid())
         starts = np.where(has_own, to_ticks(own), _LOWEST)
