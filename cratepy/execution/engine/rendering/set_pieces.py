@@ -32,8 +32,8 @@ def render_pieces(array: str, element: DataType, ctx: RenderContext) -> str:
 
 def cut_into_pieces(lists: pa.Array) -> pa.Array:
     """Cut each list into lists of ``SET_PIECE_ROWS`` elements and a rest. An empty or NULL list has no pieces."""
-    lengths = to_numbers(pc.list_value_length(lists).fill_null(0)).astype(np.int64)
-    counts = -(-lengths // SET_PIECE_ROWS)
+    lengths: np.ndarray = to_numbers(pc.list_value_length(lists).fill_null(0)).astype(np.int64)
+    counts: np.ndarray = -(-lengths // SET_PIECE_ROWS)
     first_pieces: np.ndarray = np.append(0, np.cumsum(counts))
     shifts = np.cumsum(lengths) - lengths - first_pieces[:-1] * SET_PIECE_ROWS
     starts = np.arange(first_pieces[-1]) * SET_PIECE_ROWS + np.repeat(shifts, counts)
