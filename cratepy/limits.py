@@ -415,6 +415,12 @@ MATCH_TOKENS_MAX: Final = 1_024
 #: The characters of a text that ``highlight`` looks at, and the analyzed queries that it remembers.
 HIGHLIGHT_CHARS_MAX: Final = 1_000_000
 HIGHLIGHT_QUERIES_MAX: Final = 16
+#: The words that ``highlight`` compares to find one phrase in one text. It does not look for the phrase beyond them.
+HIGHLIGHT_PHRASE_STEPS_MAX: Final = 5_000_000
+#: The elements of a piece of a set: about the square root of the longest set, so that neither step repeats a row often.
+SET_PIECE_ROWS: Final = 2_048
+#: The copies of a row with up to this many columns take about as much memory as the set itself, so it is not cut.
+UNCUT_SET_COLUMNS_MAX: Final = 3
 #: How often the handler node of a long query polls the other nodes for their status.
 RUN_WATCH_S: Final = 1.0
 #: The timeout for reporting a failure or a cancellation to another node.
@@ -859,6 +865,14 @@ PROCESS_STABLE_S: Final = 30.0
 PROCESSES_JOIN_S: Final = 15.0
 #: How long the processes of a machine may take to stop before their supervisor kills them.
 PROCESSES_STOP_S: Final = 50.0
+#: How often an event loop shows that it runs, and how often a supervisor looks.
+HEARTBEAT_INTERVAL_S: Final = 1.0
+#: A process hangs after this long without a heartbeat, not counting the time in which it waited for the machine.
+PROCESS_HUNG_S: Final = 15.0
+#: A process hangs after this long without a heartbeat for any reason, also before and after its event loop runs.
+PROCESS_SILENT_MAX_S: Final = 300.0
+#: How long a hung process has to print its stacks before it is killed.
+PROCESS_STACK_DUMP_S: Final = 2.0
 #: How long a process waits for the metrics of another process of its machine, or for the outcome of a cancel request.
 SIBLING_ANSWER_S: Final = 3.0
 #: How often a surplus process checks whether its shards have moved, and how often it logs that they have not.

@@ -55,7 +55,6 @@ from cratepy.server.monitoring.metrics import MachineMetrics, Metrics
 from cratepy.server.monitoring.slow_statements import log_if_slow
 from cratepy.server.net.client_ports import ClientPort, ClientPorts, StartError, open_client_ports
 from cratepy.server.postgres.listener import PostgresServer
-from cratepy.server.processes.heartbeat import HEARTBEAT_INTERVAL_S
 from cratepy.server.processes.process_config import configure_process
 from cratepy.server.processes.supervised import SupervisedProcess
 from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
@@ -359,7 +358,7 @@ class _Node:
         if self._supervised is None:
             while math.isfinite(self._service_manager.interval_s):
                 self._service_manager.report_alive()
-                await trio.sleep(min(HEARTBEAT_INTERVAL_S, self._service_manager.interval_s))
+                await trio.sleep(min(limits.HEARTBEAT_INTERVAL_S, self._service_manager.interval_s))
         else:
             await self._supervised.send_heartbeats()
 

@@ -23,7 +23,6 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, rows_input
 from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.partitioning import take
-from cratepy.execution.engine.rendering.set_pieces import SET_PIECE_ROWS
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import RowInput, try_run_in_python
 from cratepy.execution.writes.rows.row_expressions import evaluate
@@ -175,7 +174,7 @@ def test_unnest_may_not_repeat_a_long_array_for_each_of_its_elements(engine: Eng
 
 
 def test_sets_that_are_cut_into_pieces_stay_side_by_side(engine: Engine) -> None:
-    lengths = [None, 0, 1, SET_PIECE_ROWS, SET_PIECE_ROWS + 1, 2 * SET_PIECE_ROWS + 5]
+    lengths = [None, 0, 1, limits.SET_PIECE_ROWS, limits.SET_PIECE_ROWS + 1, 2 * limits.SET_PIECE_ROWS + 5]
     columns = tuple(OutputColumn(10 + place, "n", BIGINT) for place in range(4))
     rows = [(one, other, 0, 0) for one in lengths for other in lengths]
     sets = tuple(

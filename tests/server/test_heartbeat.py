@@ -16,15 +16,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from cratepy.server.processes.heartbeat import (
-    HEARTBEAT_INTERVAL_S,
-    PROCESS_HUNG_S,
-    PROCESS_SILENT_MAX_S,
-    HangDetector,
-    Heartbeat,
-    Scheduling,
-    read_scheduling,
-)
+from cratepy import limits
+from cratepy.server.processes.heartbeat import HangDetector, Heartbeat, Scheduling, read_scheduling
 from cratepy.server.processes.systemd import take_service_manager
 from harness.processes import Cluster, polls
 
@@ -76,15 +69,19 @@ def scheduling(*queued_s: float, is_stopped: bool = False, is_waiting_for_disk: 
 @pytest.mark.parametrize(
     ("count", "observe", "expected_s"),
     [
-        pytest.param(1, lambda s: scheduling(7), PROCESS_HUNG_S, id="stuck"),
-        pytest.param(1, lambda s: scheduling(), PROCESS_HUNG_S, id="no statistics"),
-        pytest.param(1, lambda s: scheduling(0, is_stopped=True), PROCESS_HUNG_S, id="stopped"),
-        pytest.param(0, lambda s: scheduling(0, is_stopped=True), PROCESS_HUNG_S, id="stopped while starting"),
-        pytest.param(1, lambda s: scheduling(s / 2), 2 * PROCESS_HUNG_S - 1, id="spinning on half a processor"),
-        pytest.param(1, lambda s: scheduling(s), PROCESS_SILENT_MAX_S, id="without a processor"),
-        pytest.param(1, lambda s: scheduling(0, s), PROCESS_SILENT_MAX_S, id="behind a thread without a processor"),
-        pytest.param(1, lambda s: scheduling(0, is_waiting_for_disk=True), PROCESS_SILENT_MAX_S, id="swapped out"),
-        pytest.param(0, lambda s: scheduling(0), PROCESS_SILENT_MAX_S, id="starting or exiting"),
+        pytest.param(1, lambda s: scheduling(7), limits.PROCESS_HUNG_S, id="stuck"),
+        pytest.param(1, lambda s: scheduling(), limits.PROCESS_HUNG_S, id="no statistics"),
+        pytest.param(1, lambda s: scheduling(0, is_stopped=True), limits.PROCESS_HUNG_S, id="stopped"),
+        pytest.param(0, lambda s: scheduling(0, is_stopped=True), limits.PROCESS_HUNG_S, id="stopped while starting"),
+        pytest.param(1, lambda s: scheduling(s / 2), 2 * limits.PROCESS_HUNG_S - 1, id="spinning on half a processor"),
+        pytest.param(1, lambda s: scheduling(s), limits.PROCESS_SILENT_MAX_S, id="without a processor"),
+        pytest.param(
+            1, lambda s: scheduling(0, s), limits.PROCESS_SILENT_MAX_S, id="behind a thread without a processor"
+        ),
+        pytest.param(
+            1, lambda s: scheduling(0, is_waiting_for_disk=True), limits.PROCESS_SILENT_MAX_S, id="swapped out"
+        ),
+        pytest.param(0, lambda s: scheduling(0), limits.PROCESS_SILENT_MAX_S, id="starting or exiting"),
     ],
 )
 def test_only_time_in_which_the_event_loop_could_run_counts(
@@ -103,7 +100,7 @@ def test_every_heartbeat_ends_a_silence() -> None:
         heartbeat.beat()
         assert heartbeat.count
         assert detector.observe_heartbeat(heartbeat.count)
-        for _ in range(int(PROCESS_HUNG_S / HEARTBEAT_INTERVAL_S) - 1):
+        for _ in range(int(limits.PROCESS_HUNG_S / limits.HEARTBEAT_INTERVAL_S) - 1):
             assert not detector.observe_heartbeat(heartbeat.count)
             detector.observe_silence(scheduling(0))
         assert not detector.is_hung

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 HIGHLIGHT: Final = "highlight"
 #: The characters of the text that a snippet has unless the call says otherwise.
 DEFAULT_LENGTH: Final = 200
-#: The words that ``highlight`` compares to find one phrase in one text. It does not look for the phrase beyond them.
-HIGHLIGHT_PHRASE_STEPS_MAX: Final = 5_000_000
 #: The memory of a token that is kept until the queries have been matched, and of a hit without its query words.
 _TOKEN_BYTES: Final = 150
 _HIT_BYTES: Final = 200
@@ -212,7 +210,7 @@ def _find_phrases(found: dict[int, list[LocatedToken]], slop: int) -> Iterator[t
             phrase.append((nearest, position))
         else:
             yield from phrase
-        if (steps := steps + len(phrase)) >= HIGHLIGHT_PHRASE_STEPS_MAX:
+        if (steps := steps + len(phrase)) >= limits.HIGHLIGHT_PHRASE_STEPS_MAX:
             return
 
 

@@ -11,14 +11,9 @@ import mmap
 from pathlib import Path
 from typing import Final
 
+from cratepy import limits
 from cratepy.records import dataclass
 
-#: How often an event loop shows that it runs, and how often a supervisor looks.
-HEARTBEAT_INTERVAL_S: Final = 1.0
-#: A process hangs after this long without a heartbeat, not counting the time in which it waited for the machine.
-PROCESS_HUNG_S: Final = 15.0
-#: A process hangs after this long without a heartbeat for any reason, also before and after its event loop runs.
-PROCESS_SILENT_MAX_S: Final = 300.0
 _NO_EVENT_LOOP: Final = 0
 
 
@@ -77,7 +72,7 @@ class HangDetector:
 
     @property
     def is_hung(self) -> bool:
-        return self._unexplained_s >= PROCESS_HUNG_S or self.silent_s >= PROCESS_SILENT_MAX_S
+        return self._unexplained_s >= limits.PROCESS_HUNG_S or self.silent_s >= limits.PROCESS_SILENT_MAX_S
 
     def observe_heartbeat(self, count: int) -> bool:
         """Take the heartbeat's count, and return True if it has changed. Otherwise call :meth:`observe_silence`."""
@@ -89,11 +84,11 @@ class HangDetector:
 
     def observe_silence(self, scheduling: Scheduling) -> None:
         """Count one interval without a heartbeat."""
-        self.silent_s += HEARTBEAT_INTERVAL_S
+        self.silent_s += limits.HEARTBEAT_INTERVAL_S
         before, self._queued_s = self._queued_s, scheduling.queued_s
         if scheduling.is_stopped:
-            self._unexplained_s += HEARTBEAT_INTERVAL_S
+            self._unexplained_s += limits.HEARTBEAT_INTERVAL_S
         elif self._count != _NO_EVENT_LOOP and not scheduling.is_waiting_for_disk:
             # Any thread counts, because the event loop may wait for one that holds the interpreter's lock.
             waits = (now_s - before.get(thread, now_s) for thread, now_s in scheduling.queued_s.items())
-            self._unexplained_s = max(0.0, self._unexplained_s + HEARTBEAT_INTERVAL_S - max(waits, default=0.0))
+            self._unexplained_s = max(0.0, self._unexplained_s + limits.HEARTBEAT_INTERVAL_S - max(waits, default=0.0))

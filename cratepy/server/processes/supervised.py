@@ -14,7 +14,6 @@ from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.tools import shards_on_disk
 from cratepy.model.cluster.machines import find_machine_nodes
 from cratepy.model.cluster.state import ClusterState
-from cratepy.server.processes.heartbeat import HEARTBEAT_INTERVAL_S
 from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
 
 log = logging.getLogger(__name__)
@@ -37,7 +36,7 @@ class SupervisedProcess:
         try:
             while True:
                 self.assignment.heartbeat.beat()
-                await trio.sleep(HEARTBEAT_INTERVAL_S)
+                await trio.sleep(limits.HEARTBEAT_INTERVAL_S)
         finally:
             self.assignment.heartbeat.end()
 

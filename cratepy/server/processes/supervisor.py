@@ -34,13 +34,11 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.records import dataclass
 from cratepy.server.processes import layout
-from cratepy.server.processes.heartbeat import HEARTBEAT_INTERVAL_S, HangDetector, Heartbeat, read_scheduling
+from cratepy.server.processes.heartbeat import HangDetector, Heartbeat, read_scheduling
 from cratepy.server.processes.systemd import ServiceManager
 
 log = logging.getLogger("cratepy.supervisor")
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
-#: How long a hung process has to print its stacks before it is killed.
-PROCESS_STACK_DUMP_S: Final = 2.0
 #: Makes a process print the stacks of its threads and end. SIGABRT would also write a core file of its whole memory.
 _DUMP_SIGNAL: Final = signal.SIGUSR2
 #: The prctl(2) option that names the signal which a process gets when its parent dies.
@@ -253,9 +251,9 @@ class Supervisor:
         now_s = self._clock.monotonic()
         if now_s < self._check_s:
             return
-        if (late_s := now_s - self._check_s) > HEARTBEAT_INTERVAL_S:
+        if (late_s := now_s - self._check_s) > limits.HEARTBEAT_INTERVAL_S:
             self._kill_s += late_s  # The machine was paused, so the processes could not use that time to stop.
-        self._check_s = now_s + HEARTBEAT_INTERVAL_S
+        self._check_s = now_s + limits.HEARTBEAT_INTERVAL_S
         for slot in self._slots:
             running = slot.running
             if running is None:
@@ -274,7 +272,7 @@ class Supervisor:
         pid, silent_s = running.process.pid, running.detector.silent_s
         assert pid is not None
         log.error("process %d has hung for %d s, so it is ended; the stacks of its threads follow", number, silent_s)
-        running.kill_s = self._clock.monotonic() + PROCESS_STACK_DUMP_S
+        running.kill_s = self._clock.monotonic() + limits.PROCESS_STACK_DUMP_S
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, _DUMP_SIGNAL)
             os.kill(pid, signal.SIGCONT)  # A stopped process handles no signal.

@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
-from cratepy.functions.analysis import snippets
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS
 from cratepy.functions.analysis.index_analyzers import get_analyzer
 from cratepy.functions.analysis.snippets import Search, Searches, highlight
@@ -141,5 +140,5 @@ def test_a_text_that_the_node_cannot_analyze_is_refused_within_its_memory(by, wo
 
 
 def test_the_search_for_a_phrase_is_bounded(monkeypatch):
-    monkeypatch.setattr(snippets, "HIGHLIGHT_PHRASE_STEPS_MAX", 4)
+    monkeypatch.setattr(limits, "HIGHLIGHT_PHRASE_STEPS_MAX", 4)
     assert mark("a b a b a b", "a b", kind="phrase") == "[a] [b] [a] [b] a b"

@@ -24,6 +24,7 @@ from typing import Final, assert_never
 
 import msgspec
 
+from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.execution.engine.rendering.aggregates import render_aggregate, render_window
 from cratepy.execution.engine.rendering.asof_index import render_asof_join
@@ -39,7 +40,7 @@ from cratepy.execution.engine.rendering.expressions import (
     render_set_call,
     render_sort_keys,
 )
-from cratepy.execution.engine.rendering.set_pieces import UNCUT_SET_COLUMNS_MAX, render_pieces
+from cratepy.execution.engine.rendering.set_pieces import render_pieces
 from cratepy.execution.engine.rendering.short_circuit import guard_join_conditions
 from cratepy.execution.engine.rendering.window_memory import render_window_memory_check
 from cratepy.execution.engine.rewrite.float_keys import split_off_nan
@@ -457,7 +458,7 @@ class Renderer:
             checked = [check_unnested(column, relation.items, self._ctx) for column in output_columns(relation.child)]
             source = f"(SELECT {', '.join(passed + made)} FROM {source}) AS {self._new_alias()}"
             source = f"(SELECT {', '.join([*checked, *arrays.values()])} FROM {source}) AS {self._new_alias()}"
-        if len(passed) > UNCUT_SET_COLUMNS_MAX:
+        if len(passed) > limits.UNCUT_SET_COLUMNS_MAX:
             pieces = [
                 f"unnest({render_pieces(arrays[item.id], item.expression.type, self._ctx)}) AS p{item.id}"
                 for item in relation.items
