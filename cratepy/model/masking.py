@@ -12,8 +12,8 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from cratepy import limits
-from cratepy.model.catalog.named_tokens import TOKEN_PREFIX, TOKEN_SECRET
 from cratepy.model.settings.session_settings import DEFINITIONS, MAX_STATEMENT_MEMORY, MAX_STATEMENT_TIME
+from cratepy.model.token_secrets import TOKEN_PREFIX, TOKEN_SECRET
 
 _STARS: Final = "********"
 MASK: Final = f"'{_STARS}'"

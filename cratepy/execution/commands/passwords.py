@@ -13,11 +13,11 @@ from cratepy import limits
 from cratepy.errors import VersionConflict
 from cratepy.execution.commands.statements import run_command
 from cratepy.execution.results import Result
-from cratepy.model.catalog.named_tokens import digest_secret, make_secret
 from cratepy.model.catalog.passwords import make_verifier
 from cratepy.model.cluster.commands import AlterRole, CreateRole, CreateToken
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import CompiledStatement, RolePlan, StatementContext
+from cratepy.model.token_secrets import digest_secret, make_secret
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -7,9 +7,6 @@ client has, and therefore all verifiers of one user share their salt.
 
 from __future__ import annotations
 
-import hashlib
-import re
-import secrets
 from typing import Final
 
 import msgspec
@@ -18,10 +15,6 @@ import msgspec
 TOKENS_PER_USER_MAX: Final = 1_000
 #: The length of a token's name.
 TOKEN_NAME_CHARS_MAX: Final = 128
-#: The start of every secret. It tells a secret from a password or a JSON Web Token, and lets scanners find it.
-TOKEN_PREFIX: Final = "cratepy_token_"
-#: Matches a secret, or the start of one.
-TOKEN_SECRET: Final = re.compile(rf"{TOKEN_PREFIX}[0-9a-f]{{8,}}")
 
 
 class NamedToken(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -33,13 +26,3 @@ class NamedToken(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     created_ms: int = 0
     created_by: str = ""
     valid_until_ms: int | None = None
-
-
-def make_secret() -> str:
-    """Return a new secret. It needs no quoting in a URL, a header or a shell."""
-    return TOKEN_PREFIX + secrets.token_hex(32)
-
-
-def digest_secret(secret: str) -> str:
-    """Return the digest by which a secret's token is found."""
-    return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).hexdigest()

@@ -19,7 +19,7 @@ from urllib.parse import parse_qsl, unquote
 import httptools
 
 from cratepy import limits
-from cratepy.model.catalog.named_tokens import TOKEN_PREFIX
+from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.records import dataclass
 
 _INFLATE_AUTO: Final = 47

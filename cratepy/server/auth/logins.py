@@ -6,9 +6,10 @@ import math
 from collections.abc import Callable, Mapping
 
 from cratepy.errors import Unauthorized
-from cratepy.model.catalog.named_tokens import TOKEN_PREFIX, NamedToken, digest_secret
+from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.roles import Role
+from cratepy.model.token_secrets import TOKEN_PREFIX, digest_secret
 from cratepy.records import dataclass
 
 

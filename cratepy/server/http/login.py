@@ -10,8 +10,9 @@ import binascii
 from collections.abc import Callable, Mapping
 
 from cratepy.errors import NotJoined, Unauthorized
-from cratepy.model.catalog.named_tokens import TOKEN_PREFIX, NamedToken
+from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.roles import Role
+from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.protocols.http.requests import browser_host
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.host_based import Client

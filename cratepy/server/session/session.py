@@ -41,7 +41,7 @@ from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.results import BatchResult, BulkItem, Result
 from cratepy.execution.sequences import Sequences
 from cratepy.functions.catalog.pg_functions import visible_catalog
-from cratepy.model.catalog.named_tokens import TOKEN_PREFIX, NamedToken
+from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.roles import NO_LIMITS, UserLimits
 from cratepy.model.catalog.schema import SettingValue
@@ -96,6 +96,7 @@ from cratepy.model.settings.session_settings import (
     UNENFORCED,
     VIEW_READS,
 )
+from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.logins import admit_by_secret

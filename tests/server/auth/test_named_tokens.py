@@ -7,8 +7,9 @@ import trio
 
 from cratepy.clock import FakeClock
 from cratepy.errors import Unauthorized
-from cratepy.model.catalog.named_tokens import NamedToken, digest_secret, make_secret
+from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.roles import Role, UserLimits
+from cratepy.model.token_secrets import digest_secret, make_secret
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.host_based import Client, Rule
 from cratepy.server.auth.logins import Login

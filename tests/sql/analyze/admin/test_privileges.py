@@ -121,6 +121,8 @@ NEEDS = {
     "ALTER USER n SET (password = 'x')": "AL",
     "ALTER USER eve SET (password = 'x')": "",
     "DROP USER n": "AL",
+    "CREATE TOKEN t FOR n": "AL",
+    "DROP TOKEN t FOR n": "AL",
     "CREATE REPOSITORY n TYPE fs WITH (location = 'n')": "DDL",
     "ALTER REPOSITORY r SET (compress = false)": "DDL",
     "DROP REPOSITORY r": "DDL",
