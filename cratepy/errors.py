@@ -547,6 +547,12 @@ class NotJoined(CrateError):
     code, sqlstate, label = 5030, "57P03", "ClusterNotJoinedException"
 
 
+class TooManyConnections(CrateError):
+    """A user has reached their CONNECTION LIMIT. Over HTTP the status is 503, after which every agent tries again."""
+
+    code, sqlstate, label = 5030, "53300", "TooManyConnectionsException"
+
+
 class NodeStopping(CrateError):
     """The node is shutting down. The client should use another node."""
 

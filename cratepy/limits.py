@@ -303,6 +303,10 @@ LOGIN_FAILURES_MAX: Final = 10_000
 PROVEN_PASSWORDS_MAX: Final = 1_000
 #: The longest message from an unauthenticated client.
 LOGIN_MESSAGE_BYTES_MAX: Final = 16_384
+#: The tokens of one user. A login over PostgreSQL's protocol tries each of them.
+TOKENS_PER_USER_MAX: Final = 1_000
+#: The length of a token's name.
+TOKEN_NAME_CHARS_MAX: Final = 128
 #: How long an authentication rule with a host name waits for DNS. After that the rule does not match.
 RESOLVER_WAIT_S: Final = 2.0
 #: Concurrent DNS lookups.

@@ -154,9 +154,8 @@ def test_a_node_that_would_ignore_nologin_delays_it_and_cannot_join_afterwards(t
         for text in ("GRANT ALL TO u", "REVOKE ALL FROM u", "ALTER USER u RESET ALL"):
             first.sql(text)
         assert old.sql("SELECT password FROM sys.users WHERE name = 'u'")["rows"] == [["********"]]
-        with pytest.raises(SqlError) as refused:
+        with pytest.raises(SqlError, match="until all nodes of the cluster are upgraded"):
             first.sql("ALTER USER u NOLOGIN")
-        assert refused.value.status == 503
         old.stop()
         assert any(first.is_ready_among(2, "joined") for _ in polls(60))
         first.sql("ALTER USER u NOLOGIN")

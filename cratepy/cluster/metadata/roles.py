@@ -11,6 +11,7 @@ from typing import assert_never
 
 import msgspec
 
+from cratepy import limits
 from cratepy.errors import (
     BadRequest,
     DependentObjects,
@@ -21,7 +22,6 @@ from cratepy.errors import (
     UnsupportedFeature,
     VersionConflict,
 )
-from cratepy.model.catalog.named_tokens import TOKENS_PER_USER_MAX
 from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.passwords import parse_verifier
 from cratepy.model.catalog.roles import Access, GrantedRole, Privilege, Role, Securable
@@ -114,8 +114,8 @@ def _create_token(roles: Roles, command: CreateToken) -> Roles:
         raise UnsupportedFeature("Creating a token for a ROLE is not allowed")
     if token.name in role.tokens:
         raise DuplicateObject(f"Token '{token.name}' of user '{role.name}' already exists")
-    if len(role.tokens) >= TOKENS_PER_USER_MAX:
-        raise BadRequest(f"A user has at most {TOKENS_PER_USER_MAX} tokens")
+    if len(role.tokens) >= limits.TOKENS_PER_USER_MAX:
+        raise BadRequest(f"A user has at most {limits.TOKENS_PER_USER_MAX} tokens")
     _check_shared_salt(role, token.verifier)
     return {**roles, role.name: replace(role, tokens={**role.tokens, token.name: token})}
 

@@ -22,9 +22,10 @@ from cratepy.errors import (
     SnapshotAlreadyExists,
     SnapshotFailed,
     SnapshotUnknown,
+    upgrade_needed,
 )
 from cratepy.execution.results import Result
-from cratepy.model.catalog.roles import UpgradePending, has_agent_credentials
+from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.cluster.commands import AbortSnapshot, BeginRestore, BeginSnapshot, EndSnapshot, PutRepository
 from cratepy.model.cluster.repositories import REPOSITORY_TYPES
 from cratepy.model.cluster.snapshots import RunningSnapshot
@@ -191,7 +192,7 @@ class SnapshotStatements:
             new_id=self._clock.new_id,
         )
         if has_agent_credentials(command.roles) and lowest_protocol_level(self._cluster) < Capability.AGENT_CREDENTIALS:
-            raise UpgradePending("The snapshot's users cannot be restored until all nodes of the cluster are upgraded")
+            raise upgrade_needed("The tokens, limits and privileges of the snapshot's users")
         await self._cluster.submit(command)
         if plan.waits:
             await self._wait_restored(command)

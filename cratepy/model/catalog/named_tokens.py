@@ -7,14 +7,7 @@ client has, and therefore all verifiers of one user share their salt.
 
 from __future__ import annotations
 
-from typing import Final
-
 import msgspec
-
-#: The tokens of one user. A login over PostgreSQL's protocol tries each of them.
-TOKENS_PER_USER_MAX: Final = 1_000
-#: The length of a token's name.
-TOKEN_NAME_CHARS_MAX: Final = 128
 
 
 class NamedToken(msgspec.Struct, frozen=True, gc=False, kw_only=True):

@@ -17,7 +17,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from cratepy.errors import CrateError, MissingPrivilege, RelationUnknown, SchemaUnknown
+from cratepy.errors import MissingPrivilege, RelationUnknown, SchemaUnknown
 from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.schema import SettingValue
@@ -35,12 +35,6 @@ NODE_PERMISSIONS: Final[tuple[Permission, ...]] = ("FILES", "PYTHON")
 OPEN_SCHEMAS: Final = frozenset({"information_schema", "pg_catalog"})
 #: The permissions whose grants and denials decide whether a user may insert.
 _INSERTING: Final[tuple[Permission, ...]] = ("INSERT", "DML")
-
-
-class UpgradePending(CrateError):
-    """A feature can be used only once all nodes of the cluster have it."""
-
-    code, sqlstate, label = 5030, "55000", "UpgradePendingException"
 
 
 class Securable(msgspec.Struct, frozen=True, gc=False, array_like=True, order=True):

@@ -17,7 +17,7 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError, InternalError, NotJoined, Unauthorized
+from cratepy.errors import CrateError, InternalError, NotJoined, TooManyConnections, Unauthorized
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.model.catalog.roles import Access
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB
@@ -136,6 +136,7 @@ class HttpConnection:
 
         The socket stays open.
         """
+        self._login.close()
         if self._session is not None:
             await self._session.aclose()
 
@@ -147,7 +148,7 @@ class HttpConnection:
     async def _log_in(self, request: Request) -> str | None:
         """Return the request's user. If the login fails, write a response that ends the connection and return None.
 
-        Raises NotJoined.
+        Raises NotJoined or TooManyConnections.
         """
         try:
             return await self._login.authenticate(request.headers)
@@ -176,7 +177,7 @@ class HttpConnection:
         if (request := parser.large_request) is not None:
             try:
                 return await self._log_in(request) is not None
-            except NotJoined as error:
+            except (NotJoined, TooManyConnections) as error:
                 self._refuse(Refusal(error.http_status, error.message))
                 return False
         return True
@@ -200,7 +201,7 @@ class HttpConnection:
         endpoint = find_endpoint(request)
         try:
             user = await self._log_in(request)
-        except NotJoined as error:
+        except (NotJoined, TooManyConnections) as error:
             if endpoint is not None:
                 self._client.write(
                     turn_away(endpoint, request, error, self._settings.ingest_counts).encode(request, extra)
@@ -317,6 +318,7 @@ class HttpConnection:
             if self._session is not None:
                 self._services.sessions.remove(self._session.id)
             self._session = self._open_session(request, user)
+        self._session.token = self._login.token
         return self._session
 
     def _open_session(self, request: Request, user: str) -> Session:

@@ -33,6 +33,7 @@ _OTHER_FAULTS: Final[tuple[tuple[str, tuple[type[CrateError], ...]], ...]] = (
     ("blocked", (errors.ClusterBlock, errors.PartitionBlocked, errors.RelationClosed, errors.ReadOnlyNode)),
     ("blocked", (errors.OperationOnInaccessibleRelation,)),
     ("overload", (errors.TooManyRequests, errors.CircuitBreaking, errors.StatementTimeout)),
+    ("connection limit", (errors.TooManyConnections,)),
     ("internal error", (errors.InternalError,)),
     ("unavailable", (errors.SequenceExhausted, errors.ScriptStopped, errors.FunctionUnknown)),
 )

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
-from cratepy.errors import CrateError, TooManyRequests
+from cratepy.errors import TooManyConnections, TooManyRequests
 from cratepy.execution.local_view import CursorEntry, SessionEntry
 from cratepy.model.catalog.roles import Role
 from cratepy.server.session.signals import SessionSignals
@@ -21,12 +21,6 @@ if TYPE_CHECKING:
 
 
 _IDLE: Final = {"I": "idle", "T": "idle in transaction", "E": "idle in transaction (aborted)"}
-
-
-class TooManyConnections(CrateError):
-    """A user has reached their CONNECTION LIMIT. Over HTTP the status is 503, after which every agent tries again."""
-
-    code, sqlstate, label = 5030, "53300", "TooManyConnectionsException"
 
 
 class SessionRegistry:

@@ -14,7 +14,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import OperationOnInaccessibleRelation, RoleUnknown, SQLParseError, UnsupportedFeature
-from cratepy.model.catalog.named_tokens import TOKEN_NAME_CHARS_MAX, NamedToken
+from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.roles import (
     NO_LIMITS,
@@ -26,7 +26,6 @@ from cratepy.model.catalog.roles import (
     Privilege,
     Role,
     Securable,
-    UpgradePending,
 )
 from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefinition
 from cratepy.model.cluster.commands import (
@@ -93,7 +92,7 @@ def analyze_role_statement(context: Context, node: _Node) -> tuple[AnalyzedState
         case statement_tree.CreateTokenNode():
             return _create_token(context, node), "CREATE"
         case statement_tree.DropTokenNode():
-            _require_upgraded(context, "Tokens")
+            context.require(Capability.AGENT_CREDENTIALS, "Tokens")
             command = DropToken(user=node.user, name=node.name, if_exists=node.if_exists)
             return AnalyzedDirect(plan=RolePlan(command=command), columns=None, tag="DROP"), "DROP"
         case statement_tree.PrivilegesNode():
@@ -111,12 +110,6 @@ def _wrap_command(command: Command) -> AnalyzedStatement:
     return AnalyzedDirect(plan=CommandPlan(command=command), columns=None, tag="")
 
 
-def _require_upgraded(context: Context, what: str) -> None:
-    """Raise UpgradePending while the cluster has a node that would ignore the feature ``what``."""
-    if not context.all_nodes_have(Capability.AGENT_CREDENTIALS):
-        raise UpgradePending(f"{what} cannot be used until all nodes of the cluster are upgraded")
-
-
 # --- users and roles -------------------------------------------------------------------------------------------------
 
 
@@ -130,7 +123,7 @@ def _create_role(context: Context, node: statement_tree.CreateRoleNode) -> Analy
     changes = _analyze_limits(context, node.login, node.options)
     changes["is_locked"] = is_user and node.login.can_login is False
     if (own := msgspec.structs.replace(NO_LIMITS, **changes)) != NO_LIMITS:
-        _require_upgraded(context, "The limits of a user")
+        context.require(Capability.AGENT_CREDENTIALS, "The limits of a user")
     role = Role(name=node.name, is_user=is_user, jwt=jwt, settings=settings, limits=own)
     return AnalyzedDirect(plan=RolePlan(command=CreateRole(role), password=password), columns=None, tag="CREATE")
 
@@ -149,7 +142,7 @@ def _alter_role(context: Context, node: statement_tree.AlterRoleNode) -> Analyze
     changes = _analyze_limits(context, node.login, node.options)
     changes |= {field: None for name, field in _CEILINGS.items() if name in resets}
     if changes:
-        _require_upgraded(context, "The limits of a user")
+        context.require(Capability.AGENT_CREDENTIALS, "The limits of a user")
     command = AlterRole(
         name=node.name,
         password="" if "password" in resets else None,
@@ -204,9 +197,9 @@ def _parse_ceiling(name: str, value: Any) -> int | None:
 
 def _create_token(context: Context, node: statement_tree.CreateTokenNode) -> AnalyzedStatement:
     """Analyze CREATE TOKEN. Its one row holds the secret, which is made when the statement runs."""
-    _require_upgraded(context, "Tokens")
-    if not 0 < len(node.name) <= TOKEN_NAME_CHARS_MAX:
-        raise SQLParseError(f"The name of a token has between 1 and {TOKEN_NAME_CHARS_MAX} characters")
+    context.require(Capability.AGENT_CREDENTIALS, "Tokens")
+    if not 0 < len(node.name) <= limits.TOKEN_NAME_CHARS_MAX:
+        raise SQLParseError(f"The name of a token has between 1 and {limits.TOKEN_NAME_CHARS_MAX} characters")
     valid_until_ms = None if node.valid_until is None else _parse_valid_until(context, node.valid_until)
     token = NamedToken(name=node.name, created_by=context.session.user, valid_until_ms=valid_until_ms)
     plan = RolePlan(command=CreateToken(user=node.user, token=token))
@@ -292,7 +285,7 @@ def _analyze_grant_or_revoke(context: Context, node: statement_tree.PrivilegesNo
             # A user can grant only privileges that the user has.
             context.catalog.access.require(permission, on.schema, on.relation)
     if "INSERT" in permissions:
-        _require_upgraded(context, "The privilege INSERT")
+        context.require(Capability.AGENT_CREDENTIALS, "The privilege INSERT")
     privileges = [Privilege(p, on, node.verb == "deny", grantor) for on in objects for p in permissions]
     if is_revoked and not node.names and context.all_nodes_have(Capability.AGENT_CREDENTIALS):
         # ALL grants INSERT as a part of DML, but has to remove it in its own right.

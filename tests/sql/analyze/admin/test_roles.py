@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from cratepy import limits
 from cratepy.cluster.metadata.commands import apply
-from cratepy.errors import CrateError, VersionConflict
-from cratepy.model.catalog.named_tokens import TOKENS_PER_USER_MAX, NamedToken
+from cratepy.errors import CrateError, UnsupportedFeature, VersionConflict
+from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.passwords import make_verifier
-from cratepy.model.catalog.roles import JwtIdentity, Role, UpgradePending
+from cratepy.model.catalog.roles import JwtIdentity, Role
 from cratepy.model.cluster.commands import AlterRole, Command, CreateToken
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Literal
@@ -195,7 +196,7 @@ def test_the_tokens_of_a_user_are_limited_and_share_a_salt() -> None:
         add("1", other)
     with pytest.raises(VersionConflict):
         apply(state, AlterRole(name="u", password=other))
-    for number in range(1, TOKENS_PER_USER_MAX):
+    for number in range(1, limits.TOKENS_PER_USER_MAX):
         state = add(str(number), verifier)
     with pytest.raises(CrateError, match="at most"):
         add("more", verifier)
@@ -212,7 +213,7 @@ def test_what_an_older_node_would_drop_waits_for_the_upgrade() -> None:
         "create token t for u",
         "drop token if exists t for u",
     ):
-        with pytest.raises(UpgradePending):
+        with pytest.raises(UnsupportedFeature, match="until all nodes"):
             analysis(text, session=older)
     for text in ("create user v login", "create role v nologin", "alter user u reset all", "revoke all from u"):
         assert "INSERT" not in repr(analysis(text, session=older).statement)

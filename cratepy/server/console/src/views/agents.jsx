@@ -6,6 +6,7 @@ import { formatNumber, formatTime } from "../format.js";
 const ADVICE = {
   blocked: "Free disk space, or remove the block of the table or partition.",
   "column limit": "Raise the table's mapping.total_fields.limit, or drop unused columns.",
+  "connection limit": "Raise the user's CONNECTION LIMIT.",
   "disk full": "Free disk space, drop old partitions, or add a node.",
   "internal error": "Read the node's log.",
   login: "Correct the agent's credentials.",
