@@ -51,6 +51,16 @@ def encode_series(
     return encode_fields((1, encode_labels(labels) + points + more))
 
 
+def encode_version_2(symbols: Iterable[str | bytes], *series: bytes) -> bytes:
+    """Encode a request of remote write 2.0 from its symbols and its encoded series."""
+    return encode_fields(*((4, symbol) for symbol in symbols), *((5, one) for one in series))
+
+
+def encode_references(*indexes: int) -> bytes:
+    """Encode the references to the names and values of labels as field 1 of a message of version 2.0."""
+    return encode_fields((1, b"".join(map(encode_varint, indexes))))
+
+
 def encode_query(start_ms: int, end_ms: int, matchers: Iterable[tuple[str, str, str]]) -> bytes:
     """Encode a ReadRequest with one query, whose matchers are (label, operator, value)."""
     operators = ("=", "!=", "=~", "!~")

@@ -143,7 +143,7 @@ def test_every_kind_of_metric_is_stored_once(cluster):
     rows = select(node, "otlp_metrics.metrics", "*", "ORDER BY kind")
     for row, kind in zip(rows, points, strict=True):
         assert {name: row.pop(name) for name in (*shared, "kind")} == {**shared, "kind": kind}
-        del row["series_id"], row["time_partition"]
+        del row["series_id"], row["point_id"], row["time_partition"]
     assert rows == [
         {"temporality": "unspecified", "count": 5, "max": 0, "scale": -1, "zero_threshold": 0, "zero_count": 1}
         | {"positive_offset": -2, "positive_counts": [1, 0, 2], "negative_offset": 0, "negative_counts": [1]},
@@ -195,3 +195,43 @@ def test_bad_requests_get_a_status_message_in_their_own_encoding(cluster):
     status, reply = post(node, "traces", "otlp_bad", body, "application/json")
     assert (status, "traceId is not hexadecimal" in json.loads(reply)["message"]) == (400, True)
     assert node.sql("SELECT * FROM information_schema.tables WHERE table_schema = 'otlp_bad'")["rows"] == []
+
+
+def post_deltas(node, schema, *points, **headers):
+    """Send delta points as (nanoseconds after NOW, value), and return the partial success."""
+    own = [{"start_time_unix_nano": NOW - 1000, "time_unix_nano": NOW + nanos, "as_int": one} for nanos, one in points]
+    metric = {"name": "orders", "sum": {"aggregation_temporality": 1, "data_points": own}}
+    body = ExportMetricsServiceRequest(resource_metrics=[{"scope_metrics": [{"metrics": [metric]}]}])
+    status, reply = post(node, "metrics", schema, body.SerializeToString(), **headers)
+    assert status == 200, reply
+    return ExportMetricsServiceResponse.FromString(reply).partial_success
+
+
+def test_delta_points_of_one_microsecond_are_all_stored_but_only_once(cluster):
+    node = cluster.nodes[0]
+    for points in ([(100, 1), (700, 2)], [(700, 4)], [(700, 2), (100, 1)]):
+        assert post_deltas(node, "otlp_deltas", *points).error_message == ""
+    # This is how a node of an earlier version writes.
+    node.sql("INSERT INTO otlp_deltas.metrics (series_id, time, value) VALUES (1, ?, 8)", [NOW_MS])
+    assert select(node, "otlp_deltas.metrics", "sum(value) AS total", "") == [{"total": 15}]
+    node.sql("DROP TABLE otlp_deltas.metrics")
+
+
+def test_a_table_of_an_earlier_version_reports_the_delta_points_that_it_cannot_hold(cluster):
+    node = cluster.nodes[0]
+    node.sql(
+        "CREATE TABLE otlp_old.metrics (series_id BIGINT, time TIMESTAMPTZ(6), start_time TIMESTAMPTZ(6),"
+        " value DOUBLE PRECISION, PRIMARY KEY (series_id, time)) CLUSTERED INTO 1 SHARDS"
+        " WITH (column_policy = 'dynamic')"
+    )
+    assert post_deltas(node, "otlp_old", (100, 1), (700, 2)).rejected_data_points == 1
+    assert post_deltas(node, "otlp_old", (100, 1)).error_message == ""
+    assert post_deltas(node, "otlp_old", (700, 2), (1000, 4)).rejected_data_points == 1
+    assert select(node, "otlp_old.metrics", "sum(value) AS total", "") == [{"total": 5}]
+    node.sql("CREATE USER otlp_writer WITH (password = 'secret')")
+    node.sql("GRANT DML ON SCHEMA otlp_old TO otlp_writer")
+    login = "Basic " + b64encode(b"otlp_writer:secret").decode()
+    assert "point_id" in post_deltas(node, "otlp_old", (700, 2), Authorization=login).error_message
+    assert post(node, "metrics", "otlp_other", b"not parsed", Authorization=login)[0] == 403
+    node.sql("DROP USER otlp_writer")
+    node.sql("DROP TABLE otlp_old.metrics")

@@ -1,5 +1,7 @@
 """Tests Prometheus' remote write and remote read against three nodes. ``tests/clients`` runs Prometheus itself."""
 
+import contextlib
+import http.client
 import math
 import re
 import struct
@@ -9,6 +11,7 @@ import pytest
 
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.prometheus_messages import ReadResponse
+from cratepy.server.ingest.remote_read import REMOTE_READ_NARROWING_MAX
 from harness.processes import polls
 from harness.prometheus import (
     HEADERS,
@@ -17,7 +20,9 @@ from harness.prometheus import (
     encode_fields,
     encode_labels,
     encode_query,
+    encode_references,
     encode_series,
+    encode_version_2,
     zigzag,
 )
 from tests.processes.web import request
@@ -145,7 +150,7 @@ def test_histograms_exemplars_and_metadata_are_stored_and_invalid_samples_named(
 
 def test_bad_requests_get_the_statuses_of_the_specification(cluster):
     node, message = cluster.nodes[0], encode_series({"__name__": "m"}, [(NOW, 1)])
-    for proto, expected in (("io.prometheus.write.v2.Request", 415), ("prometheus.WriteRequest", 204)):
+    for proto, expected in (("io.prometheus.write.v3.Request", 415), ("prometheus.WriteRequest", 204)):
         content_type = {"Content-Type": f"application/x-protobuf;proto={proto}"}
         assert post(node, "write", "prom_bad", b"", **content_type)[0] == expected
     assert post(node, "write", "prom_bad", encode_fields((4, ""), (5, b"")))[0] == 415
@@ -175,3 +180,35 @@ def test_writing_needs_dml_and_reading_needs_dql(matched):
     wait_for_statuses([204, 200])
     assert post(matched, "write", "prom_other", messages["write"], **login)[0] == 403
     matched.sql("DROP USER prom_user")
+
+
+def test_version_2_writes_the_same_series_and_counts_what_it_wrote(cluster):
+    node, symbols = cluster.nodes[0], ["", "__name__", "rpc_count", "job", "api", "trace_id", "t", "Calls.", "rpc"]
+    samples = [(2, encode_fields((1, 2.0), (2, time_ms), (3, NOW - 5))) for time_ms in (NOW, NOW + 1, 2**62)]
+    exemplar = (4, encode_references(5, 6) + encode_fields((2, 0.5), (3, NOW)))
+    first = encode_references(1, 2, 3, 4) + encode_fields(*samples, exemplar, (5, encode_fields((1, 3), (3, 7))))
+    second = encode_references(1, 8) + encode_fields((3, encode_fields((1, 9), (15, NOW))), (6, NOW - 7))
+    write(node, "prom_two", encode_series({"__name__": "rpc_count", "job": "api"}, [(NOW, 2)]))
+    headers = HEADERS | {"Content-Type": "application/x-protobuf;proto=io.prometheus.write.v2.Request"}
+    with contextlib.closing(http.client.HTTPConnection(node.host, node.http_port, timeout=60)) as connection:
+        for series, expected in (([first, second], [400, "2", "1", "1"]), ([second], [204, "0", "1", "0"])):
+            connection.request(
+                "POST", "/api/v1/write?schema=prom_two", compress(encode_version_2(symbols, *series)), headers
+            )
+            (reply := connection.getresponse()).read()
+            names = (f"X-Prometheus-Remote-Write-{one}-Written" for one in ("Samples", "Histograms", "Exemplars"))
+            assert [reply.status, *map(reply.getheader, names)] == expected
+    assert select(node, "prom_two.samples", "time, start_time") == [[NOW, None], [NOW + 1, NOW - 5]]
+    assert select(node, "prom_two.histograms", "metric, count, start_time") == [["rpc", 9, NOW - 7]]
+    assert select(node, "prom_two.exemplars", "metric, exemplar_labels") == [["rpc_count", {"trace_id": "t"}]]
+    assert select(node, "prom_two.metadata", "metric, type, help") == [["rpc", "histogram", "Calls."]]
+    node.sql("DROP TABLE prom_two.samples, prom_two.histograms, prom_two.exemplars, prom_two.metadata")
+
+
+def test_the_statements_of_a_remote_read_are_linear_in_its_matchers(matched):
+    matchers = [("job", "!~", f"x{number}") for number in range(100)] + [("job", "=~", "api.*")]
+    matchers += [(f"linear{number}", "=~", ".*") for number in range(15)]
+    assert len(read(matched, "prom_matched", *matchers)) == 2
+    found = matched.sql("SELECT stmt FROM sys.jobs_log WHERE stmt LIKE 'SELECT DISTINCT (labels%linear%'")["rows"]
+    assert len(found) == 15
+    assert max(text.count("ANY") for (text,) in found) == REMOTE_READ_NARROWING_MAX

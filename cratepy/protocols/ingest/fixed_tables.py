@@ -14,14 +14,30 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.errors import BadRequest, BodyTooLarge
+from cratepy.errors import BadRequest, BodyTooLarge, CrateError
 from cratepy.model.catalog.names import quoted_name
-from cratepy.protocols.ingest.batches import OnDuplicate, Outcome, TableBatch, TableTemplate, json_column, table_name
+from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.ingest.batches import (
+    PARTITION_COLUMN,
+    OnDuplicate,
+    Outcome,
+    TableBatch,
+    TableTemplate,
+    json_column,
+    table_name,
+)
 from cratepy.records import dataclass
 
 #: The values of one record by column name. A column that is missing is NULL.
 Row = dict[str, Any]
 
+#: The primary keys of the tables that exist, by their names.
+TableKeys = Mapping[str, Sequence[str]]
+
+#: The memory of a row apart from its texts and lists, for each of its columns.
+_CELL_BYTES: Final = 64
+#: The memory of an element of a list, and of a byte of JSON, in Python and in Arrow together.
+ELEMENT_BYTES, JSON_FACTOR = 48, 2
 #: Encodes a value as JSON with sorted keys, so that equal objects have equal texts.
 encode_json: Final = msgspec.json.Encoder(order="sorted").encode
 
@@ -73,39 +89,76 @@ class InvalidRecord(Exception):
     """A record breaks a rule of its protocol. The other records of the request are written."""
 
 
-class RecordCollector:
-    """Numbers the records of one request from 1, and collects the rows of the valid ones for each table."""
+class MalformedRecord(InvalidRecord):
+    """A record cannot be parsed, or is another kind of message."""
 
-    def __init__(self, schema: str) -> None:
+
+class OversizedRecord(MalformedRecord):
+    """A record cannot be parsed because it alone needs more memory than the node has for a request."""
+
+
+class RecordCollector:
+    """Numbers the records of one request from 1, and collects the rows of the valid ones for each table.
+
+    Its methods raise BodyTooLarge if the request has too many records, and otherwise like ``Allowance.take``.
+    """
+
+    def __init__(self, schema: str, main_table: FixedTable, allowance: Allowance) -> None:
         #: The records that the decoder has refused.
         self.outcome = Outcome()
+        self.allowance = allowance
         self._schema = schema
+        self._main_name = table_name(schema, main_table.name)
         self._tables: dict[str, tuple[FixedTable, list[Row], list[int]]] = {}
         self._count = 0
+        self._first_damage: CrateError | None = None
 
-    def add(self, table: FixedTable, row: Row) -> None:
-        """Add the next record as a row of the table. Raises BodyTooLarge if the request has too many."""
+    @property
+    def is_empty(self) -> bool:
+        """Whether no record has been added or refused."""
+        return not self._count
+
+    def add(self, table: FixedTable, row: Row, own_bytes: int = 0) -> None:
+        """Add the next record as a row of the table. ``own_bytes`` is the memory of its unshared JSON and lists."""
+        self.allowance.take(_CELL_BYTES * len(row) + own_bytes)
         _, rows, positions = self._tables.get(table.name) or self._tables.setdefault(table.name, (table, [], []))
         rows.append(row)
         positions.append(self._advance(1))
 
-    def refuse(self, error: InvalidRecord, count: int = 1) -> None:
-        """Count the next records as refused. Raises BodyTooLarge if the request has too many."""
-        self.outcome.refuse(range(self._count + 1, self._advance(count) + 1), BadRequest(str(error)))
+    def refuse(self, error: InvalidRecord, count: int = 1, *, table: FixedTable | None = None) -> None:
+        """Count the next records as refused by the table, or by the protocol's main table if theirs is not known."""
+        if self._first_damage is None and isinstance(error, MalformedRecord):
+            kind = BodyTooLarge if isinstance(error, OversizedRecord) else BadRequest
+            self._first_damage = kind(f"The body has no record that can be read. {error}")
+        name = self._main_name if table is None else table_name(self._schema, table.name)
+        self.outcome.refuse(range(self._count + 1, self._advance(count) + 1), BadRequest(str(error)), table=name)
 
-    def build_batches(self) -> list[TableBatch]:
-        """Return a batch for each table that has rows."""
-        return [
-            TableBatch(
-                table=table_name(self._schema, table.name),
+    def build_batches(self, keys: TableKeys) -> list[TableBatch]:
+        """Return a batch for each table that has rows.
+
+        Raises CrateError if there are no rows but malformed records, because the body is then probably something else.
+        """
+        if not self._tables and self._first_damage is not None:
+            raise self._first_damage
+        batches = []
+        for table, rows, positions in self._tables.values():
+            target = table_name(self._schema, table.name)
+            key = [name for name in keys.get(table.name, table.key) if name != PARTITION_COLUMN]
+            if conflicts := _find_conflicts(table, rows, key):
+                reason = f"An earlier record of the request has the same key ({', '.join(key)}) but other values"
+                self.outcome.refuse([positions[index] for index in sorted(conflicts)], BadRequest(reason), table=target)
+                rows[:] = [row for index, row in enumerate(rows) if index not in conflicts]
+                positions[:] = [position for index, position in enumerate(positions) if index not in conflicts]
+            batch = TableBatch(
+                table=target,
                 build_template=table.build_template,
                 rows=_build_batch(table, rows),
                 on_duplicate=table.on_duplicate,
                 positions=np.array(positions),
                 derived=table.derived,
             )
-            for table, rows, positions in self._tables.values()
-        ]
+            batches.append(batch)
+        return batches
 
     def _advance(self, count: int) -> int:
         """Count more records, and return the number of the last one."""
@@ -113,6 +166,28 @@ class RecordCollector:
         if self._count > limits.INGEST_RECORDS_MAX:
             raise BodyTooLarge(f"A request may have {limits.INGEST_RECORDS_MAX:,} records. Send smaller batches.")
         return self._count
+
+
+def _find_conflicts(table: FixedTable, rows: list[Row], key: Sequence[str]) -> set[int]:
+    """Return the indexes of the rows that the table would skip although they differ from the first with their key."""
+    if not key or table.on_duplicate is not OnDuplicate.SKIP or not table.columns.keys() >= set(key):
+        return set()
+    values = list(zip(*([row.get(name) for row in rows] for name in key), strict=True))
+    try:
+        if len(set(values)) == len(rows):
+            return set()
+    except TypeError:  # A user's table has an array in its key.
+        return set()
+    firsts: dict[tuple[Any, ...], Row] = {}
+    return {index for index, row in enumerate(rows) if _differs(row, firsts.setdefault(values[index], row))}
+
+
+def _differs(row: Row, other: Row) -> bool:
+    """Return True if two rows have different values. A NaN equals a NaN."""
+    if row == other:
+        return False
+    pairs = ((row.get(name), other.get(name)) for name in row.keys() | other.keys())
+    return any(one != two and (not isinstance(one, float | list) or repr(one) != repr(two)) for one, two in pairs)
 
 
 def name_enum(number: int, names: Sequence[str]) -> str:

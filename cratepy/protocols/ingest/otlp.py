@@ -8,17 +8,31 @@ nanoseconds to microseconds.
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
+import msgspec
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
+from cratepy.errors import BadRequest
+from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import Outcome, TableBatch, series_id, shorten
-from cratepy.protocols.ingest.fixed_tables import InvalidRecord, RecordCollector, Row, encode_json, name_enum
-from cratepy.protocols.ingest.otlp_messages import parse_request
+from cratepy.protocols.ingest.fixed_tables import (
+    ELEMENT_BYTES,
+    JSON_FACTOR,
+    InvalidRecord,
+    MalformedRecord,
+    RecordCollector,
+    Row,
+    TableKeys,
+    encode_json,
+    name_enum,
+)
+from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING
+from cratepy.protocols.ingest.message_reader import MessageReader, check_kind, descriptor_of
 from cratepy.protocols.ingest.otlp_tables import LOGS, METRICS, SPANS
 from cratepy.types.canonical_strings import spell_non_finite
 
@@ -28,34 +42,87 @@ _STATUSES: Final = ("unset", "ok", "error")
 _TEMPORALITIES: Final = ("unspecified", "delta", "cumulative")
 #: What identifies a series besides its resource, its scope and its attributes ("Metrics Data Model").
 _METRIC_IDENTITY: Final = ("metric", "kind", "unit", "temporality", "is_monotonic")
+#: The message of each signal, and its fields that hold the resources, their scopes and their records.
+_SIGNALS: Final[dict[str, tuple[Any, str, str, str]]] = {
+    "logs": (ExportLogsServiceRequest, "resource_logs", "scope_logs", "log_records"),
+    "traces": (ExportTraceServiceRequest, "resource_spans", "scope_spans", "spans"),
+    "metrics": (ExportMetricsServiceRequest, "resource_metrics", "scope_metrics", "metrics"),
+}
+_TABLES: Final = {"logs": LOGS, "traces": SPANS, "metrics": METRICS}
+#: The kinds of metrics by the names of their messages.
+_METRIC_KINDS: Final = {
+    "Gauge": "gauge",
+    "Sum": "sum",
+    "Histogram": "histogram",
+    "ExponentialHistogram": "exponential_histogram",
+    "Summary": "summary",
+}
+#: Unlike JSON, MessagePack tells NaN from the infinities.
+_encode_exactly: Final = msgspec.msgpack.Encoder(order="sorted").encode
+
+#: The parts of one scope's records, the columns for their origin, and bytes that identify the origin.
+_Scope = tuple[Iterable[Any], Row, bytes]
 
 
 def decode_export_request(
-    body: bytes, *, signal: str, is_json: bool, schema: str, now_us: int
+    body: bytes,
+    *,
+    signal: str,
+    is_json: bool,
+    schema: str,
+    now_us: int,
+    allowance: Allowance | None = None,
+    keys: TableKeys | None = None,
 ) -> tuple[list[TableBatch], Outcome]:
     """Return the batch for the signal's table in the schema, and an outcome that counts the invalid records.
 
     ``signal`` is "logs", "traces" or "metrics". A log record without any time gets ``now_us``. Raises CrateError if the
-    decompressed body is bad as a whole.
+    decompressed body is bad as a whole, or if the allowance lacks the memory for it.
     """
-    records = RecordCollector(schema)
+    records = RecordCollector(schema, _TABLES[signal], allowance or Allowance())
+    reader = MessageReader(_SIGNALS[signal][0], body, allowance=records.allowance, is_json=is_json)
+    scopes = _walk_scopes(reader, signal, records)
     if signal == "logs":
-        _add_logs(parse_request(ExportLogsServiceRequest, body, is_json=is_json), records, now_us)
+        _add_logs(reader, scopes, records, now_us)
     elif signal == "traces":
-        _add_spans(parse_request(ExportTraceServiceRequest, body, is_json=is_json), records)
+        _add_spans(reader, scopes, records, is_json=is_json)
     else:
-        _add_metrics(parse_request(ExportMetricsServiceRequest, body, is_json=is_json), records)
-    return records.build_batches(), records.outcome
+        _add_metrics(reader, scopes, records)
+    if records.is_empty:
+        _check_signal(body, signal, is_json=is_json)
+    if reader.has_repaired:
+        records.outcome.warnings.append(REPAIR_WARNING)
+    return records.build_batches(keys or {}), records.outcome
+
+
+def _check_signal(body: bytes, signal: str, *, is_json: bool) -> None:
+    """Raise BadRequest if a body without records is not empty and does not even have the signal's field."""
+    message_class, name = _SIGNALS[signal][:2]
+    field = message_class.DESCRIPTOR.fields_by_name[name]
+    if is_json:
+        is_empty = b"".join(body.split(None, 2)) in (b"", b"{}")
+        is_own = is_empty or any(f'"{one}"'.encode() in body for one in (name, field.json_name))
+    else:
+        is_own = not body or body[0] >> 3 == field.number
+    if not is_own:
+        raise BadRequest(f"The body is not an {message_class.__name__}: it has no {field.json_name}. Check the URL.")
 
 
 # --- what all signals share ------------------------------------------------------------------------------------------
 
 
-def _walk_scopes(resources: Any, scopes_field: str) -> Iterator[tuple[Any, Row, bytes]]:
-    """Yield the message of each scope with the columns for its origin, and with bytes that identify the origin."""
-    for group in resources:
+def _walk_scopes(reader: MessageReader, signal: str, records: RecordCollector) -> Iterator[_Scope]:
+    _, resources_field, scopes_field, records_field = _SIGNALS[signal]
+    for resource_part in reader.open(reader.root, resources_field)[1]:
+        group, scope_parts = reader.open(resource_part, scopes_field)
+        try:
+            check_kind(group)
+        except InvalidRecord as error:
+            records.refuse(error)
+            continue
         attributes = _convert_attributes(group.resource.attributes)
         service, text = attributes.get("service.name"), encode_json(attributes)
+        records.allowance.take(JSON_FACTOR * len(text))
         resource = {
             "service": service if isinstance(service, str) else None,
             "resource": text,
@@ -63,7 +130,8 @@ def _walk_scopes(resources: Any, scopes_field: str) -> Iterator[tuple[Any, Row, 
             "resource_dropped_attributes": group.resource.dropped_attributes_count or None,
         }
         resource_id = series_id(text)
-        for scoped in getattr(group, scopes_field):
+        for scope_part in scope_parts:
+            scoped, parts = reader.open(scope_part, records_field)
             scope = scoped.scope
             keys = {
                 "name": scope.name or None,
@@ -71,7 +139,8 @@ def _walk_scopes(resources: Any, scopes_field: str) -> Iterator[tuple[Any, Row, 
                 "schema_url": scoped.schema_url or None,
             }
             text = encode_json(_omit_nulls(keys | _convert_nested_attributes(scope)))
-            yield scoped, {**resource, "scope": text}, b"%d %d" % (resource_id, series_id(text))
+            records.allowance.take(JSON_FACTOR * len(text))
+            yield parts, {**resource, "scope": text}, b"%d %d" % (resource_id, series_id(text))
 
 
 def _convert_attributes(pairs: Any) -> dict[str, Any]:
@@ -132,40 +201,66 @@ def _convert_nested_time(time_ns: int) -> datetime | None:
 # --- logs ------------------------------------------------------------------------------------------------------------
 
 
-def _add_logs(request: Any, records: RecordCollector, now_us: int) -> None:
-    for scoped, origin, _ in _walk_scopes(request.resource_logs, "scope_logs"):
-        for record in scoped.log_records:
-            body = record.body.string_value or _convert_value(record.body)
-            is_json = body is not None and not isinstance(body, str)
-            observed_ns = record.observed_time_unix_nano
-            row = {
-                **origin,
-                "time": (record.time_unix_nano or observed_ns or now_us * 1000) // 1000,
-                "observed_time": _convert_time(observed_ns),
-                "severity_number": record.severity_number or None,
-                "severity_text": record.severity_text or None,
-                "body": encode_json(body) if is_json else body,
-                "is_body_json": is_json,
-                "event_name": record.event_name or None,
-                "attributes": encode_json(_convert_attributes(record.attributes)),
-                "dropped_attributes": record.dropped_attributes_count or None,
-                "trace_id": _format_id(record.trace_id),
-                "span_id": _format_id(record.span_id),
-                "flags": record.flags or None,
-            }
-            records.add(LOGS, row)
+def _add_logs(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, now_us: int) -> None:
+    for parts, origin, _ in scopes:
+        for part in parts:
+            try:
+                row = _convert_log_record(reader.parse(part), origin, now_us)
+            except InvalidRecord as error:
+                records.refuse(error)
+                continue
+            json_bytes = len(row["attributes"]) + (len(row["body"]) if row["is_body_json"] else 0)
+            records.add(LOGS, row, JSON_FACTOR * json_bytes)
+
+
+def _convert_log_record(record: Any, origin: Row, now_us: int) -> Row:
+    """Return the row of a log record. Raises MalformedRecord if it is a span or a metric."""
+    observed_ns = record.observed_time_unix_nano
+    if not (time_ns := record.time_unix_nano or observed_ns):
+        check_kind(record)
+    body = record.body.string_value or _convert_value(record.body)
+    is_json = body is not None and not isinstance(body, str)
+    return {
+        **origin,
+        "time": time_ns // 1000 if time_ns else now_us,
+        "observed_time": _convert_time(observed_ns),
+        "severity_number": record.severity_number or None,
+        "severity_text": record.severity_text or None,
+        "body": encode_json(body) if is_json else body,
+        "is_body_json": is_json,
+        "event_name": record.event_name or None,
+        "attributes": encode_json(_convert_attributes(record.attributes)),
+        "dropped_attributes": record.dropped_attributes_count or None,
+        "trace_id": _format_id(record.trace_id),
+        "span_id": _format_id(record.span_id),
+        "flags": record.flags or None,
+    }
 
 
 # --- traces ----------------------------------------------------------------------------------------------------------
 
 
-def _add_spans(request: Any, records: RecordCollector) -> None:
-    for scoped, origin, _ in _walk_scopes(request.resource_spans, "scope_spans"):
-        for span in scoped.spans:
+def _add_spans(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, *, is_json: bool) -> None:
+    for parts, origin, _ in scopes:
+        for part in parts:
             try:
-                records.add(SPANS, _convert_span(span, origin))
+                span = reader.parse(part)
+                if not is_json and not span.start_time_unix_nano:
+                    _check_is_span(span)
+                row = _convert_span(span, origin)
             except InvalidRecord as error:
                 records.refuse(error)
+                continue
+            json_bytes = len(row["attributes"]) + len(row["events"] or b"") + len(row["links"] or b"")
+            records.add(SPANS, row, JSON_FACTOR * json_bytes)
+
+
+def _check_is_span(span: Any) -> None:
+    """Raise MalformedRecord if a span without a start is a log record or a metric."""
+    check_kind(span)
+    # A gauge has no field of a wrong type. Its name and its description take the places of the ids.
+    if span.trace_id and len(span.trace_id) != 16 and len(span.span_id) != 8:
+        raise MalformedRecord("Not a valid Span: it has neither ids nor a start. Check the URL")
 
 
 def _convert_span(span: Any, origin: Row) -> Row:
@@ -216,21 +311,32 @@ def _convert_link(link: Any) -> Row:
 # --- metrics ---------------------------------------------------------------------------------------------------------
 
 
-def _add_metrics(request: Any, records: RecordCollector) -> None:
-    for scoped, origin, origin_id in _walk_scopes(request.resource_metrics, "scope_metrics"):
-        for metric in scoped.metrics:
-            if kind := metric.WhichOneof("data"):
-                _add_points(metric, kind, origin, origin_id, records)
-            elif not records.outcome.warnings:
+def _add_metrics(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector) -> None:
+    for parts, origin, origin_id in scopes:
+        for part in parts:
+            metric, data_parts = reader.open(part, "data")
+            try:
+                check_kind(metric)
+            except InvalidRecord as error:
+                records.refuse(error)
+                continue
+            has_data = False
+            for data_part in data_parts:
+                _add_points(reader, metric, data_part, (origin, origin_id), records)
+                has_data = True
+            if not has_data and not records.outcome.warnings:
                 records.outcome.warnings.append(f"Metric {shorten(metric.name)!r} has no data of a known kind")
 
 
-def _add_points(metric: Any, kind: str, origin: Row, origin_id: bytes, records: RecordCollector) -> None:
-    """Add the data points of one metric."""
-    data, convert = getattr(metric, kind), _POINT_CONVERTERS[kind]
+def _add_points(
+    reader: MessageReader, metric: Any, data_part: Any, origin: tuple[Row, bytes], records: RecordCollector
+) -> None:
+    """Add the data points of one metric. ``origin`` has the columns for their origin, and its id."""
+    kind = _METRIC_KINDS[descriptor_of(data_part).name]
+    (data, parts), convert = reader.open(data_part, "data_points"), _POINT_CONVERTERS[kind]
     temporality = getattr(data, "aggregation_temporality", None)
     shared = {
-        **origin,
+        **origin[0],
         "metric": metric.name,
         "kind": kind,
         "unit": metric.unit or None,
@@ -239,23 +345,38 @@ def _add_points(metric: Any, kind: str, origin: Row, origin_id: bytes, records: 
         "temporality": None if temporality is None else name_enum(temporality, _TEMPORALITIES),
         "is_monotonic": getattr(data, "is_monotonic", None),
     }
-    metric_id = series_id(origin_id + encode_json([shared[name] for name in _METRIC_IDENTITY]))
-    for point in data.data_points:
-        if not shared["metric"] or not point.time_unix_nano:
-            records.refuse(InvalidRecord("A data point needs a time, and its metric needs a name"))
+    records.allowance.take(JSON_FACTOR * len(shared["metadata"] or b""))
+    metric_id = series_id(origin[1] + encode_json([shared[name] for name in _METRIC_IDENTITY]))
+    is_delta, has_lists = shared["temporality"] == "delta", convert is not _convert_number
+    for part in parts:
+        try:
+            point = reader.parse(part)
+            if not (time_ns := point.time_unix_nano) or not shared["metric"]:
+                raise InvalidRecord("A data point needs a time, and its metric needs a name")
+        except InvalidRecord as error:
+            records.refuse(error)
             continue
-        attributes = encode_json(_convert_attributes(point.attributes))
+        attributes, values = encode_json(_convert_attributes(point.attributes)), convert(point)
+        start_ns, exemplars = (
+            point.start_time_unix_nano,
+            _encode_objects(getattr(point, "exemplars", ()), _convert_exemplar),
+        )
         row = {
             **shared,
-            "time": _convert_time(point.time_unix_nano),
-            "start_time": _convert_time(point.start_time_unix_nano),
+            "time": time_ns // 1000,
+            "start_time": _convert_time(start_ns),
             "attributes": attributes,
             "series_id": series_id(b"%d %b" % (metric_id, attributes)),
-            "exemplars": _encode_objects(getattr(point, "exemplars", ()), _convert_exemplar),
+            # Deltas add up, so each one counts that differs in any way. This id is stored, so it never changes.
+            "point_id": series_id(_encode_exactly((time_ns, start_ns, values))) if is_delta else time_ns % 1000,
+            "exemplars": exemplars,
             "flags": point.flags or None,
-            **convert(point),
+            **values,
         }
-        records.add(METRICS, row)
+        own_bytes = JSON_FACTOR * (len(attributes) + len(exemplars or b""))
+        if has_lists:
+            own_bytes += ELEMENT_BYTES * sum(len(value) for value in values.values() if isinstance(value, list))
+        records.add(METRICS, row, own_bytes)
 
 
 def _convert_number(point: Any) -> Row:

@@ -19,16 +19,17 @@ def encode_export_response(*, rejected_field: str, rejected: int, message: str, 
         return msgspec.json.encode({"partialSuccess": partial} if message else {})
     if not message:
         return b""
-    return _encode_bytes_field(1, b"\x08" + _encode_varint(rejected) + _encode_bytes_field(2, message.encode()))
+    return encode_bytes_field(1, b"\x08" + _encode_varint(rejected) + encode_bytes_field(2, message.encode()))
 
 
 def encode_status(message: str, *, is_json: bool) -> bytes:
     """Return the body for a status from 400 on, which is a ``google.rpc.Status``. OTLP does not use its code."""
     text = message.encode(errors="replace")
-    return msgspec.json.encode({"message": text.decode()}) if is_json else _encode_bytes_field(2, text)
+    return msgspec.json.encode({"message": text.decode()}) if is_json else encode_bytes_field(2, text)
 
 
-def _encode_bytes_field(number: int, value: bytes) -> bytes:
+def encode_bytes_field(number: int, value: bytes) -> bytes:
+    """Return a field of protobuf that holds bytes, a string or a message."""
     return _encode_varint(number << 3 | 2) + _encode_varint(len(value)) + value
 
 

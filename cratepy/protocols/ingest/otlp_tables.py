@@ -103,6 +103,8 @@ METRICS: Final = FixedTable(
         "is_monotonic": BOOLEAN,
         "attributes": OBJECT,
         "series_id": BIGINT,
+        # The default lets a node of an earlier version write to the table.
+        "point_id": ColumnType("BIGINT DEFAULT 0", BIGINT.arrow),
         "value": DOUBLE,
         "int_value": BIGINT,
         "count": _COUNT,
@@ -126,6 +128,6 @@ METRICS: Final = FixedTable(
         "flags": BIGINT,
         **_ORIGIN,
     },
-    key=("series_id", "time"),
-    derived=frozenset({"service", "series_id"}),
+    key=("series_id", "time", "point_id"),
+    derived=frozenset({"service", "series_id", "point_id"}),
 )

@@ -1,7 +1,8 @@
-"""Declares the messages of Prometheus' remote write 1.0 and remote read for the protobuf library, which codes them.
+"""Declares the messages of Prometheus' remote write and remote read for the protobuf library, which codes them.
 
-The names and numbers are those of ``prompb/remote.proto`` and ``prompb/types.proto`` in Prometheus. Enums are declared
-as integers, and the members of a ``oneof`` as ordinary fields, which is the same on the wire.
+The names and numbers are those of ``remote.proto``, ``types.proto`` and ``io/prometheus/write/v2/types.proto`` in
+Prometheus' ``prompb``. Enums are declared as integers, and the members of a ``oneof`` as ordinary fields, which is the
+same on the wire. The samples and histograms of version 2.0 only add a start to those of 1.0.
 """
 
 from __future__ import annotations
@@ -10,9 +11,6 @@ import struct
 from typing import Any, Final
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
-from google.protobuf.message import DecodeError
-
-from cratepy.errors import BadRequest
 
 #: The bits of the NaN that marks the end of a series. Prometheus writes any other NaN as 0x7FF8000000000001.
 STALE_BITS: Final = 0x7FF0000000000002
@@ -25,7 +23,7 @@ _STALE_BYTES: Final = STALE_BITS.to_bytes(8, "little")
 #: The fields of each message by number, as "type name". A star after the type marks a repeated field.
 _MESSAGES: Final = {
     "Label": {1: "string name", 2: "string value"},
-    "Sample": {1: "double value", 2: "int64 timestamp"},
+    "Sample": {1: "double value", 2: "int64 timestamp", 3: "int64 start_timestamp"},
     "Exemplar": {1: "Label* labels", 2: "double value", 3: "int64 timestamp"},
     "BucketSpan": {1: "sint32 offset", 2: "uint32 length"},
     "Histogram": {
@@ -45,11 +43,28 @@ _MESSAGES: Final = {
         14: "int32 reset_hint",
         15: "int64 timestamp",
         16: "double* custom_values",
+        17: "int64 start_timestamp",
     },
     "TimeSeries": {1: "Label* labels", 2: "Sample* samples", 3: "Exemplar* exemplars", 4: "Histogram* histograms"},
     "MetricMetadata": {1: "int32 type", 2: "string metric_family_name", 4: "string help", 5: "string unit"},
     # Version 2.0 has its series in field 5, so that a receiver of 1.0 would see an empty request.
     "WriteRequest": {1: "TimeSeries* timeseries", 3: "MetricMetadata* metadata", 5: "bytes* series_of_version_2"},
+    "ExemplarV2": {1: "uint32* labels_refs", 2: "double value", 3: "int64 timestamp"},
+    "MetadataV2": {1: "int32 type", 3: "uint32 help_ref", 4: "uint32 unit_ref"},
+    "TimeSeriesV2": {
+        1: "uint32* labels_refs",
+        2: "Sample* samples",
+        3: "Histogram* histograms",
+        4: "ExemplarV2* exemplars",
+        5: "MetadataV2 metadata",
+        6: "int64 created_timestamp",  # The first drafts of 2.0 have one start for the whole series.
+    },
+    "WriteRequestV2": {
+        1: "bytes* series_of_version_1",
+        3: "bytes* metadata_of_version_1",
+        4: "bytes* symbols",
+        5: "TimeSeriesV2* timeseries",
+    },
     "LabelMatcher": {1: "int32 type", 2: "string name", 3: "string value"},
     "Query": {1: "int64 start_timestamp_ms", 2: "int64 end_timestamp_ms", 3: "LabelMatcher* matchers"},
     "ReadRequest": {1: "Query* queries", 2: "int32* accepted_response_types"},
@@ -79,17 +94,12 @@ def _build_pool() -> Any:
 
 
 _POOL: Final = _build_pool()
-WriteRequest: Final = message_factory.GetMessageClass(_POOL.FindMessageTypeByName("WriteRequest"))
-ReadRequest: Final = message_factory.GetMessageClass(_POOL.FindMessageTypeByName("ReadRequest"))
-ReadResponse: Final = message_factory.GetMessageClass(_POOL.FindMessageTypeByName("ReadResponse"))
-
-
-def parse_message(message_class: Any, body: bytes) -> Any:
-    """Parse a decompressed body as a message of the class. Raises BadRequest."""
-    try:
-        return message_class.FromString(body)
-    except DecodeError:
-        raise BadRequest(f"The body is not a {message_class.__name__} with strings in UTF-8") from None
+#: All classes are built here, because the library would otherwise build them on whichever threads first need them.
+_CLASSES: Final = {name: message_factory.GetMessageClass(_POOL.FindMessageTypeByName(name)) for name in _MESSAGES}
+WriteRequest: Final = _CLASSES["WriteRequest"]
+WriteRequestV2: Final = _CLASSES["WriteRequestV2"]
+ReadRequest: Final = _CLASSES["ReadRequest"]
+ReadResponse: Final = _CLASSES["ReadResponse"]
 
 
 def is_stale(value: float) -> bool:

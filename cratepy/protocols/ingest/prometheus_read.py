@@ -13,10 +13,14 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+from google.protobuf.unknown_fields import UnknownFieldSet
 
 from cratepy import limits
 from cratepy.errors import BadRequest
+from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import shorten
+from cratepy.protocols.ingest.fixed_tables import MalformedRecord
+from cratepy.protocols.ingest.message_reader import MessageReader, check_kind
 from cratepy.protocols.ingest.prometheus_messages import (
     NAME_LABEL,
     STALE_BITS,
@@ -24,13 +28,15 @@ from cratepy.protocols.ingest.prometheus_messages import (
     TIME_MS_MIN,
     ReadRequest,
     ReadResponse,
-    parse_message,
 )
 from cratepy.records import dataclass
 
 _EQUAL, _NOT_EQUAL, _MATCHES, _NOT_MATCHES = range(4)
 #: The response type that is one message with all samples. The only other type streams compressed chunks.
 _SAMPLES_RESPONSE: Final = 0
+
+#: The memory that a sample, a series, a label and a byte of labels take while the response is built.
+_SAMPLE_BYTES, _SERIES_BYTES, _LABEL_BYTES, _TEXT_FACTOR = 100, 400, 250, 5
 
 _Labels = tuple[tuple[str, str], ...]
 
@@ -62,9 +68,17 @@ class Query:
     matchers: tuple[Matcher, ...]
 
 
-def decode_read_request(body: bytes) -> list[Query]:
-    """Return the queries of a decompressed request. Raises BadRequest."""
-    request = parse_message(ReadRequest, body)
+def decode_read_request(body: bytes, allowance: Allowance | None = None) -> list[Query]:
+    """Return the queries of a decompressed request. Raises BadRequest, or like ``Allowance.take``."""
+    reader = MessageReader(ReadRequest, body, allowance=allowance or Allowance())
+    try:
+        request = reader.parse(reader.root)
+        for query in request.queries:
+            check_kind(query)
+        if not request.queries and len(UnknownFieldSet(request)):
+            raise MalformedRecord("It has no queries")
+    except MalformedRecord as error:
+        raise BadRequest(f"The body is not a remote read. A remote write goes to /api/v1/write. {error}") from None
     if _SAMPLES_RESPONSE not in (request.accepted_response_types or [_SAMPLES_RESPONSE]):
         raise BadRequest("The only supported response type is SAMPLES")
     if sum(len(query.matchers) or 1 for query in request.queries) > limits.REMOTE_READ_MATCHERS_MAX:
@@ -73,7 +87,7 @@ def decode_read_request(body: bytes) -> list[Query]:
         Query(
             start_ms=min(max(query.start_timestamp_ms, TIME_MS_MIN), TIME_MS_MAX + 1),
             end_ms=min(max(query.end_timestamp_ms, TIME_MS_MIN - 1), TIME_MS_MAX),
-            matchers=tuple(map(_convert_matcher, query.matchers)),
+            matchers=tuple(dict.fromkeys(map(_convert_matcher, query.matchers))),
         )
         for query in request.queries
     ]
@@ -107,7 +121,8 @@ def _match_whole(pattern: str, values: Sequence[str]) -> list[bool]:
 class ResponseBuilder:
     """Groups the rows that each query finds into series, within the limits for one request."""
 
-    def __init__(self) -> None:
+    def __init__(self, allowance: Allowance | None = None) -> None:
+        self._allowance = allowance or Allowance()
         self._response = ReadResponse()
         self._sample_count = self._series_count = self._label_bytes = 0
         #: The number of each series of the current query by its labels, and by the columns that it was read from.
@@ -117,13 +132,14 @@ class ResponseBuilder:
         self._parts: list[np.ndarray] = []
 
     def add_rows(self, batch: pa.RecordBatch) -> None:
-        """Add rows of the current query. Raises BadRequest if the response would be too large.
+        """Add rows of the current query. Raises CrateError if the response would be too large.
 
         The columns are the metric, the labels as JSON, the time in milliseconds, the value, and whether the sample is a
         staleness marker. Only the first two may be NULL.
         """
         self._sample_count += batch.num_rows
         _check_limit(self._sample_count, limits.REMOTE_READ_SAMPLES_MAX, "samples")
+        self._allowance.take(_SAMPLE_BYTES * batch.num_rows)
         metrics = batch.column(0).cast(pa.large_string()).fill_null("").dictionary_encode()
         labels = batch.column(1).cast(pa.large_string()).fill_null("{}").dictionary_encode()
         times, values, stale = (column.to_numpy(zero_copy_only=False) for column in batch.columns[2:])
@@ -165,6 +181,9 @@ class ResponseBuilder:
             self._label_bytes += len(metric) + len(text)
             _check_limit(self._series_count, limits.REMOTE_READ_SERIES_MAX, "series")
             _check_limit(self._label_bytes, limits.REMOTE_READ_LABEL_BYTES_MAX, "bytes of labels")
+            self._allowance.take(
+                _SERIES_BYTES + _LABEL_BYTES * text.count('":') + _TEXT_FACTOR * (len(metric) + len(text))
+            )
             found = {**msgspec.json.decode(text), NAME_LABEL: metric}
             labels = sorted((name, _format_label(value)) for name, value in found.items() if value not in (None, ""))
             number = self._numbers.setdefault(tuple(labels), len(self._numbers))

@@ -25,7 +25,7 @@ from cratepy.protocols.ingest.arrow_streams import find_nanoseconds, read_stream
 from cratepy.protocols.ingest.batches import OnDuplicate, TableBatch, TableTemplate
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply
-from cratepy.server.ingest.tables import find_table, session_catalog
+from cratepy.server.ingest.tables import check_may_write, find_table, session_catalog
 from cratepy.types.data_types import is_undetermined
 
 _PATH: Final = "/_upload/"
@@ -48,7 +48,9 @@ async def _insert(call: Call) -> Reply:
     policy = call.query.get("on_conflict", OnDuplicate.FAIL)
     if policy not in tuple(OnDuplicate):
         raise BadRequest(f"on_conflict has to be one of {', '.join(OnDuplicate)}")
-    rows, warnings = await call.decode(partial(_decode, call=call))
+    if find_table(session, name) is None:
+        check_may_write(session, name.schema)
+    rows, warnings = await call.decode(partial(_decode, call=call), predict=None)
     build_template = partial(_build_template, rows, call.query.get("time_column"))
     batch = TableBatch(table=name, build_template=build_template, rows=rows, on_duplicate=OnDuplicate(policy))
     outcome = await call.write([batch])
@@ -64,7 +66,7 @@ async def _insert(call: Call) -> Reply:
 
 def _decode(body: bytes, *, call: Call) -> tuple[pa.RecordBatch, list[str]]:
     """Return the rows of a stream, and warnings about digits that no column stores."""
-    rows = read_stream(body, bytes_max=call.body_bytes_max)
+    rows = read_stream(body, bytes_max=call.body_bytes_max, allowance=call.allowance)
     time_column = call.query.get("time_column")
     if time_column is not None:
         if time_column not in rows.schema.names or not pa.types.is_timestamp(rows.schema.field(time_column).type):

@@ -1,35 +1,77 @@
-"""Admits the requests of agents within the node's memory, and offers an endpoint the steps that serve one."""
+"""Admits the requests of agents within the node's memory, and offers an endpoint the steps that serve one.
+
+A request holds memory of three kinds, each with its own share of ``memory.limit``:
+
+    admitted ──► waits for its turn ──► decodes ──► writes ──► replied
+    ├─ its body ───────────────────────────────────────────────┤
+                                        ├─ decoded data ───────┤
+                                                    ├─ work ───┤
+
+It waits for one kind only while it holds none of that kind, so requests cannot block each other for good.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from typing import TypeVar
+import sys
+import traceback
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from functools import partial
+from typing import Final, TypeVar
 from urllib.parse import parse_qsl
 
+import numpy as np
 import trio
 
-from cratepy import limits
-from cratepy.errors import TooManyRequests
+from cratepy import limits, machine
+from cratepy.errors import CrateError, TooManyRequests
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.http.requests import Request
+from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
 from cratepy.protocols.ingest.batches import Outcome, TableBatch, table_name
 from cratepy.protocols.ingest.compression import decompress
-from cratepy.server.ingest.tables import check_may_write
+from cratepy.protocols.ingest.slices import plan_write
+from cratepy.server.ingest.tables import check_may_write, session_catalog
 from cratepy.server.ingest.writer import write_batches
 from cratepy.server.session.session import Session
+from cratepy.types.memory_checks import NODE_MEMORY, share_of_memory
+
+#: The requests that may wait for their turn, and the seconds that one may wait in all.
+INGEST_WAITING_MAX: Final = 10_000
+INGEST_WAIT_S: Final = 20.0
+#: The node's memory is divided by these for the bodies of requests, for their decoded data, and for writing that.
+INGEST_BODIES_MEMORY_FRACTION: Final = 8
+INGEST_DECODED_MEMORY_FRACTION: Final = 3
+INGEST_WORK_MEMORY_FRACTION: Final = 5
+#: Large requests take turns while the process uses more than this share of the node's memory.
+INGEST_FULL_MEMORY_SHARE: Final = 0.6
+
+#: The memory for decoding a byte of text, a blank or control character, and each separator, as line protocol takes it.
+_TEXT_FACTOR, _BLANK_BYTES = 5, 35
+_SEPARATOR_BYTES: Final = {"\n": 350, ",": 100, "=": 70, '"': 45, "\\": 25}
 
 _T = TypeVar("_T")
 
 
 class IngestLoad:
-    """Counts the requests of agents that a node is serving and their bytes, and refuses more than it can hold."""
+    """Counts the requests of agents on a node and their memory. It makes them wait, or refuses more than can wait."""
 
     def __init__(self) -> None:
+        self.turns = trio.CapacityLimiter(limits.INGEST_REQUESTS_MAX)
         self.threads = trio.CapacityLimiter(limits.INGEST_DECODE_THREADS_MAX)
         self.reads = trio.CapacityLimiter(limits.REMOTE_READS_MAX)
+        self.decoded = MemoryPool(
+            share_of_memory(INGEST_DECODED_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full
+        )
+        self.work = MemoryPool(share_of_memory(INGEST_WORK_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full)
+        #: Requests get their memory for work in the order in which they ask, so that a large one is not starved.
+        self.work_queue = trio.StrictFIFOLock()
+        #: The bytes of the bodies of the admitted requests.
         self.held_bytes = 0
+        self._held_bytes_max = share_of_memory(INGEST_BODIES_MEMORY_FRACTION, limits.INGEST_HELD_BYTES_MAX)
         self._requests = 0
         self._last_arrival_us = 0
+        self._released = trio.Event()
 
     def next_arrival_us(self, now_ms: int, *, span_us: int = 1) -> int:
         """Return the time for points that have none. It differs for each request, so that none overwrites another.
@@ -42,27 +84,43 @@ class IngestLoad:
 
     @contextmanager
     def admit(self, call: Call) -> Iterator[None]:
-        """Count a request during the ``with`` block. Raises TooManyRequests."""
-        if self._requests >= limits.INGEST_REQUESTS_MAX:
+        """Count a request during the ``with`` block, and then release all that it holds. Raises TooManyRequests."""
+        if self._requests >= limits.INGEST_REQUESTS_MAX + INGEST_WAITING_MAX:
             raise TooManyRequests(f"The node is serving {self._requests} requests of agents. Try again later.")
+        if self.held_bytes > self._held_bytes_max:
+            raise TooManyRequests("The node holds too much data of agents that is not written yet. Try again later.")
         self._requests += 1
+        self.held_bytes += len(call.request.body)
         try:
-            self.check_memory()
-            self.hold(call, len(call.request.body))
             yield
         finally:
             self._requests -= 1
-            self.held_bytes -= call.held_bytes
+            self.held_bytes -= len(call.request.body)
+            self.release(call.allowance)
+            if call.has_turn:
+                self.turns.release_on_behalf_of(call)
 
-    def hold(self, call: Call, size_bytes: int) -> None:
-        """Count more bytes for an admitted request."""
-        call.held_bytes += size_bytes
-        self.held_bytes += size_bytes
+    def release(self, allowance: Allowance, *, kept_bytes: int = 0) -> None:
+        """Give memory back to its pool, and wake the requests that wait for some."""
+        allowance.shrink(kept_bytes)
+        self._released.set()
+        self._released = trio.Event()
 
-    def check_memory(self, *, own_bytes: int = 0) -> None:
-        """Raise TooManyRequests if the other requests hold too many bytes."""
-        if self.held_bytes - own_bytes > limits.INGEST_HELD_BYTES_MAX:
-            raise TooManyRequests("The node holds too much data of agents that is not written yet. Try again later.")
+    async def wait_reserved(self, allowance: Allowance, size_bytes: int) -> None:
+        """Wait until the allowance holds the bytes, or all of its pool if that is less."""
+        while not allowance.try_reserve(size_bytes):
+            await self._released.wait()
+
+
+def _is_node_full() -> bool:
+    return 0 < NODE_MEMORY.limit_bytes * INGEST_FULL_MEMORY_SHARE < machine.private_memory_bytes()
+
+
+def predict_text_bytes(body: bytes) -> int:
+    """Return the memory for decoding a text like line protocol, in which each separator becomes several numbers."""
+    data = np.frombuffer(body, np.uint8)
+    separators = sum(size * int(np.count_nonzero(data == ord(one))) for one, size in _SEPARATOR_BYTES.items())
+    return _TEXT_FACTOR * len(body) + separators + _BLANK_BYTES * int(np.count_nonzero(data <= ord(" ")))
 
 
 class Call:
@@ -74,8 +132,11 @@ class Call:
         self.query = dict(parse_qsl(request.query, keep_blank_values=True))
         self.body_bytes_max = body_bytes_max
         self.arrival_us = load.next_arrival_us(session.services.clock.wall_ms())
-        self.held_bytes = 0
         self.load = load
+        #: The memory for the decoded data. A decoder takes from it before it builds something.
+        self.allowance = Allowance(load.decoded)
+        self.has_turn = False
+        self._wait_left_s = INGEST_WAIT_S
         #: The schema to which the user may write, once that has been checked.
         self.schema = ""
         #: The written and refused rows, once the endpoint has begun to write.
@@ -87,22 +148,88 @@ class Call:
         check_may_write(self.session, encoded)
         self.schema = encoded
 
-    async def decode(self, decoder: Callable[[bytes], _T]) -> _T:
-        """Decompress the body and pass it to the decoder, both on a worker thread, and return the decoder's result."""
-        request, load = self.request, self.load
+    def find_keys(self, schema: str, tables: Sequence[str]) -> dict[str, tuple[str, ...]]:
+        """Return the primary key of each of the schema's tables that exists."""
+        catalog, names = session_catalog(self.session), {table: table_name(schema, table) for table in tables}
+        found = {table: catalog.find((name.schema, name.name)) for table, name in names.items()}
+        return {table: one.primary_key for table, one in found.items() if isinstance(one, TableDefinition)}
 
-        def work() -> tuple[int, _T]:
-            body = decompress(request.body, request.headers.get("content-encoding", ""), bytes_max=self.body_bytes_max)
-            return len(body), decoder(body)
+    async def decode(
+        self, decoder: Callable[[bytes], _T], *, predict: Callable[[bytes], int] | None = predict_text_bytes
+    ) -> _T:
+        """Decompress the body and pass it to the decoder, both on a worker thread, and return the decoder's result.
 
-        async with load.threads:
-            load.check_memory(own_bytes=self.held_bytes)
-            size_bytes, decoded = await trio.to_thread.run_sync(work)
-            load.hold(self, size_bytes)
-        return decoded
+        ``predict`` gives the memory that is reserved for the decoder, and is None if that takes all it needs from
+        ``allowance`` itself. A decoder that finds the memory in use is run again later, so it must have no effects.
+        Raises BodyTooLarge if the request can never fit, and TooManyRequests if it has waited too long.
+        """
+        load, allowance, wanted_bytes = self.load, self.allowance, 0
+        if not self.has_turn:
+            with self._limit_wait():
+                await load.turns.acquire_on_behalf_of(self)
+                self.has_turn = True
+        async with self._hold(load.threads):
+            while True:
+                try:
+                    return await trio.to_thread.run_sync(self._run_decoder, decoder, predict)
+                except TooManyRequests:
+                    # Asking for twice as much each time bounds the rounds.
+                    wanted_bytes = 2 * max(allowance.used_bytes, wanted_bytes)
+                load.release(allowance)
+                with self._limit_wait():
+                    await load.wait_reserved(allowance, wanted_bytes)
+
+    def _run_decoder(self, decoder: Callable[[bytes], _T], predict: Callable[[bytes], int] | None) -> _T:
+        encoding = self.request.headers.get("content-encoding", "")
+        try:
+            body = decompress(self.request.body, encoding, bytes_max=self.body_bytes_max, allowance=self.allowance)
+            if predict is not None:
+                self.allowance.take(predict(body))
+            return decoder(body)
+        except CrateError as error:
+            # The frames hold what was built so far, and would live until the next collection of cycles.
+            traceback.clear_frames(error.__traceback__)
+            body = b""
+            raise
 
     async def write(self, batches: Sequence[TableBatch], outcome: Outcome | None = None) -> Outcome:
-        """Write the batches durably, and count their rows in the outcome. See :func:`write_batches`."""
+        """Write the batches durably, and count their rows in the outcome. See :func:`write_batches`.
+
+        A row that the node can never have the memory to write is refused. Raises like :meth:`decode`.
+        """
         self.outcome = outcome = outcome or Outcome()
-        await write_batches(self.session, batches, outcome)
+        outcome.total = outcome.refused + sum(batch.rows.num_rows for batch in batches)
+        load, work = self.load, Allowance(self.load.work)
+        plan = await trio.to_thread.run_sync(partial(plan_write, batches, bytes_max=work.bytes_max))
+        load.release(self.allowance, kept_bytes=plan.held_bytes)
+        for table, positions, error in plan.refused:
+            outcome.refuse(positions, error, table=table)
+        try:
+            async with self._hold(load.work_queue):
+                with self._limit_wait():
+                    await load.wait_reserved(work, plan.work_bytes)
+            await write_batches(self.session, plan.batches, outcome)
+        finally:
+            load.release(work)
         return outcome
+
+    @asynccontextmanager
+    async def _hold(self, lock: trio.CapacityLimiter | trio.StrictFIFOLock) -> AsyncIterator[None]:
+        """Hold the lock during the ``with`` block. Raises TooManyRequests if the request has waited too long."""
+        with self._limit_wait():
+            await lock.acquire()
+        try:
+            yield
+        finally:
+            lock.release()
+
+    @contextmanager
+    def _limit_wait(self) -> Iterator[None]:
+        """Count the ``with`` block as waiting. Raises TooManyRequests once the request has waited too long in all."""
+        started = trio.current_time()
+        with trio.move_on_after(self._wait_left_s) as scope:
+            yield
+        if scope.cancelled_caught:
+            raise TooManyRequests(f"The node was busy with other requests for {INGEST_WAIT_S:g} s. Try again later.")
+        # A request that has come this far is not refused for a lock that is free.
+        self._wait_left_s = max(self._wait_left_s - (trio.current_time() - started), limits.INGEST_RETRY_AFTER_S)

@@ -21,7 +21,7 @@ _PROTOBUF: Final = "application/x-protobuf"
 _JSON: Final = "application/json"
 
 
-async def _export(call: Call, *, signal: str, noun: str, rejected_field: str) -> Reply:
+async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_field: str) -> Reply:
     """Write the records of one request, and report those that were refused."""
     media_type = _read_media_type(call.request)
     if media_type not in (_PROTOBUF, _JSON):
@@ -29,14 +29,29 @@ async def _export(call: Call, *, signal: str, noun: str, rejected_field: str) ->
     # An exporter may drop the query string of its URL, but every exporter can send a header.
     named = call.request.headers.get("default-schema", "").encode("latin-1").decode(errors="replace")
     is_json, schema = media_type == _JSON, call.query.get("schema") or named or _DEFAULT_SCHEMA
+    call.check_may_write(schema)
+    keys = call.find_keys(schema, [table])
 
     def decode(body: bytes) -> tuple[list[TableBatch], Outcome]:
         from cratepy.protocols.ingest.otlp import decode_export_request
 
-        return decode_export_request(body, signal=signal, is_json=is_json, schema=schema, now_us=call.arrival_us)
+        return decode_export_request(
+            body,
+            signal=signal,
+            is_json=is_json,
+            schema=schema,
+            now_us=call.arrival_us,
+            allowance=call.allowance,
+            keys=keys,
+        )
 
-    outcome = await call.write(*await call.decode(decode))
-    message = outcome.describe(noun) if outcome.refused else "; ".join(outcome.warnings)
+    batches, outcome = await call.decode(decode, predict=None)
+    await call.write(batches, outcome)
+    if outcome.skipped and signal == "metrics" and "point_id" not in keys.get(table, ("point_id",)):
+        from cratepy.server.ingest.lost_deltas import report_lost_deltas
+
+        await report_lost_deltas(call.session, batches[0], outcome)
+    message = "; ".join([outcome.describe(noun), *outcome.warnings] if outcome.refused else outcome.warnings)
     body = encode_export_response(
         rejected_field=rejected_field, rejected=outcome.refused, message=message, is_json=is_json
     )
@@ -53,14 +68,14 @@ def _read_media_type(request: Request) -> str:
     return request.headers.get("content-type", "").partition(";")[0].strip().lower()
 
 
-def _declare_endpoint(signal: str, noun: str, rejected_field: str) -> Endpoint:
+def _declare_endpoint(signal: str, table: str, noun: str, rejected_field: str) -> Endpoint:
     return Endpoint(
-        handle=partial(_export, signal=signal, noun=noun, rejected_field=rejected_field),
+        handle=partial(_export, signal=signal, table=table, noun=noun, rejected_field=rejected_field),
         describe_error=_describe_error,
         protocol="otlp",
     )
 
 
-LOGS: Final = _declare_endpoint("logs", "log record", "rejectedLogRecords")
-TRACES: Final = _declare_endpoint("traces", "span", "rejectedSpans")
-METRICS: Final = _declare_endpoint("metrics", "data point", "rejectedDataPoints")
+LOGS: Final = _declare_endpoint("logs", "logs", "log record", "rejectedLogRecords")
+TRACES: Final = _declare_endpoint("traces", "spans", "span", "rejectedSpans")
+METRICS: Final = _declare_endpoint("metrics", "metrics", "data point", "rejectedDataPoints")

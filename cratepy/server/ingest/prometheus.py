@@ -1,4 +1,4 @@
-"""Serves Prometheus' remote write 1.0 at ``/api/v1/write``, and its remote read at ``/api/v1/read``.
+"""Serves Prometheus' remote write 1.0 and 2.0 at ``/api/v1/write``, and its remote read at ``/api/v1/read``.
 
 A request of which some records are refused gets the status 400 after the others are written. Prometheus logs the body
 of that reply, and does not send the request again.
@@ -6,56 +6,80 @@ of that reply, and does not send the request again.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
+from urllib.parse import quote
 
 from cratepy import limits
-from cratepy.errors import BadRequest
+from cratepy.errors import BadRequest, MissingPrivilege, NotJoined
+from cratepy.model.catalog.roles import Access
 from cratepy.protocols.http.requests import BodyRefused, Refusal
-from cratepy.protocols.ingest.batches import Outcome, TableBatch
+from cratepy.protocols.ingest.batches import Outcome, TableBatch, shorten, table_name
 from cratepy.server.ingest.calls import Call
-from cratepy.server.ingest.endpoint import Endpoint, Reply
+from cratepy.server.ingest.endpoint import Endpoint, Reply, describe_as_text
 
 if TYPE_CHECKING:
     from cratepy.server.ingest.remote_read import RemoteRead
 
 _DEFAULT_SCHEMA: Final = "prometheus"
 _PROTOBUF: Final = "application/x-protobuf"
-_WRITE_MESSAGE: Final = "prometheus.WriteRequest"
+#: The version of remote write by the name of its message.
+_VERSIONS: Final = {"prometheus.WriteRequest": 1, "io.prometheus.write.v2.Request": 2}
+#: The tables whose written rows a reply of version 2.0 counts. Their names are also those in its headers.
+_COUNTED_TABLES: Final = ("samples", "histograms", "exemplars")
 
 
 async def _write(call: Call) -> Reply:
-    """Write the records of one request. Raises BadRequest if some of them were refused."""
-    _check_content_type(call.request.headers.get("content-type") or _PROTOBUF)
+    """Write the records of one request. The status is 400 if some of them were refused."""
+    version = _read_version(call.request.headers.get("content-type") or _PROTOBUF)
+    schema = call.query.get("schema") or _DEFAULT_SCHEMA
+    call.check_may_write(schema)
+    keys = call.find_keys(schema, _COUNTED_TABLES)
 
     def decode(body: bytes) -> tuple[list[TableBatch], Outcome]:
         from cratepy.protocols.ingest.prometheus_write import decode_write_request
 
-        return decode_write_request(body, schema=call.query.get("schema") or _DEFAULT_SCHEMA)
+        return decode_write_request(body, schema=schema, version=version, allowance=call.allowance, keys=keys)
 
-    outcome = await call.write(*await call.decode(decode))
+    batches, outcome = await call.decode(decode, predict=None)
+    await call.write(batches, outcome)
+    written, headers = {table.name: count for table, count in outcome.written_by_table.items()}, ""
+    for table in _COUNTED_TABLES if version == 2 else ():
+        headers += f"x-prometheus-remote-write-{table}-written: {written.get(table, 0)}\r\n"
+    for warning in outcome.warnings[:1]:
+        text = quote(shorten(warning), safe=" +,:;()", errors="replace")
+        headers += f'warning: 299 - "{text}"\r\n'
     if outcome.refused:
-        raise BadRequest(outcome.describe("sample"))
-    return Reply(204)
+        return replace(describe_as_text(call.request, 400, BadRequest(outcome.describe("sample"))), headers=headers)
+    return Reply(204, headers=headers)
 
 
-def _check_content_type(content_type: str) -> None:
-    """Raise BodyRefused unless the body is of version 1.0. The status 415 tells a sender of 2.0 to fall back to it."""
+def _read_version(content_type: str) -> int:
+    """Return the version of remote write that a Content-Type names. Raises BodyRefused with the status 415."""
     media_type, *parameters = content_type.lower().replace(" ", "").replace('"', "").split(";")
-    messages = {parameter.removeprefix("proto=") for parameter in parameters if parameter.startswith("proto=")}
-    if media_type != _PROTOBUF or messages - {_WRITE_MESSAGE.lower()}:
-        raise BodyRefused(Refusal(415, f"Only remote write 1.0 is supported: {_PROTOBUF};proto={_WRITE_MESSAGE}"))
+    named = {parameter.removeprefix("proto=") for parameter in parameters if parameter.startswith("proto=")}
+    for message, version in _VERSIONS.items():
+        if media_type == _PROTOBUF and named <= {message.lower()}:
+            return version
+    raise BodyRefused(Refusal(415, f"Content-Type must be {_PROTOBUF}, with proto={' or proto='.join(_VERSIONS)}"))
 
 
 async def _read(call: Call) -> Reply:
     """Answer the queries of one request from the table of samples."""
+    name = table_name(call.query.get("schema") or _DEFAULT_SCHEMA, "samples")
+    cluster, user = call.session.services.cluster, call.session.user
+    if not cluster.is_joined:
+        raise NotJoined("node has not joined the cluster yet")
+    if not Access(cluster.state.roles, user).may("DQL", name.schema, name.name):
+        raise MissingPrivilege(f"Missing 'DQL' privilege on {name} for user '{user}'")
 
     def decode(body: bytes) -> RemoteRead:
         from cratepy.server.ingest.remote_read import RemoteRead
 
-        return RemoteRead(body, session=call.session, schema=call.query.get("schema") or _DEFAULT_SCHEMA)
+        return RemoteRead(body, session=call.session, name=name, allowance=call.allowance)
 
-    read = await call.decode(decode)
     async with call.load.reads:
+        read = await call.decode(decode, predict=None)
         return Reply(200, await read.run(), _PROTOBUF, "content-encoding: snappy\r\n")
 
 

@@ -1,42 +1,58 @@
 """Answers Prometheus' remote read with SELECT statements of the user's session.
 
 An equality matcher becomes a condition of the statement. SQL's regular expressions are not Go's, so for a matcher with
-one, the label's distinct values are read first, and those that it accepts become the condition.
+one, the label's distinct values are read first, and those that it accepts become the condition. That takes one
+statement for each label, which repeats only a few of the other conditions, so that the work is linear in the matchers.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
 
 import trio
 
 from cratepy import limits
-from cratepy.errors import BadRequest, MissingPrivilege, NotJoined
+from cratepy.errors import BadRequest
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
-from cratepy.model.catalog.names import quoted_name
-from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.protocols.ingest.batches import shorten, table_name
+from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.ingest.batches import shorten
 from cratepy.protocols.ingest.prometheus_messages import NAME_LABEL
 from cratepy.protocols.ingest.prometheus_read import Matcher, Query, ResponseBuilder, decode_read_request
-from cratepy.protocols.ingest.prometheus_write import SAMPLES
+from cratepy.records import dataclass
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.types.data_types import TEXT, TIMESTAMPTZ_MICROS, DataType, array_of
 
+#: The conditions that narrow the search for a label's values, unless it finds too many with them.
+REMOTE_READ_NARROWING_MAX: Final = 8
+
+#: The memory of a label's value apart from its characters.
+_VALUE_BYTES: Final = 150
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Condition:
+    """A condition with one parameter, whose placeholder goes between ``before`` and ``after``."""
+
+    before: str
+    after: str = ""
+    value: Any
+    type: DataType
+
 
 class RemoteRead:
-    """One request of remote read. The constructor decodes its decompressed body, and raises BadRequest."""
+    """One request of remote read. The constructor decodes its decompressed body, and raises CrateError."""
 
-    def __init__(self, body: bytes, *, session: Session, schema: str) -> None:
-        self._queries = decode_read_request(body)
-        self._session = session
-        self._name = table_name(schema, SAMPLES.name)
-        self._table = quoted_name(self._name.schema, self._name.name)
-        self._response = ResponseBuilder()
+    def __init__(self, body: bytes, *, session: Session, name: RelationName, allowance: Allowance) -> None:
+        self._queries = decode_read_request(body, allowance)
+        self._session, self._name, self._allowance = session, name, allowance
+        self._table = quoted_name(name.schema, name.name)
+        self._response = ResponseBuilder(allowance)
 
     async def run(self) -> bytes:
         """Run the queries, and return the body of the response. Raises CrateError."""
@@ -48,13 +64,9 @@ class RemoteRead:
         return await trio.to_thread.run_sync(self._response.encode)
 
     async def _describe_table(self) -> dict[str, DataType]:
-        """Return the types of the columns, or none if nothing has created the table yet. Raises MissingPrivilege."""
+        """Return the types of the columns, or none if nothing has created the table yet."""
         session, name = self._session, self._name
         state = session.services.cluster.state
-        if not session.services.cluster.is_joined:
-            raise NotJoined("node has not joined the cluster yet")
-        if not Access(state.roles, session.user).may("DQL", name.schema, name.name):
-            raise MissingPrivilege(f"Missing 'DQL' privilege on {name} for user '{session.user}'")
         if CatalogView(state, session.settings.search_path, session.user).find((name.schema, name.name)) is None:
             return {}
         compiled = await session.compile(f"SELECT * FROM {self._table}")
@@ -62,15 +74,20 @@ class RemoteRead:
 
     async def _read_samples(self, query: Query, columns: Mapping[str, DataType]) -> None:
         """Add the rows that the query selects to the response."""
-        where = _Conditions(query)
-        for matcher in sorted(query.matchers, key=lambda matcher: matcher.is_regex):
-            label = _render_label(matcher.name, columns)
+        where, patterns = _limit_time(query), dict[str, list[Matcher]]()
+        # An equality with a value is the most likely to narrow the search.
+        for matcher in sorted(query.matchers, key=lambda matcher: matcher.is_negated or matcher.accepts_missing):
             if matcher.is_regex:
-                values = await self._select_values(matcher, label, where)
-                condition = f"{label} = ANY({where.bind(values, array_of(TEXT))})"
+                patterns.setdefault(matcher.name, []).append(matcher)
             else:
-                condition = f"{label} {'<>' if matcher.is_negated else '='} {where.bind(matcher.value, TEXT)}"
-            where.texts.append(f"({condition} OR {label} IS NULL)" if matcher.accepts_missing else condition)
+                operator = "<>" if matcher.is_negated else "="
+                where.append(_compare([matcher], columns, operator, matcher.value))
+        for name, matchers in patterns.items():
+            values = await self._select_values(name, _render_label(name, columns), where)
+            for matcher in matchers:
+                values = await trio.to_thread.run_sync(matcher.select_values, values)
+            self._allowance.take(_VALUE_BYTES * len(values))
+            where.append(_compare(matchers, columns, "= ANY", values))
         # An export as text loses the bits of a NaN, so the column has the last word about staleness.
         is_stale = "coalesce(is_stale, false)" if "is_stale" in columns else "false"
         outputs = f'metric, labels, "time"::bigint, value::double precision, {is_stale}'
@@ -84,38 +101,40 @@ class RemoteRead:
         finally:
             await result.aclose()
 
-    async def _select_values(self, matcher: Matcher, label: str, where: _Conditions) -> list[str]:
-        """Return the label's values that the matcher accepts, among the rows that satisfy the conditions so far."""
-        rows = await collect_rows(await self._select(f"DISTINCT {label}", where, limits.REMOTE_READ_VALUES_MAX + 1))
-        if len(rows) > limits.REMOTE_READ_VALUES_MAX:
-            raise BadRequest(
-                f"Label {shorten(matcher.name)!r} has more than {limits.REMOTE_READ_VALUES_MAX:,} values to match. "
-                "Add a matcher with = or ask for less time."
-            )
-        return await trio.to_thread.run_sync(matcher.select_values, (row[0] for row in rows))
+    async def _select_values(self, name: str, label: str, where: list[_Condition]) -> list[str]:
+        """Return the label's values, at least those of the rows that satisfy the conditions so far."""
+        for count in sorted({min(len(where), 2 + REMOTE_READ_NARROWING_MAX), len(where)}):
+            result = await self._select(f"DISTINCT {label}", where[:count], limits.REMOTE_READ_VALUES_MAX + 1)
+            if len(rows := await collect_rows(result)) <= limits.REMOTE_READ_VALUES_MAX:
+                return await trio.to_thread.run_sync(list, (row[0] for row in rows if row[0] is not None))
+        raise BadRequest(
+            f"Label {shorten(name)!r} has more than {limits.REMOTE_READ_VALUES_MAX:,} values to match. "
+            "Add a matcher with = or ask for less time."
+        )
 
-    async def _select(self, outputs: str, where: _Conditions, rows_max: int) -> Result:
-        text = f"SELECT {outputs} FROM {self._table} WHERE {' AND '.join(where.texts)} LIMIT {rows_max}"
-        return await self._session.execute(await self._session.compile(text, tuple(where.types)), tuple(where.values))
+    async def _select(self, outputs: str, where: Sequence[_Condition], rows_max: int) -> Result:
+        conditions = "".join(f" AND {one.before}${number}{one.after}" for number, one in enumerate(where, 1))
+        text = f"SELECT {outputs} FROM {self._table} WHERE value IS NOT NULL{conditions} LIMIT {rows_max}"
+        compiled = await self._session.compile(text, tuple(one.type for one in where))
+        return await self._session.execute(compiled, tuple(one.value for one in where))
 
 
-class _Conditions:
-    """The conditions of a WHERE clause with their parameters. They start with the time range of a query."""
+def _limit_time(query: Query) -> list[_Condition]:
+    """Return the two conditions for the time range of a query."""
+    return [
+        _Condition(before='"time" >= ', value=query.start_ms * 1000, type=TIMESTAMPTZ_MICROS),
+        _Condition(before='"time" < ', value=(query.end_ms + 1) * 1000, type=TIMESTAMPTZ_MICROS),
+    ]
 
-    def __init__(self, query: Query) -> None:
-        self.values: list[Any] = []
-        self.types: list[DataType] = []
-        self.texts = [
-            f'"time" >= {self.bind(query.start_ms * 1000, TIMESTAMPTZ_MICROS)}',
-            f'"time" < {self.bind((query.end_ms + 1) * 1000, TIMESTAMPTZ_MICROS)}',
-            "value IS NOT NULL",
-        ]
 
-    def bind(self, value: Any, data_type: DataType) -> str:
-        """Add a parameter, and return its placeholder."""
-        self.values.append(value)
-        self.types.append(data_type)
-        return f"${len(self.values)}"
+def _compare(
+    matchers: Sequence[Matcher], columns: Mapping[str, DataType], operator: str, value: str | list[str]
+) -> _Condition:
+    """Return the condition that stands for matchers of one label."""
+    label = _render_label(matchers[0].name, columns)
+    or_missing = f" OR {label} IS NULL" if all(matcher.accepts_missing for matcher in matchers) else ""
+    kind = TEXT if isinstance(value, str) else array_of(TEXT)
+    return _Condition(before=f"({label} {operator} (", after=f"){or_missing})", value=value, type=kind)
 
 
 def _render_label(name: str, columns: Mapping[str, DataType]) -> str:

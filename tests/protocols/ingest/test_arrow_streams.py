@@ -10,6 +10,7 @@ import pyarrow as pa
 import pytest
 
 from cratepy.errors import BadRequest, BodyTooLarge, UnsupportedFeature
+from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
 from cratepy.protocols.ingest.arrow_streams import read_stream
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.row_sizes import measure_rows
@@ -54,6 +55,12 @@ def test_a_small_stream_that_announces_too_much_is_refused(column: pa.Array) -> 
     assert len(body) < 1000
     with pytest.raises(BodyTooLarge):
         read_stream(body, bytes_max=10**6)
+
+
+def test_a_stream_whose_schema_alone_needs_too_much_is_refused() -> None:
+    body = to_stream(pa.table({f"c{number}": pa.nulls(0) for number in range(1000)}))
+    with pytest.raises(BodyTooLarge):
+        read_stream(body, bytes_max=10**6, allowance=Allowance(MemoryPool(10**6)))
 
 
 def test_a_shared_value_counts_for_each_of_its_rows() -> None:

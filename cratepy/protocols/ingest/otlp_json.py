@@ -1,4 +1,4 @@
-"""Parses the requests of OTLP over HTTP, in binary protobuf or in OTLP's variant of protobuf's JSON.
+"""Splits and parses messages in OTLP's variant of protobuf's JSON.
 
 The source is the "OTLP Specification", section "JSON Protobuf Encoding". The variant has trace and span ids in
 hexadecimal instead of Base64, and a receiver has to ignore fields that it does not know.
@@ -8,28 +8,35 @@ from __future__ import annotations
 
 from base64 import b64encode
 from binascii import unhexlify
+from collections.abc import Iterator
 from typing import Any, Final
 
 import msgspec
 from google.protobuf import json_format
-from google.protobuf.message import DecodeError
 
-from cratepy.errors import BadRequest
-from cratepy.protocols.ingest.batches import shorten
+#: What the functions of this module raise for a text that is not the expected message.
+JSON_ERRORS: Final = (json_format.ParseError, ValueError, OverflowError, RecursionError)
 
 _ID_FIELDS: Final = frozenset({"trace_id", "span_id", "parent_span_id"})
+_NULL: Final = msgspec.Raw(b"null")
+_split_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_split_array: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
-def parse_request(request_class: Any, body: bytes, *, is_json: bool) -> Any:
-    """Parse a decompressed body as a message of the class. Raises BadRequest."""
-    try:
-        if not is_json:
-            return request_class.FromString(body)
-        document = msgspec.json.decode(body or b"{}")
-        _rewrite_ids(document, request_class.DESCRIPTOR)
-        return json_format.ParseDict(document, request_class(), ignore_unknown_fields=True)
-    except (DecodeError, json_format.ParseError, ValueError, OverflowError, RecursionError) as error:
-        raise BadRequest(f"The body is not an {request_class.__name__}: {shorten(str(error))}") from None
+def split_json(text: memoryview, fields: list[Any]) -> tuple[bytes, Iterator[tuple[Any, msgspec.Raw]]]:
+    """Return the text of a message without the given fields, and the text of each message in them with its field."""
+    members, found = _split_object(text), []
+    for field in fields:
+        values = [members.pop(name) for name in dict.fromkeys((field.json_name, field.name)) if name in members]
+        found += [(field, _split_array(one) if field.is_repeated else [one]) for one in values if one != _NULL]
+    return msgspec.json.encode(members), ((field, one) for field, values in found for one in values)
+
+
+def parse_json(text: memoryview, message_class: Any) -> Any:
+    """Parse a text as a message of the class."""
+    document = msgspec.json.decode(text)
+    _rewrite_ids(document, message_class.DESCRIPTOR)
+    return json_format.ParseDict(document, message_class(), ignore_unknown_fields=True)
 
 
 def _rewrite_ids(message: Any, descriptor: Any) -> None:

@@ -1,0 +1,105 @@
+"""Lets a decoder reserve memory before it builds something, so that a small request cannot fill the node."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from cratepy import limits
+from cratepy.errors import BodyTooLarge, TooManyRequests
+
+#: A request takes this much more from its pool than it needs, so that it does not take the pool's lock for each row.
+INGEST_RESERVE_STEP_BYTES: Final = 256 * limits.KIB
+#: A request that holds more than its pool divided by this is large.
+INGEST_LARGE_REQUEST_FRACTION: Final = 8
+
+
+class MemoryPool:
+    """The bytes that the requests of a node may reserve together. Any thread may use it.
+
+    While ``is_node_full`` returns True, as when queries and caches have filled the node, large requests take turns.
+    """
+
+    def __init__(self, capacity_bytes: int, *, is_node_full: Callable[[], bool] = lambda: False) -> None:
+        self.capacity_bytes = capacity_bytes
+        self.reserved_bytes = 0
+        self._is_node_full = is_node_full
+        self._lock = threading.Lock()
+
+    def try_reserve(self, size_bytes: int, *, own_bytes: int) -> bool:
+        """Reserve more bytes for a request that holds ``own_bytes``, or return False if it cannot have them now."""
+        large_bytes = self.capacity_bytes // INGEST_LARGE_REQUEST_FRACTION
+        if min(own_bytes + size_bytes, self.reserved_bytes - own_bytes) > large_bytes and self._is_node_full():
+            return False
+        with self._lock:
+            if self.reserved_bytes + size_bytes > self.capacity_bytes:
+                return False
+            self.reserved_bytes += size_bytes
+            return True
+
+    def release(self, size_bytes: int) -> None:
+        """Give reserved bytes back."""
+        with self._lock:
+            self.reserved_bytes -= size_bytes
+            assert self.reserved_bytes >= 0
+
+
+class Allowance:
+    """The memory of one request, which one thread uses at a time. Without a pool, it is unlimited."""
+
+    def __init__(self, pool: MemoryPool | None = None) -> None:
+        self._pool = pool or MemoryPool(sys.maxsize)
+        self.bytes_max = self._pool.capacity_bytes
+        #: The bytes that the request has asked for, and those that it holds in the pool.
+        self.used_bytes = self._reserved_bytes = 0
+
+    def take(self, size_bytes: int) -> None:
+        """Count bytes that the caller is about to allocate.
+
+        Raises BodyTooLarge if the request could never have them, and TooManyRequests if other requests have them now.
+        """
+        self.used_bytes += size_bytes
+        if self.used_bytes > self._reserved_bytes:
+            if self.used_bytes > self.bytes_max:
+                raise too_large_for_memory(self.bytes_max)
+            if not self.try_reserve(self.used_bytes + INGEST_RESERVE_STEP_BYTES):
+                raise TooManyRequests("The node holds too much data of other requests. Try again later.")
+
+    def check(self, size_bytes: int) -> None:
+        """Reserve bytes that are needed only until the next call. Raises like :meth:`take`."""
+        self.take(size_bytes)
+        self.used_bytes -= size_bytes
+
+    @contextmanager
+    def borrow(self, size_bytes: int) -> Iterator[None]:
+        """Count bytes that are needed only during the ``with`` block. Raises like :meth:`take`."""
+        self.take(size_bytes)
+        try:
+            yield
+        finally:
+            self.used_bytes -= size_bytes
+
+    def try_reserve(self, total_bytes: int) -> bool:
+        """Make the request hold this many bytes, or the whole pool if that is less. Return False if it cannot now."""
+        missing = max(min(total_bytes, self.bytes_max) - self._reserved_bytes, 0)
+        is_reserved = self._pool.try_reserve(missing, own_bytes=self._reserved_bytes)
+        if is_reserved:
+            self._reserved_bytes += missing
+        return is_reserved
+
+    def shrink(self, kept_bytes: int) -> None:
+        """Give all but ``kept_bytes`` back to the pool."""
+        kept_bytes = min(kept_bytes, self._reserved_bytes)
+        self._pool.release(self._reserved_bytes - kept_bytes)
+        self.used_bytes = self._reserved_bytes = kept_bytes
+
+
+def too_large_for_memory(bytes_max: int, subject: str = "The request") -> BodyTooLarge:
+    """Return the error for something that needs more memory than the node ever gives it."""
+    return BodyTooLarge(
+        f"{subject} needs more than the {bytes_max:,} bytes of memory that this node allows for it. "
+        "Send less at once, or raise memory.limit."
+    )
