@@ -14,6 +14,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.cluster.coordination.messages import Message, Publish
 from cratepy.cluster.state.diff import StateDiff
+from cratepy.decoders import make_msgpack_decoder
 from cratepy.model.cluster.state import ClusterState
 
 replace = msgspec.structs.replace
@@ -46,7 +47,7 @@ class FullStateRequest(msgspec.Struct, frozen=True, tag_field="$", tag="send_who
 Packet = Message | PublishDiff | CompressedPublish | FullStateRequest
 
 _CODEC: Final = pa.Codec("zstd", compression_level=1)
-_decode: Final = msgspec.msgpack.Decoder(Publish | PublishDiff).decode
+_decode: Final = make_msgpack_decoder(Publish | PublishDiff).decode
 
 
 def compress_publication(packet: Publish | PublishDiff, base: ClusterState) -> Packet:

@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
+from cratepy.decoders import make_json_decoder
 from cratepy.functions.signatures import Declaration, Volatility
 from cratepy.model.catalog.catalog_objects import UserFunction, argument_types
 from cratepy.types.arrow import from_arrow, to_arrow
@@ -27,7 +28,7 @@ def planned_name(function: UserFunction) -> str:
 @functools.lru_cache(maxsize=limits.PLAN_CACHE_ENTRIES_MAX)
 def planned_function(name: str) -> UserFunction:
     """Decode the definition of a user-defined function from its name in a plan."""
-    return msgspec.json.decode(name.removeprefix(USER_FUNCTION), type=UserFunction)
+    return make_json_decoder(UserFunction).decode(name.removeprefix(USER_FUNCTION))
 
 
 def user_declaration(name: str) -> Declaration:

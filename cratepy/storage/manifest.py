@@ -21,6 +21,7 @@ import google_crc32c
 import msgspec
 
 from cratepy import limits
+from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.term_history import Terms
@@ -90,7 +91,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
 #: Created once at import: shards open on several threads, and msgspec crashes if two threads first inspect a type
 #: concurrently.
-_decoder: Final = msgspec.msgpack.Decoder(Manifest)
+_decoder: Final = make_msgpack_decoder(Manifest)
 
 
 def encode_payload(manifest: Manifest) -> bytes:

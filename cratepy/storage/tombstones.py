@@ -21,6 +21,7 @@ import google_crc32c
 import msgspec
 
 from cratepy import limits
+from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import FileEntry
@@ -33,7 +34,7 @@ _HEADER: Final = struct.Struct("<8sI")
 #: The seq_no, primary term and version of a delete.
 Tombstone = tuple[int, int, int]
 _Entry = tuple[str, int, int, int]
-_decode = msgspec.msgpack.Decoder(list[_Entry]).decode
+_decode = make_msgpack_decoder(list[_Entry]).decode
 
 
 class Tombstones:

@@ -16,6 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
+from cratepy.decoders import make_json_decoder
 from cratepy.types import intervals
 from cratepy.types.ip_addresses import normalize_address
 from cratepy.types.temporal import (
@@ -28,6 +29,8 @@ from cratepy.types.temporal import (
     days_of_month,
 )
 from cratepy.types.time_zones import OFFSET_MAX_S, TimeZone, find_zone_or_abbreviation, offset_text
+
+_decode_point: Final = make_json_decoder(tuple[float, float]).decode
 
 
 class Unparsable(ValueError):
@@ -352,7 +355,7 @@ def parse_coordinates(text: str) -> list[float]:
     text = text.strip()
     if text.startswith("["):
         try:
-            return list(msgspec.json.decode(text, type=tuple[float, float]))
+            return list(_decode_point(text))
         except msgspec.DecodeError as error:
             raise Unparsable(text) from error
     match = _PAIR.fullmatch(text) or _POINT.fullmatch(text)

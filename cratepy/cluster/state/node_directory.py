@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 
 from cratepy.cluster.state.state_log import STATE_FILE, StateDamaged, StateLog
+from cratepy.decoders import make_json_decoder
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 
 
@@ -86,7 +87,7 @@ class NodeDirectory:
         file = self._state_path / "node"
         if self.files.exists(file):
             try:
-                return msgspec.json.decode(self.files.read(file), type=NodeRecord)
+                return make_json_decoder(NodeRecord).decode(self.files.read(file))
             except msgspec.MsgspecError as error:
                 raise StateDamaged(f"{file} is damaged: {error}") from error
         if any(STATE_FILE.fullmatch(name) for name in self.files.names(self._state_path)):

@@ -36,6 +36,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.cluster.state.diff import BaseMismatch, StateDiff, diff, patch
+from cratepy.decoders import make_msgpack_decoder
 from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import has_materialized_views
@@ -85,7 +86,7 @@ class DiffWithCredentials(DiffRecord, frozen=True, tag="change with tokens or li
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_record_decoder = msgspec.msgpack.Decoder(
+_record_decoder = make_msgpack_decoder(
     FullStateRecord | DiffRecord | FullStateWithViews | DiffWithViews | FullStateWithCredentials | DiffWithCredentials
 )
 

@@ -23,6 +23,7 @@ import msgspec
 from cratepy.cluster.discovery.addresses import parse_address
 from cratepy.cluster.state.node_directory import NodeDirectory
 from cratepy.cluster.state.state_log import StateLog
+from cratepy.decoders import make_json_decoder
 from cratepy.errors import CrateError
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo
@@ -188,7 +189,7 @@ def recover_from_file(directory: NodeDirectory, log: StateLog) -> tuple[str, ...
     if files.size(path) > _RECOVERY_BYTES_MAX:
         raise ToolError(f"{path} is larger than {_RECOVERY_BYTES_MAX} bytes")
     try:
-        peers = msgspec.json.decode(files.read(path), type=list[RecoveryPeer])
+        peers = make_json_decoder(list[RecoveryPeer]).decode(files.read(path))
     except msgspec.MsgspecError as error:
         raise ToolError(
             f'{path} is not a list like [{{"id": "…", "address": "host:4300", "non_voter": false}}]: {error}'

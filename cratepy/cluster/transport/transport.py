@@ -39,6 +39,7 @@ from cratepy.cluster.transport.streams import StreamRegistry, local_stream, refu
 from cratepy.cluster.transport.streams import StreamSender as StreamSender
 from cratepy.cluster.transport.unauthenticated import UnauthenticatedConnections
 from cratepy.cluster.transport.wire import Wire, WireBroken
+from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import Condition, CrateError, PeerUnavailable, RequestTimeout
 from cratepy.future import Future
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
@@ -138,7 +139,7 @@ class Transport:
         it is logged and reported as InternalError.
         """
         assert action not in self._actions, f"action {action} is registered twice"
-        self._actions[action] = Action(action, msgspec.msgpack.Decoder(request_type), handler)
+        self._actions[action] = Action(action, make_msgpack_decoder(request_type), handler)
 
     def on_connect(self, callback: Callable[[str], None]) -> None:
         """Register a callback that gets the node id whenever a connection to a peer has been opened."""
@@ -230,7 +231,7 @@ class Transport:
         """Return the cached MessagePack decoder for a reply type."""
         decoder = self._decoders.get(reply_type)
         if decoder is None:
-            decoder = self._decoders[reply_type] = msgspec.msgpack.Decoder(reply_type)
+            decoder = self._decoders[reply_type] = make_msgpack_decoder(reply_type)
         return decoder
 
     async def _request_local(self, name: str, request: msgspec.Struct, timeout_s: float) -> Any:

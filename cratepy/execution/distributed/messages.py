@@ -20,6 +20,7 @@ from typing import Final
 
 import msgspec
 
+from cratepy.decoders import make_msgpack_decoder
 from cratepy.model.plan.plans import Phase, StatementContext
 
 START: Final = "job/start"
@@ -132,4 +133,4 @@ def decode_plan(data: bytes) -> RunPlan:
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
-_DECODER: Final = msgspec.msgpack.Decoder(RunPlan)
+_DECODER: Final = make_msgpack_decoder(RunPlan)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from cratepy import limits
+from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.analyzers import find_analyzer, may_be_costly
 from cratepy.functions.analysis.match_options import MatchOptions, match_options
@@ -109,7 +110,7 @@ def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[_Query, ...
     """Decode the searches of a call and analyze their texts. Raises BadRequest for an invalid option."""
     from cratepy.functions.analysis.index_analyzers import get_analyzer
 
-    given, remaining, queries = msgspec.json.decode(encoded, type=Searches), iter(values), []
+    given, remaining, queries = make_json_decoder(Searches).decode(encoded), iter(values), []
     for search in given.searches:
         text = next(remaining)
         options = match_options(search.kind, (*search.options, *zip(search.late_options, remaining, strict=False)))

@@ -16,6 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
+from cratepy.decoders import make_json_decoder
 from cratepy.protocols.http import json_numbers
 
 _ROWS_START: Final = re.compile(rb'"bulk_args"\s*:\s*\[\s*')
@@ -49,4 +50,4 @@ def _make_decoder(are_objects: tuple[bool, ...]) -> msgspec.json.Decoder[Any]:
     """Return a decoder for requests whose rows have this length, which leaves the marked arguments undecoded."""
     row = types.GenericAlias(tuple, tuple(msgspec.Raw if is_object else Any for is_object in are_objects))
     fields = [("stmt", str), ("bulk_args", list[row])]  # type: ignore[valid-type]
-    return msgspec.json.Decoder(msgspec.defstruct("BulkRequest", fields, forbid_unknown_fields=True))
+    return make_json_decoder(msgspec.defstruct("BulkRequest", fields, forbid_unknown_fields=True))

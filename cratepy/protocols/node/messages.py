@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from cratepy.decoders import make_msgpack_decoder
 from cratepy.protocols.node.frames import PROTOCOL_VERSION, FrameError
 
 T = TypeVar("T")
@@ -123,6 +124,6 @@ def decode_request(body: bytes) -> tuple[str, int, memoryview]:
 def decode_body(body: bytes, message_type: type[T]) -> T:
     """Decode a msgpack body into the given Struct type. Raise FrameError if it does not match."""
     try:
-        return msgspec.msgpack.decode(body, type=message_type)
+        return make_msgpack_decoder(message_type).decode(body)
     except msgspec.MsgspecError as error:
         raise FrameError(f"not a {message_type.__name__}: {error}") from error

@@ -19,6 +19,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from cratepy.decoders import make_json_decoder
 from cratepy.errors import ConversionError, CrateError, ProtocolViolation, UnsupportedFeature
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn
 from cratepy.protocols.postgres.binary import (
@@ -57,6 +58,7 @@ _BARE_ITEM: Final = rb"[!#-+\--\[\]-z|~]++(?> ++[!#-+\--\[\]-z|~]++)*+"
 _BARE_ITEMS: Final = re.compile(rb"\{%s(?>,%s)*+\}" % (_BARE_ITEM, _BARE_ITEM))
 _QUOTED_ITEMS: Final = re.compile(rb'\{"[^"\\]*+"(?>,"[^"\\]*+")*+\}')
 _SIZE_AT: Final = struct.Struct(">i").unpack_from
+_decode_json_list: Final = make_json_decoder(list[Any]).decode
 
 
 def parameter_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -> Decoder:
@@ -292,7 +294,7 @@ def _text_array(text: str, decode: Callable[[str], Any], depth: int, leaf_kind: 
     """Parse an array literal such as ``{a,"b c",NULL,{…}}``, or the JSON ``[…]`` in which nested arrays are printed."""
     stripped = strip_array_bounds(text)
     if stripped[:1] == "[":
-        return _json_items(msgspec.json.decode(stripped, type=list), decode, depth, leaf_kind)
+        return _json_items(_decode_json_list(stripped), decode, depth, leaf_kind)
     if depth > ARRAY_DIMENSIONS_MAX:
         raise ValueError(text)
     return _literal_items(parsing.parse_array(stripped, is_lenient=True), decode, depth)

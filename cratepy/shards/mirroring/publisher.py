@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import trio
 
+from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest, RelationUnknown
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition
@@ -36,7 +37,7 @@ class ListTables(msgspec.Struct, frozen=True, tag_field="$", tag="tables", kw_on
     known_version: int = -1
 
 
-_decode_request: Final = msgspec.json.Decoder(ListTables | ReadChanges).decode
+_decode_request: Final = make_json_decoder(ListTables | ReadChanges).decode
 
 
 class Publisher:

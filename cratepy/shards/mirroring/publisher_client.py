@@ -11,6 +11,7 @@ import asyncpg
 import msgspec
 
 from cratepy import limits
+from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import MissingPrivilege, PublisherUnreachable, RemoteFailed, SubscriptionRefused
 from cratepy.loop_thread import LoopThread
 from cratepy.model.cluster.publications import PublishedTables, PublisherAddress
@@ -19,8 +20,8 @@ from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.mirroring.publisher import ListTables
 
 _T = TypeVar("_T")
-_decode_tables: Final = msgspec.msgpack.Decoder(PublishedTables | None).decode
-_decode_changes: Final = msgspec.msgpack.Decoder(ShardChanges).decode
+_decode_tables: Final = make_msgpack_decoder(PublishedTables | None).decode
+_decode_changes: Final = make_msgpack_decoder(ShardChanges).decode
 
 
 class PublisherClient:

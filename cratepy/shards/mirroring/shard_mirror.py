@@ -22,6 +22,7 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
+from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest, CrateError, DiskFull, ResizeFailed, StaleRouting, error_to_wire
 from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, MirrorCheckpoint, MirrorSource
 from cratepy.model.catalog.rewrites import ORIGIN
@@ -296,8 +297,8 @@ class ShardMirror:
             page = decode_rows(encoded)
             page.validate(full=True)
             ids, versions, rows = page.column(ID), page.column(VERSION), page.drop_columns([ID, VERSION])
-            doubles = msgspec.json.decode(
-                (page.schema.metadata or {}).get(DOUBLE_SUBCOLUMNS, b"[]"), type=frozenset[str]
+            doubles = make_json_decoder(frozenset[str]).decode(
+                (page.schema.metadata or {}).get(DOUBLE_SUBCOLUMNS, b"[]")
             )
         except (pa.ArrowException, msgspec.DecodeError, OSError, KeyError, StopIteration) as error:
             raise BadRequest(f"the source has sent rows that cannot be read: {error}") from error

@@ -20,6 +20,7 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
+from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import CrateError
 from cratepy.model.catalog.catalog_objects import CatalogObject
 from cratepy.model.catalog.full_text import AnalyzerDefinition
@@ -93,9 +94,9 @@ class SnapshotContents(msgspec.Struct, frozen=True, kw_only=True):
 
 
 #: Created at import for thread safety; see :mod:`cratepy.storage.manifest`.
-_heads: Final = msgspec.msgpack.Decoder(SnapshotHead)
-_contents: Final = msgspec.msgpack.Decoder(SnapshotContents)
-_names: Final = msgspec.msgpack.Decoder(tuple[str, ...])
+_heads: Final = make_msgpack_decoder(SnapshotHead)
+_contents: Final = make_msgpack_decoder(SnapshotContents)
+_names: Final = make_msgpack_decoder(tuple[str, ...])
 
 #: A segment's folder is named after the checksums of its first three files (columns, meta, ids), 96 bits in total.
 _NAMING_FILES: Final = 3

@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
+from cratepy.decoders import make_msgpack_decoder
 from cratepy.records import dataclass
 from cratepy.storage.rows.cells import CellReader, read_null
 from cratepy.types.data_types import DataType, TypeKind
@@ -23,7 +24,7 @@ from cratepy.types.temporal import TICKS_PER_DAY
 VALUE_BYTES: Final = 60
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(list[Any]).decode
+_decode = make_msgpack_decoder(list[Any]).decode
 
 
 @dataclass(frozen=True, slots=True)

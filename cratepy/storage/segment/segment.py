@@ -31,6 +31,7 @@ import numpy as np
 import pyarrow as pa
 from pyroaring import BitMap
 
+from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import ShardFailed
 from cratepy.records import dataclass
 from cratepy.storage.io.filesystem import FileSystem
@@ -84,7 +85,7 @@ class SegmentMeta(msgspec.Struct, frozen=True, array_like=True):
 
 
 #: Created at import, because msgspec crashes if two threads first inspect a type concurrently.
-decode_meta: Final = msgspec.msgpack.Decoder(SegmentMeta).decode
+decode_meta: Final = make_msgpack_decoder(SegmentMeta).decode
 
 
 def segment_name(number: int) -> str:

@@ -21,6 +21,7 @@ import msgspec
 import numpy as np
 from pyroaring import BitMap
 
+from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import ShardFailed
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 
@@ -60,7 +61,7 @@ class TextMeta(msgspec.Struct, frozen=True, array_like=True):
 
 
 #: Created at import, because msgspec crashes if two threads first inspect a type concurrently.
-_decoder: Final = msgspec.msgpack.Decoder(TextMeta)
+_decoder: Final = make_msgpack_decoder(TextMeta)
 
 
 def encode_meta(meta: TextMeta) -> bytes:

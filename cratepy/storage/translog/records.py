@@ -22,6 +22,7 @@ from typing import Final, Literal
 import msgspec
 import pyarrow as pa
 
+from cratepy.decoders import make_msgpack_decoder
 from cratepy.storage.operations import Refusal
 from cratepy.storage.rows.ids import IdArray
 
@@ -66,7 +67,7 @@ def _encode_header(header: RecordHeader) -> bytes:
     return _encode((header.kind, header.schema, header.first_seq_no, header.primary_term, header.ids, header.versions))
 
 
-_decode_header = msgspec.msgpack.Decoder(RecordHeader).decode
+_decode_header = make_msgpack_decoder(RecordHeader).decode
 
 #: The record that ``close`` writes; see :mod:`cratepy.storage.translog.translog_file`.
 MARK: Final = _LENGTH.pack(len(_encode_header(RecordHeader("mark")))) + _encode_header(RecordHeader("mark"))

@@ -13,6 +13,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from cratepy.decoders import make_json_decoder, make_msgpack_decoder
 from cratepy.errors import CheckViolation, ColumnValidation, NotNullViolation, UnsupportedFeature
 from cratepy.execution.column_values import to_storage_array
 from cratepy.execution.engine.engine import Engine
@@ -37,9 +38,9 @@ from cratepy.types.casts import format_for_message
 from cratepy.types.data_types import DATETIME_KINDS, DataType
 from cratepy.types.time_formatting import iso_8601_text
 
-_decode_conversion: Final = msgspec.msgpack.Decoder(tuple[RowConversion, StatementContext]).decode
-_decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-_decode_array: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
+_decode_conversion: Final = make_msgpack_decoder(tuple[RowConversion, StatementContext]).decode
+_decode_object: Final = make_json_decoder(dict[str, msgspec.Raw]).decode
+_decode_array: Final = make_json_decoder(list[msgspec.Raw]).decode
 
 
 def encode_conversion(conversion: RowConversion, context: StatementContext) -> bytes:

@@ -11,12 +11,13 @@ from __future__ import annotations
 import contextlib
 import functools
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Annotated, Any, Final
 
 import msgspec
 
 from cratepy import limits
+from cratepy.decoders import make_converter
 from cratepy.errors import CrateError
 from cratepy.execution.column_values import ValueConverter, convert_raw
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
@@ -99,7 +100,7 @@ class KnownObjects:
         """
         others: list[int] = []
         try:
-            msgspec.convert(list(distinct_objects(values).values()), self._schema)
+            self._validate(list(distinct_objects(values).values()))
         except (msgspec.ValidationError, UnicodeError):
             values, others = self.convert_all(values)
         if others:
@@ -174,15 +175,15 @@ class KnownObjects:
     # --- many objects, in msgspec ---
 
     @functools.cached_property
-    def _schema(self) -> Any:
-        """The msgspec type of a sequence of values that `convert` would all return unchanged.
+    def _validate(self) -> Callable[[list[Any]], Any]:
+        """A function that raises ``msgspec.ValidationError`` unless `convert` would return all values unchanged.
 
         It accepts only NULLs if the column has too many keys, or a key that msgspec refuses.
         """
         if sum(1 for _ in types_by_keys(self.column.type)) <= _VALIDATED_KEYS_MAX:
             with contextlib.suppress(ValueError):  # msgspec refuses keys that need escaping.
-                return Sequence[self._make_schema(self.column.type, ())]  # type: ignore[misc]
-        return Sequence[None]
+                return make_converter(Sequence[self._make_schema(self.column.type, ())])  # type: ignore[misc]
+        return make_converter(Sequence[None])
 
     def _make_schema(self, data_type: DataType, keys: Keys) -> Any:
         """Return the msgspec type of NULL and the values that are stored unchanged at a path."""

@@ -9,8 +9,7 @@ from __future__ import annotations
 import codecs
 from typing import Final
 
-import msgspec
-
+from cratepy.decoders import make_converter
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
@@ -137,7 +136,7 @@ def _parse_format_options(node: statement_tree.CopyStreamNode) -> CopyFormat:
             case _:
                 raise SQLParseError(f'option "{option}" not recognized')
     found.setdefault("escape", quote)
-    copy_format = msgspec.convert(found, CopyFormat)
+    copy_format: CopyFormat = make_converter(CopyFormat)(found)
     if name != "binary":
         _check_characters(copy_format)
     return copy_format

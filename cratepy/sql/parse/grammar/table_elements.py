@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from cratepy.decoders import make_json_decoder
 from cratepy.errors import ParsingError, UnsupportedFeature
 from cratepy.model.catalog.dump_hints import read_hints
 from cratepy.model.catalog.full_text import subcolumn_path
@@ -96,7 +97,7 @@ def _parse_column_hints(
     """Parse the hints that a dump has after a column's type into ``fields``. Return their type, if they have one."""
     fields["table_hint"] = hints.get("table", "")
     try:
-        fields["guessed"] = msgspec.json.decode(hints.get("guessed", "[]"), type=tuple[tuple[str, ...], ...])
+        fields["guessed"] = make_json_decoder(tuple[tuple[str, ...], ...]).decode(hints.get("guessed", "[]"))
     except msgspec.DecodeError as error:
         raise ParsingError(f"The hint about guessed types is invalid: {error}") from error
     if "column" not in hints:

@@ -17,6 +17,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.json as pajson
 
+from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadCopyFileFormat, CrateError
 from cratepy.execution.external.files.encodings import (
     count_line_ends,
@@ -47,7 +48,7 @@ from cratepy.types.data_types import DOUBLE, UNDEFINED, DataType, TypeKind, inne
 _DECODER: Final = msgspec.json.Decoder()
 
 
-def make_json_decoder(wanted: Sequence[str]) -> msgspec.json.Decoder[Any]:
+def make_row_decoder(wanted: Sequence[str]) -> msgspec.json.Decoder[Any]:
     """Build a decoder for objects that have only the ``wanted`` keys.
 
     It is three times faster than a generic decoder.
@@ -55,7 +56,7 @@ def make_json_decoder(wanted: Sequence[str]) -> msgspec.json.Decoder[Any]:
     fields: list[tuple[str, Any, Any]] = [(f"f{i}", Any, msgspec.UNSET) for i in range(len(wanted))]
     names = {f"f{i}": name for i, name in enumerate(wanted)}
     row_type = msgspec.defstruct("JsonRow", fields, rename=names, forbid_unknown_fields=True, gc=False)
-    return msgspec.json.Decoder(row_type)
+    return make_json_decoder(row_type)
 
 
 @dataclass(slots=True)
@@ -82,7 +83,7 @@ def make_json_parse_state(wanted: Sequence[str], layout: TableLayout, *, needs_a
         for stamps in (pa.int64(), pa.string()):
             fields = [stamps if data_type.is_timestamp else stored_type(data_type) for data_type in types]
             schemas.append(pa.schema(list(zip(wanted, fields, strict=True))))
-    return JsonParseState(make_json_decoder(wanted), schemas, any(map(_keeps_digits, layout.columns)))
+    return JsonParseState(make_row_decoder(wanted), schemas, any(map(_keeps_digits, layout.columns)))
 
 
 def _keeps_digits(column: ColumnDefinition) -> bool:
@@ -145,7 +146,7 @@ def _parse_objects(
     *,
     unknown: UnknownNames,
 ) -> ParsedBlock:
-    """Parse a chunk with a decoder from `make_json_decoder`, which needs one object with only wanted keys on each line.
+    """Parse a chunk with a decoder from `make_row_decoder`, which needs one object with only wanted keys on each line.
 
     Any other chunk falls back to line-by-line parsing.
     """

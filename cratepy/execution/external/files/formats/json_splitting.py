@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 import numpy as np
 
+from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadCopyFileFormat
 from cratepy.execution.external.files.encodings import ENDS_TOO_EARLY, count_line_ends
 from cratepy.execution.external.files.formats.csv_records import last_line_end
@@ -35,7 +36,7 @@ _RESUMPTION: Final = re.compile(r"([^\r\n \t])[ \t]*+[\r\n](?>[ \t]*+[\r\n])*+([
 _NOT_JSON: Final = "JSON parser error: JSON has no comments or Markdown backticks; ignore_errors skips such lines"
 #: Only the end of a value is wanted, so numbers are not converted.
 _DECODER: Final = json.JSONDecoder(parse_float=len, parse_int=len)
-_RAW_DECODER: Final = msgspec.json.Decoder(msgspec.Raw)
+_RAW_DECODER: Final = make_json_decoder(msgspec.Raw)
 _WINDOW_CHARACTERS_MIN: Final = 1024
 #: The decoder reports a truncated literal or escape sequence at its start, at most this many characters before the end.
 _CUT_TOKEN_CHARACTERS: Final = 16

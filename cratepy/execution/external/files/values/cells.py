@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
+from cratepy.decoders import make_json_decoder
 from cratepy.errors import ConversionError, CrateError
 from cratepy.execution.column_values import cast_string_array, convert_raw
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock
@@ -62,6 +63,8 @@ _NORMALIZED_KINDS: Final = (
 _FULL_WIDTH_TO_ASCII: Final = {wide: wide - 0xFEE0 for wide in range(0xFF01, 0xFF5F)} | {0x3000: 0x20}
 #: PostgreSQL's additional spellings of booleans.
 _BOOLEANS: Final = dict.fromkeys(("yes", "y", "on", "1"), "true") | dict.fromkeys(("no", "n", "off", "0"), "false")
+_decode_floats: Final = make_json_decoder(list[float]).decode
+_decode_list: Final = make_json_decoder(list[Any]).decode
 
 
 def convert_strings(
@@ -285,7 +288,7 @@ def _parse_vector(value: Any) -> Any:
     try:
         if value.startswith("{"):
             return list(map(float, parse_array(value)))
-        return msgspec.json.decode(value, type=list[float])
+        return _decode_floats(value)
     except (msgspec.DecodeError, Unparsable, ValueError, TypeError):
         return value
 
@@ -305,7 +308,7 @@ def _parse_array_elements(value: Any) -> Any:
     if not isinstance(value, str):
         return value
     try:
-        return parse_array(value) if value.startswith("{") else msgspec.json.decode(value, type=list)
+        return parse_array(value) if value.startswith("{") else _decode_list(value)
     except (msgspec.DecodeError, Unparsable, RecursionError):
         return value
 
