@@ -13,8 +13,10 @@ generators and expressions of thirty databases, which costs 28 MiB and a tenth o
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib.util
 import sys
+import threading
 from collections.abc import Iterator
 from typing import Final
 
@@ -64,7 +66,8 @@ _PREFIXED: Final = {
     "e'": ("'", TokenType.BYTE_STRING),
     "E'": ("'", TokenType.BYTE_STRING),
 }
-_CORE: Final = TokenizerCore(
+_make_core: Final = functools.partial(
+    TokenizerCore,
     single_tokens=_SINGLE,
     keywords=_OPERATORS,
     quotes=_QUOTES,
@@ -102,9 +105,23 @@ _CORE: Final = TokenizerCore(
 )
 
 
+class _PerThread(threading.local):
+    """The tokenizer of the current thread.
+
+    A tokenizer holds its text and position. Its compiled code keeps the GIL, but a garbage collection can run Python
+    code in the middle of a text, and so let another thread in.
+    """
+
+    def __init__(self) -> None:
+        self.core = _make_core()
+
+
+_CURRENT: Final = _PerThread()
+
+
 def tokenize(text: str) -> list[Token]:
     """Return the tokens of the text, without comments.
 
     Raises TokenError for an unterminated string, identifier or comment.
     """
-    return list(_CORE.tokenize(text))
+    return list(_CURRENT.core.tokenize(text))

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import subprocess
 import sys
+import threading
 
 import pytest
 
@@ -182,3 +184,24 @@ def test_an_unterminated_string_or_comment_is_scanned_only_once(text: str) -> No
 def test_excessively_large_numbers_and_parameter_indexes_are_refused(text: str) -> None:
     with pytest.raises(ParsingError):
         parse(text)
+
+
+def test_another_thread_does_not_change_the_tokens_of_a_statement() -> None:
+    """A garbage collection lets other threads run in the middle of sqlglot's compiled tokenizer."""
+    text = "SELECT " + ", ".join(f"a{number}" for number in range(1000))
+    expected, threshold, interruptions = keys(text), gc.get_threshold(), []
+
+    def interrupt(*_: object) -> None:
+        if sys._getframe(1).f_code.co_name == "tokenize":
+            thread = threading.Thread(target=lambda: interruptions.append(keys("DROP TABLE other")))
+            thread.start()
+            thread.join()
+
+    gc.callbacks.append(interrupt)
+    gc.set_threshold(200)
+    try:
+        assert keys(text) == expected
+    finally:
+        gc.callbacks.remove(interrupt)
+        gc.set_threshold(*threshold)
+    assert interruptions or sys.version_info >= (3, 12), "later versions collect only between bytecodes"
