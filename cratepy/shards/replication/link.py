@@ -127,6 +127,9 @@ class ReplicaLink:
                 except _Failed as error:
                     self._record_problem(error)
                     self._on_failed(self)
+                except Exception as error:  # a bug must end only this attempt, not the node
+                    logger.exception("replication to %s of %s failed", self.allocation_id, self.group.shard)
+                    self.problem = f"internal error: {error!r}"
                 if self._has_caught_up:
                     self._has_caught_up, pause_s = False, limits.REPLICA_RETRY_FIRST_S
                 await trio.sleep(pause_s)

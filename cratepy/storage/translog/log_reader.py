@@ -24,12 +24,17 @@ class LogCursor:
     """A read position in the translog files of an open shard copy. Not thread-safe."""
 
     def __init__(self, files: FileSystem, directory: Path, log: ShardLog, *, after: int) -> None:
-        """Position the cursor after the seq_no ``after``, the last operation that the reader has."""
+        """Position the cursor after the seq_no ``after``, the last operation that the reader has.
+
+        Raises HistoryTrimmed if there is no translog, because another thread is deleting the copy.
+        """
         self._files = files
         self._directory = directory
         self._log = log
         self._after = after
         names = [name.removeprefix(PREFIX) for name in files.names(directory) if name.startswith(PREFIX)]
+        if not names:
+            raise HistoryTrimmed(f"the translogs in {directory} are gone")
         self._generation = min(map(int, names))
         self._offset = HEADER_BYTES
         self._schemas: dict[int, bytes] = {}
