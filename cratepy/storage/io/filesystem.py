@@ -30,6 +30,8 @@ T = TypeVar("T")
 _FALLOCATE_UNSUPPORTED: Final = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.ENODEV, errno.EPERM})
 #: The errors that mean the process or the system has run out of file descriptors.
 _NO_DESCRIPTOR: Final = frozenset({errno.EMFILE, errno.ENFILE})
+#: A descriptor that no file can have. Unlike -1, which some functions refuse with ValueError, it always gives EBADF.
+_CLOSED: Final = 2**31 - 1
 #: The block of zeros that is written to preallocate space by hand.
 _ZEROS: Final = bytes(64 * limits.KIB)
 #: Files smaller than this are freed synchronously when they are unlinked.
@@ -233,8 +235,12 @@ class _RealFile:
         self._end = size
 
     def close(self) -> None:
-        """Close the file without syncing it, so what was written since the last sync may not be durable."""
-        os.close(self._descriptor)
+        """Close the file without syncing it, so what was written since the last sync may not be durable.
+
+        A later call fails with EBADF, instead of reaching the file or socket that has got the same descriptor.
+        """
+        descriptor, self._descriptor = self._descriptor, _CLOSED
+        os.close(descriptor)
 
 
 class RealFileSystem:

@@ -284,3 +284,16 @@ def test_the_cluster_state_log_keeps_its_file_if_no_new_one_can_be_opened(
     log.close()
     assert os.listdir(tmp_path) != ["state-1"]
     assert StateLog(tmp_path, cluster_name="c").state.version == 79
+
+
+def test_a_closed_file_cannot_reach_the_next_owner_of_its_descriptor(tmp_path: Path) -> None:
+    files = RealFileSystem()
+    closed = files.create(tmp_path / "closed")
+    closed.close()
+    successor = files.create(tmp_path / "successor")
+    for late in (lambda: closed.write(b"stray"), closed.sync, lambda: closed.truncate(9), closed.close):
+        with pytest.raises(OSError, match="Bad file descriptor"):
+            late()
+    successor.write(b"own")
+    successor.close()
+    assert files.read(tmp_path / "successor") == b"own"
