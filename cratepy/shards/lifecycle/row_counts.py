@@ -91,7 +91,8 @@ class RowCounts:
         #: The tables of the cluster state when the counts were last compared with the plans, or None if a count has
         #: changed significantly since.
         self._compared_tables: object = None
-        #: The cached totals of partitioned tables, cleared before each such comparison.
+        #: The cached totals of partitioned tables. Each such comparison starts a new dictionary, because another
+        #: thread may be about to read an entry of the old one.
         self._partitioned: dict[str, int | None] = {}
         self._busy = BusyNodes(cluster.node_id)
         #: Increases when a count differs by an order of magnitude from what plans assumed, or the set of busy nodes
@@ -133,15 +134,17 @@ class RowCounts:
 
     def estimate_total(self, table_uuid: str) -> int | None:
         """Estimate a table's rows over all of its partitions, or return None if none has been reported."""
-        table = self._cluster.state.tables.get(table_uuid)
+        state = self._cluster.state
+        table = state.tables.get(table_uuid)
         if table is None or not table.definition.partitioned_by:
             return self._estimate_entry_total(table_uuid)
-        if table_uuid not in self._partitioned:
-            rows = [self._estimate_entry_total(uuid) for uuid in tables_with_shards(self._cluster.state, table_uuid)]
+        totals = self._partitioned
+        if table_uuid not in totals:
+            rows = [self._estimate_entry_total(uuid) for uuid in tables_with_shards(state, table_uuid)]
             known = [count for count in rows if count is not None]
             # Partitions that no node has reported yet are assumed to be like the others.
-            self._partitioned[table_uuid] = sum(known) * len(rows) // len(known) if known else None if rows else 0
-        return self._partitioned[table_uuid]
+            totals[table_uuid] = sum(known) * len(rows) // len(known) if known else None if rows else 0
+        return totals[table_uuid]
 
     def _estimate_entry_total(self, table_uuid: str) -> int | None:
         """Estimate the rows of an unpartitioned table or a partition by scaling the reported counts to all shards.
@@ -182,7 +185,7 @@ class RowCounts:
         self._publish(self._busy.own_load if self._busy.record_own_load(busy_share) else None)
         if self._compared_tables is not self._cluster.state.tables:
             self._compared_tables = self._cluster.state.tables
-            self._partitioned.clear()
+            self._partitioned = {}
         self._invalidate_stale_plans()
         if self._busy.recompute():
             self.version += 1
