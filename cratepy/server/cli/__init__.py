@@ -27,6 +27,7 @@ from cratepy import CRATEDB_VERSION, __version__, limits, machine
 from cratepy.clock import SystemClock
 from cratepy.config import NodeConfig, load_config
 from cratepy.errors import CrateError
+from cratepy.server.cli.import_order import import_packages_first
 from cratepy.server.cli.unused_imports import hide_pandas
 from cratepy.server.monitoring.logs import configure_logging, escape_unprintable
 from cratepy.server.node_names import random_node_name
@@ -226,6 +227,7 @@ def _run_node(
     from cratepy.types.memory_checks import NODE_MEMORY
 
     NODE_MEMORY.limit_bytes = machine.memory_bytes(limit=config.memory_limit)
+    import_packages_first()
     gc.freeze()
     gc.set_threshold(limits.GC_YOUNG_OBJECTS)
     gc.enable()
