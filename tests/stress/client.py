@@ -1,0 +1,131 @@
+"""Sends requests over both protocols and repeats those that an agent would. Any other failure is a finding."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, TypeVar
+
+import psycopg
+
+from harness.processes import Node
+
+T = TypeVar("T")
+
+#: A request that has had no reply, or only refusals, for this long is taken to be stuck, however busy the machine is.
+PATIENCE_S: Final = 300.0
+_PAUSE_FIRST_S: Final = 0.05
+_PAUSE_MAX_S: Final = 2.0
+#: Too many requests, no memory, no master, an unavailable shard or node, and an unknown outcome.
+_PASSING_SQLSTATES: Final = frozenset({"53300", "53200", "57P03", "58000", "40003"})
+#: CrateDB's codes for the same, which are all that the rows of a bulk reply have.
+_PASSING_CODES: Final = frozenset({4290, 5002, 5030, 5031, 5032, 5034})
+JSON: Final = {"Content-Type": "application/json"}
+
+
+class Finding(Exception):
+    """The nodes did something that they must never do."""
+
+
+class Stuck(Finding):
+    """A request did not succeed within ``PATIENCE_S``."""
+
+
+class Stopped(Exception):
+    """The run has ended while a request was waiting to be repeated."""
+
+
+class _TryAgain(Exception):
+    """A request was refused for a reason that passes."""
+
+
+class Client:
+    """The connections of one thread to one node. ``refusals`` counts the repeated requests by their reason."""
+
+    def __init__(self, node: Node, stop: threading.Event) -> None:
+        self.node = node
+        self.refusals: Counter[str] = Counter()
+        self._stop = stop
+        self._http = http.client.HTTPConnection(node.host, node.http_port, timeout=PATIENCE_S)
+        self._postgres: psycopg.Connection[Any] | None = None
+
+    def close(self) -> None:
+        """Close the connections. The next request opens a new one."""
+        self._http.close()
+        if self._postgres is not None:
+            self._postgres.close()
+            self._postgres = None
+
+    def request(self, path: str, body: bytes | None = None, headers: Mapping[str, str] = JSON) -> bytes:
+        """Send a POST, or a GET if there is no body, and return the body of the successful reply."""
+        return self._repeat(path, lambda: self._request_once(path, body, headers))
+
+    def sql(self, statement: str, arguments: Sequence[Any] = ()) -> list[list[Any]]:
+        """Run a statement over HTTP and return its rows."""
+        body = json.dumps({"stmt": statement, "args": arguments}).encode()
+        return json.loads(self._repeat(statement, lambda: self._request_once("/_sql", body, JSON)))["rows"]
+
+    def bulk(self, body: bytes) -> None:
+        """Send a bulk request until none of its rows fails."""
+
+        def attempt() -> None:
+            results = json.loads(self._request_once("/_sql", body, JSON))["results"]
+            errors = [result["error"] for result in results if result["rowcount"] == -2]
+            for error in errors:
+                if error["code"] not in _PASSING_CODES:
+                    raise Finding(f"a row failed: {error}")
+            if errors:
+                raise _TryAgain(errors[0]["code"], errors[0]["message"])
+
+        self._repeat(body[:100].decode(), attempt)
+
+    def postgres(self, subject: str, work: Callable[[psycopg.Cursor[Any]], T]) -> T:
+        """Call ``work`` with a cursor of the PostgreSQL protocol until it succeeds."""
+
+        def attempt() -> T:
+            try:
+                if self._postgres is None:
+                    self._postgres = psycopg.connect(self.node.dsn, autocommit=True, connect_timeout=int(PATIENCE_S))
+                with self._postgres.cursor() as cursor:
+                    return work(cursor)
+            except psycopg.Error as error:
+                if error.sqlstate in _PASSING_SQLSTATES:
+                    raise _TryAgain(error.sqlstate, str(error)) from error
+                raise Finding(f"{error.sqlstate or 'the connection ended without a reply'}: {error}") from error
+
+        return self._repeat(subject, attempt)
+
+    def _request_once(self, path: str, body: bytes | None, headers: Mapping[str, str]) -> bytes:
+        try:
+            self._http.request("GET" if body is None else "POST", path, body, dict(headers))
+            reply = self._http.getresponse()
+            data = reply.read()
+        except TimeoutError as error:
+            raise Stuck(f"no reply within {PATIENCE_S:.0f} s") from error
+        except (OSError, http.client.HTTPException) as error:
+            raise Finding(f"the connection ended without a reply: {error!r}") from error
+        if reply.status < 300:
+            return data
+        sqlstate = reply.getheader("X-Cratepy-Sqlstate")
+        if reply.status in (429, 503) or sqlstate in _PASSING_SQLSTATES:
+            raise _TryAgain(sqlstate or reply.status, data[:500])
+        raise Finding(f"status {reply.status}: {data[:1000]!r}")
+
+    def _repeat(self, subject: str, attempt: Callable[[], T]) -> T:
+        deadline, pause_s = time.monotonic() + PATIENCE_S, _PAUSE_FIRST_S
+        while not self._stop.is_set():
+            try:
+                return attempt()
+            except _TryAgain as refusal:
+                self.refusals[str(refusal.args[0])] += 1
+                if time.monotonic() > deadline:
+                    raise Stuck(f"{subject} on {self.node.name}: still refused: {refusal}") from refusal
+            except Finding as finding:
+                raise type(finding)(f"{subject} on {self.node.name}: {finding}") from finding
+            self._stop.wait(pause_s)
+            pause_s = min(2 * pause_s, _PAUSE_MAX_S)
+        raise Stopped
