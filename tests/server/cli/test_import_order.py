@@ -9,12 +9,13 @@ from typing import Final
 
 import cratepy
 
-#: The package starts the second thread, and gives it time to import a module that needs the complete package.
+#: The package starts the second thread, and gives it time to lock the module that the package needs next.
 PACKAGE: Final = """
 import __main__
+BASE = 1
 __main__.second.start()
 __main__.second.join(0.3)
-BASE = 1
+from library.part import VALUE
 """
 PROGRAM: Final = """
 import importlib, sys, threading
@@ -23,7 +24,7 @@ from cratepy.server.cli.import_order import import_packages_first
 import_packages_first()
 sys.path.insert(0, sys.argv[1])
 found = []
-second = threading.Thread(target=lambda: found.append(importlib.import_module("library.extra").VALUE))
+second = threading.Thread(target=lambda: found.append(importlib.import_module("library.part").VALUE))
 import library
 second.join()
 assert found == [2]
@@ -34,5 +35,5 @@ def test_a_module_is_imported_only_once_its_package_is_complete(tmp_path: Path) 
     package = tmp_path / "library"
     package.mkdir()
     (package / "__init__.py").write_text(PACKAGE)
-    (package / "extra.py").write_text("from library import BASE\nVALUE = BASE + 1")
+    (package / "part.py").write_text("from library import BASE\nVALUE = BASE + 1")
     subprocess.run([sys.executable, "-c", PROGRAM, tmp_path], cwd=Path(cratepy.__file__).parents[1], check=True)
