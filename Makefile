@@ -14,7 +14,7 @@ PYTEST := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test test-long test-quick chaos check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test test-long test-quick chaos stress check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -63,6 +63,9 @@ costs: $(COMPILED)  ## work and memory by the size of a statement, for each cons
 
 chaos: $(COMPILED)  ## five nodes killed, frozen, cut off, filled, wiped, moved; every answer is judged (ROUNDS=100 SEED=chance; root, as netns)
 	@$(BIN)/python -m tests.chaos --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED)) $(ARGS)
+
+stress: $(COMPILED)  ## every way of writing and dashboards at once, with frequent thread switches (ARGS="--nodes 3 --seconds 1800")
+	@$(BIN)/python -m tests.stress $(ARGS)
 
 sim: $(STAMP)  ## simulated clusters: coordination, replication, whole nodes, mutants, replays (ARGS=nodes; SCALE=100 times test-long)
 	@$(BIN)/python -m tests.simulation $(ARGS)

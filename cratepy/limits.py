@@ -176,8 +176,9 @@ CONNECTIONS_MAX: Final = 4_096
 #: Extra connections reserved for clients on the node's own machine, and the most connections of one user.
 CONNECTIONS_KEPT: Final = 8
 CONNECTIONS_PER_USER_MAX: Final = 3_072
-#: Unauthenticated client connections, per protocol.
-STRANGERS_MAX: Final = 512
+#: Unauthenticated client connections, per protocol. Beyond the smaller number, they must leave as many places free.
+STRANGERS_MAX: Final = 3_072
+STRANGERS_KEPT: Final = 512
 #: A larger result row is refused, because it is in memory several times while it is sent to the client.
 RESULT_ROW_BYTES_MAX: Final = 512 * MIB
 #: Result bytes encoded before a write to the client's socket.
@@ -536,9 +537,22 @@ KEY_TEXT_BYTES_MAX: Final = 32_766
 # --- data from agents ------------------------------------------------------------------------------------------------
 #: The body of a request after decompression. InfluxDB allows 25 MB. An Arrow stream may be as large as any HTTP body.
 INGEST_BODY_BYTES_MAX: Final = 32 * MIB
-#: The requests that a node serves at once, and the bytes of their bodies above which it refuses more with status 429.
+#: The requests that a node serves at once, while others wait, and the bytes of bodies above which it defers more.
 INGEST_REQUESTS_MAX: Final = 256
 INGEST_HELD_BYTES_MAX: Final = 256 * MIB
+#: The requests that may wait for their turn, and the seconds that one may wait in all.
+INGEST_WAITING_MAX: Final = 10_000
+INGEST_WAIT_S: Final = 20.0
+#: The node's memory is divided by these for the bodies of requests, for their decoded data, and for writing that.
+INGEST_BODIES_MEMORY_FRACTION: Final = 8
+INGEST_DECODED_MEMORY_FRACTION: Final = 3
+INGEST_WORK_MEMORY_FRACTION: Final = 5
+#: Large requests take turns while the process uses more than this share of the node's memory.
+INGEST_FULL_MEMORY_SHARE: Final = 0.6
+#: A request takes this much more from its pool than it needs, so that it does not take the pool's lock for each row.
+INGEST_RESERVE_STEP_BYTES: Final = 256 * KIB
+#: A request that holds more than its pool divided by this is large.
+INGEST_LARGE_REQUEST_FRACTION: Final = 8
 INGEST_RETRY_AFTER_S: Final = 1
 INGEST_DECODE_THREADS_MAX: Final = 2
 #: The tables of one request, and those of them that are written at the same time.
@@ -548,6 +562,8 @@ INGEST_CONCURRENT_TABLES_MAX: Final = 8
 INGEST_COLUMNS_MAX: Final = 20_000
 INGEST_CELLS_MAX: Final = 64_000_000
 INGEST_EXPANDED_BYTES_MAX: Final = 1024 * MIB
+#: The node's memory is divided by this for the lines times the tags that become columns of a declared table.
+INGEST_TAG_CELLS_MEMORY_FRACTION: Final = 64
 #: The rows and bytes that one statement writes.
 INGEST_BLOCK_ROWS: Final = 65_536
 INGEST_BLOCK_BYTES: Final = 16 * MIB
@@ -572,11 +588,23 @@ INGEST_STREAM_ROWS_MAX: Final = 10_000_000
 INGEST_STREAM_MESSAGES_MAX: Final = 10_000
 #: The samples, log records, spans or data points of one request. Each takes up to a kilobyte while it is decoded.
 INGEST_RECORDS_MAX: Final = 250_000
+#: The bytes of protobuf or JSON that are parsed at once without predicting their memory.
+INGEST_PARSE_RUN_BYTES: Final = 64 * KIB
+#: The fields of one protobuf message, such as the records of a scope or the symbols of a remote write.
+INGEST_MESSAGE_FIELDS_MAX: Final = 2_000_000
+#: The records of a request that are refused alone for their memory. Finding that out can take a second for each.
+INGEST_OVERSIZED_RECORDS_MAX: Final = 3
+#: The protobuf library does not parse messages that are nested more deeply either.
+PROTOBUF_DEPTH_MAX: Final = 100
+#: The chunks of a body in Snappy's framing format. A full chunk holds 64 KiB.
+INGEST_SNAPPY_CHUNKS_MAX: Final = 100_000
 #: Prometheus' remote read: the decompressed request, and its matchers, each of which may take a statement.
 REMOTE_READ_REQUEST_BYTES_MAX: Final = MIB
 REMOTE_READ_MATCHERS_MAX: Final = 256
 #: The distinct values of a label that are tested against a regular expression.
 REMOTE_READ_VALUES_MAX: Final = 200_000
+#: The conditions that narrow the search for a label's values, unless it finds too many with them.
+REMOTE_READ_NARROWING_MAX: Final = 8
 #: The response is one message, for which a sample takes about 100 bytes while it is built.
 REMOTE_READ_SAMPLES_MAX: Final = 5_000_000
 REMOTE_READ_SERIES_MAX: Final = 200_000

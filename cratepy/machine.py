@@ -25,6 +25,7 @@ import re
 import resource
 import socket
 import struct
+import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path, PurePosixPath
@@ -122,8 +123,14 @@ def is_reserved_descriptor(descriptor: int) -> bool:
     Those are reserved for translogs and segments. The kernel always assigns the lowest free number (open(2)), so a high
     one means that nearly all are in use.
     """
+    limit = descriptors_max()
+    return descriptor >= limit - min(limits.DESCRIPTORS_KEPT, limit // 4)
+
+
+def descriptors_max() -> int:
+    """Return the number of files and sockets that the process may have open."""
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return limit != resource.RLIM_INFINITY and descriptor >= limit - min(limits.DESCRIPTORS_KEPT, limit // 4)
+    return sys.maxsize if limit == resource.RLIM_INFINITY else limit
 
 
 # --- control groups --------------------------------------------------------------------------------------------------

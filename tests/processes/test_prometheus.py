@@ -9,9 +9,9 @@ from base64 import b64encode
 
 import pytest
 
+from cratepy import limits
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.prometheus_messages import ReadResponse
-from cratepy.server.ingest.remote_read import REMOTE_READ_NARROWING_MAX
 from harness.processes import polls
 from harness.prometheus import (
     HEADERS,
@@ -211,4 +211,4 @@ def test_the_statements_of_a_remote_read_are_linear_in_its_matchers(matched):
     assert len(read(matched, "prom_matched", *matchers)) == 2
     found = matched.sql("SELECT stmt FROM sys.jobs_log WHERE stmt LIKE 'SELECT DISTINCT (labels%linear%'")["rows"]
     assert len(found) == 15
-    assert max(text.count("ANY") for (text,) in found) == REMOTE_READ_NARROWING_MAX
+    assert max(text.count("ANY") for (text,) in found) == limits.REMOTE_READ_NARROWING_MAX

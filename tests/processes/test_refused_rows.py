@@ -1,7 +1,9 @@
 """Tests that agents lose only rows that are wrong, that those leave nothing behind, and that operators can see them."""
 
 import base64
+import contextlib
 import json
+import socket
 import time
 
 import psycopg
@@ -199,6 +201,16 @@ def test_operators_see_the_counts_and_other_users_only_their_own_tables(node):
             node.sql(f"GRANT {privilege} ON SCHEMA counted TO watcher")
         body = request(node, "POST", "/_sql", '{"stmt": "SELECT * FROM sys.ingest_counts"}', **login("watcher"))[1]
         assert [word for word in (b"door", b"secret") if word in body] == shown
+
+
+def test_agents_that_connect_in_the_same_second_are_all_answered(node):
+    assert write(node, "crowd v=1")[0] == 204
+    with contextlib.ExitStack() as stack:
+        address = (node.host, node.http_port)
+        agents = [stack.enter_context(socket.create_connection(address, timeout=100)) for _ in range(700)]
+        for agent in agents:
+            agent.sendall(b"POST /write?db=agents HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\ncrowd v=2")
+        assert {agent.recv(12) for agent in agents} <= {b"HTTP/1.1 204", b"HTTP/1.1 503"}
 
 
 def test_a_full_disk_defers_the_data(node):

@@ -17,6 +17,9 @@ class UnauthenticatedConnections:
     def __init__(self) -> None:
         self._scopes: dict[int, trio.CancelScope] = {}
 
+    def __len__(self) -> int:
+        return len(self._scopes)
+
     def add(self, scope: trio.CancelScope, *, at_most: int) -> Callable[[], None]:
         """Track a new connection by the cancel scope that closes it, and cancel the oldest if there are more than
         ``at_most``.

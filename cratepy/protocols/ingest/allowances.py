@@ -6,15 +6,9 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final
 
 from cratepy import limits
 from cratepy.errors import BodyTooLarge, TooManyRequests
-
-#: A request takes this much more from its pool than it needs, so that it does not take the pool's lock for each row.
-INGEST_RESERVE_STEP_BYTES: Final = 256 * limits.KIB
-#: A request that holds more than its pool divided by this is large.
-INGEST_LARGE_REQUEST_FRACTION: Final = 8
 
 
 class MemoryPool:
@@ -31,7 +25,7 @@ class MemoryPool:
 
     def try_reserve(self, size_bytes: int, *, own_bytes: int) -> bool:
         """Reserve more bytes for a request that holds ``own_bytes``, or return False if it cannot have them now."""
-        large_bytes = self.capacity_bytes // INGEST_LARGE_REQUEST_FRACTION
+        large_bytes = self.capacity_bytes // limits.INGEST_LARGE_REQUEST_FRACTION
         if min(own_bytes + size_bytes, self.reserved_bytes - own_bytes) > large_bytes and self._is_node_full():
             return False
         with self._lock:
@@ -65,7 +59,7 @@ class Allowance:
         if self.used_bytes > self._reserved_bytes:
             if self.used_bytes > self.bytes_max:
                 raise too_large_for_memory(self.bytes_max)
-            if not self.try_reserve(self.used_bytes + INGEST_RESERVE_STEP_BYTES):
+            if not self.try_reserve(self.used_bytes + limits.INGEST_RESERVE_STEP_BYTES):
                 raise TooManyRequests("The node holds too much data of other requests. Try again later.")
 
     def check(self, size_bytes: int) -> None:

@@ -15,9 +15,6 @@ from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.protocols.http.requests import BodyRefused, Refusal, inflate
 from cratepy.protocols.ingest.allowances import Allowance, too_large_for_memory
 
-#: The chunks of a body in Snappy's framing format. A full chunk holds 64 KiB.
-INGEST_SNAPPY_CHUNKS_MAX: Final = 100_000
-
 #: Memory is first reserved for a body that is this many times larger, and for as many times more if that is too little.
 _GUESSED_RATIO: Final = 8
 #: A Snappy block starts with its decompressed size, as a varint of at most this many bytes.
@@ -91,7 +88,7 @@ def _decompress_snappy_stream(body: bytes, bytes_max: int) -> bytes | None:
     if body and not body.startswith(_SNAPPY_STREAM):
         raise ValueError("the stream identifier is missing")
     pieces, start = list[bytes](), 0
-    for _ in range(INGEST_SNAPPY_CHUNKS_MAX):
+    for _ in range(limits.INGEST_SNAPPY_CHUNKS_MAX):
         if start == len(body):
             return b"".join(pieces)
         kind, content = body[start], start + 4
@@ -108,7 +105,7 @@ def _decompress_snappy_stream(body: bytes, bytes_max: int) -> bytes | None:
             if masked != int.from_bytes(body[content : content + 4], "little"):
                 raise ValueError("a checksum is wrong")
             pieces.append(piece)
-    raise BodyTooLarge(f"The body has more than {INGEST_SNAPPY_CHUNKS_MAX:,} chunks. Send smaller batches.")
+    raise BodyTooLarge(f"The body has more than {limits.INGEST_SNAPPY_CHUNKS_MAX:,} chunks. Send smaller batches.")
 
 
 def _too_large(bytes_max: int) -> BodyTooLarge:

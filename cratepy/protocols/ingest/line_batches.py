@@ -18,6 +18,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, TableDefinition
+from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import (
     AMBIGUOUS_PERCENT,
     PARTITION_COLUMN,
@@ -31,6 +32,7 @@ from cratepy.protocols.ingest.batches import (
     table_name,
 )
 from cratepy.protocols.ingest.line_protocol import FieldKind, Points, parse_points
+from cratepy.types.memory_checks import share_of_memory
 
 _TIME, _TAGS, _SERIES, _NANOS = _OWN_COLUMNS = ("time", "tags", "series_id", "time_nanos")
 TEMPLATE: Final = TableTemplate(
@@ -49,6 +51,8 @@ _ESCAPE_IN_NAME: Final = re.compile(r"\\([, =])")
 _ESCAPE_IN_QUESTDB: Final = re.compile(r"\\(.)", re.DOTALL)
 #: A name or value in QuestDB's dialect, and the separator after it.
 _QUESTDB_PART: Final = re.compile(r"((?:\\.|[^,=])*+)([,=]|\Z)", re.DOTALL)
+#: The memory for one field of one line, whether the line has it or not.
+_CELL_BYTES: Final = 13
 #: Unsigned integers need all 20 digits.
 _UNSIGNED: Final = pa.decimal128(20, 0)
 
@@ -57,7 +61,13 @@ _Series = tuple[str, bytes, int] | str
 
 
 def decode_lines(
-    body: bytes, *, schema: str, unit_ns: int | None, now_ns: int, is_questdb: bool = False
+    body: bytes,
+    *,
+    schema: str,
+    unit_ns: int | None,
+    now_ns: int,
+    is_questdb: bool = False,
+    allowance: Allowance | None = None,
 ) -> tuple[list[TableBatch], Outcome]:
     """Return the batches for a body, and an outcome with its malformed lines. Raises BodyTooLarge.
 
@@ -93,10 +103,8 @@ def decode_lines(
     tag_texts, line_ids = pa.array(tags, pa.string()), np.array(ids, np.int64)[line_series]
     groups = measurements.indices.to_numpy()[line_series].astype(np.int64) * limits.INGEST_TYPE_VARIANTS_MAX
     refuse(_separate_types(points, groups, line_ids, is_good), "field type conflict with other fields of the request")
-    batches = []
-    for lines, fields in _gather_columns(
-        points, groups, is_good, _ESCAPE_IN_QUESTDB if is_questdb else _ESCAPE_IN_NAME
-    ):
+    batches, escape = [], _ESCAPE_IN_QUESTDB if is_questdb else _ESCAPE_IN_NAME
+    for lines, fields in _gather_columns(points, groups, is_good, escape, allowance or Allowance()):
         used, indices = np.unique(line_series[lines], return_inverse=True)
         micros, nanos = np.divmod(points.times[lines], 1000)
         columns = {
@@ -215,7 +223,7 @@ def _separate_types(points: Points, groups: np.ndarray, series_ids: np.ndarray, 
 
 
 def _gather_columns(
-    points: Points, groups: np.ndarray, is_good: np.ndarray, escape: re.Pattern[str]
+    points: Points, groups: np.ndarray, is_good: np.ndarray, escape: re.Pattern[str], allowance: Allowance
 ) -> Iterator[tuple[np.ndarray, dict[str, pa.Array]]]:
     """Yield the lines of each group, in the order of the groups, and their fields as columns by name."""
     good = np.flatnonzero(is_good)
@@ -230,6 +238,7 @@ def _gather_columns(
     bounds = np.cumsum([0, *(len(members[group]) for group in owners.tolist())])
     if bounds[-1] > limits.INGEST_CELLS_MAX:
         raise BodyTooLarge("The lines have too many different fields. Send smaller batches.")
+    allowance.take(_CELL_BYTES * int(bounds[-1]))
     # These are the cells of all columns, one column after the other. The last value of a repeated field counts.
     cells: np.ndarray = np.full(bounds[-1], -1, np.int32)
     kinds: np.ndarray = np.empty(len(pairs), np.uint8)
@@ -280,7 +289,8 @@ def _adapt_to_table(rows: pa.RecordBatch, table: TableDefinition) -> pa.RecordBa
     series = list(map(orjson.loads, tags.dictionary.storage.to_pylist()))
     names = {key: _column_name(key) for key in dict.fromkeys(key for one in series for key in one)}
     wanted = {key: name for key, name in names.items() if name in declared or not has_tags}
-    if len(wanted) > limits.INGEST_COLUMNS_MAX or len(wanted) * rows.num_rows > limits.INGEST_CELLS_MAX:
+    cells_max = share_of_memory(limits.INGEST_TAG_CELLS_MEMORY_FRACTION, limits.INGEST_CELLS_MAX)
+    if len(wanted) > limits.INGEST_COLUMNS_MAX or len(wanted) * rows.num_rows > cells_max:
         raise BodyTooLarge("The lines have too many different tags. Send smaller batches.")
     if taken := set(wanted.values()).intersection(rows.schema.names):
         raise BadRequest(f'Table {table.name} has no column {_TAGS}, and "{min(taken)}" is not only a tag')

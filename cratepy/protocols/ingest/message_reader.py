@@ -33,13 +33,6 @@ from cratepy.protocols.ingest.protobuf_wire import (
 )
 from cratepy.records import dataclass
 
-#: The bytes of protobuf or JSON that are parsed at once without predicting their memory.
-INGEST_PARSE_RUN_BYTES: Final = 64 * limits.KIB
-#: The fields of one protobuf message, such as the records of a scope or the symbols of a remote write.
-INGEST_MESSAGE_FIELDS_MAX: Final = 2_000_000
-#: The records of a request that are refused alone for their memory. Finding that out can take a second for each.
-INGEST_OVERSIZED_RECORDS_MAX: Final = 3
-
 #: The most memory that one byte of a run takes while it is parsed and converted.
 _RUN_FACTOR: Final = 192
 #: What remains of a byte of the body until the batches are built: its strings in Python and in Arrow.
@@ -73,7 +66,7 @@ class MessageReader:
             self.has_repaired, body = repaired is not body, repaired or b"{}"
             allowance.take(_JSON_SPLIT_BYTES * body.count(b","))
         #: The memory for the record or the run that is being converted.
-        self._scratch_bytes = _RUN_FACTOR * min(len(body), INGEST_PARSE_RUN_BYTES)
+        self._scratch_bytes = _RUN_FACTOR * min(len(body), limits.INGEST_PARSE_RUN_BYTES)
         allowance.take(self._scratch_bytes + _KEPT_FACTOR * len(body))
         self.root = Unparsed(message_class.DESCRIPTOR, memoryview(body))
 
@@ -106,7 +99,10 @@ class MessageReader:
             raise MalformedRecord(_describe_damage(part, error)) from None
         except BodyTooLarge:
             self._oversized_count += 1
-            if self._oversized_count > INGEST_OVERSIZED_RECORDS_MAX or used_bytes > 0.75 * self._allowance.bytes_max:
+            if (
+                self._oversized_count > limits.INGEST_OVERSIZED_RECORDS_MAX
+                or used_bytes > 0.75 * self._allowance.bytes_max
+            ):
                 raise
             self._allowance.used_bytes, self._scratch_bytes = used_bytes, scratch_bytes
             raise OversizedRecord(too_large_for_memory(self._allowance.bytes_max, "The record").message) from None
@@ -116,7 +112,7 @@ class MessageReader:
         wanted = part.descriptor.fields_by_name[name].number << 3 | LENGTH_DELIMITED
         with suppress(DecodeError):
             for count, (tag, _, content, end) in enumerate(walk_fields(part.data)):
-                if count > INGEST_MESSAGE_FIELDS_MAX:
+                if count > limits.INGEST_MESSAGE_FIELDS_MAX:
                     raise _too_many_fields()
                 if tag == wanted:
                     yield bytes(part.data[content:end])
@@ -131,7 +127,7 @@ class MessageReader:
 
     def _predict_bytes(self, part: Unparsed) -> int:
         """Return the memory for parsing and converting a part, or 0 if it is no larger than a run."""
-        if len(part.data) <= INGEST_PARSE_RUN_BYTES:
+        if len(part.data) <= limits.INGEST_PARSE_RUN_BYTES:
             return 0
         if not self._is_json:
             return predict_bytes(part.data, part.descriptor, self._allowance)
@@ -196,7 +192,7 @@ def _describe_damage(part: Unparsed, error: Exception) -> str:
 def _try_parse(descriptor: Any, data: memoryview) -> Any:
     """Return the parsed message, or None if it is larger than a run or damaged."""
     try:
-        return GetMessageClass(descriptor).FromString(data) if len(data) <= INGEST_PARSE_RUN_BYTES else None
+        return GetMessageClass(descriptor).FromString(data) if len(data) <= limits.INGEST_PARSE_RUN_BYTES else None
     except DecodeError:
         return None
 
@@ -218,8 +214,8 @@ def _split_protobuf(data: memoryview, fields: list[Any]) -> tuple[bytes, list[me
     for count, (tag, start, _, end) in enumerate(walk_fields(data)):
         if tag not in tags:
             rest += data[start:end]
-        if end - run_start > INGEST_PARSE_RUN_BYTES:
-            if count > INGEST_MESSAGE_FIELDS_MAX:
+        if end - run_start > limits.INGEST_PARSE_RUN_BYTES:
+            if count > limits.INGEST_MESSAGE_FIELDS_MAX:
                 raise _too_many_fields()
             runs.append(data[run_start:start])
             run_start = start
@@ -227,7 +223,7 @@ def _split_protobuf(data: memoryview, fields: list[Any]) -> tuple[bytes, list[me
 
 
 def _too_many_fields() -> BodyTooLarge:
-    return BodyTooLarge(f"A message may have {INGEST_MESSAGE_FIELDS_MAX:,} fields. Send smaller batches.")
+    return BodyTooLarge(f"A message may have {limits.INGEST_MESSAGE_FIELDS_MAX:,} fields. Send smaller batches.")
 
 
 def _read_runs(descriptor: Any, runs: list[memoryview], fields: list[Any], *, may_parse: bool) -> Iterator[Any]:

@@ -14,13 +14,15 @@ from typing import Any, Final
 import msgspec
 from google.protobuf import json_format
 
+from cratepy.decoders import make_json_decoder
+
 #: What the functions of this module raise for a text that is not the expected message.
 JSON_ERRORS: Final = (json_format.ParseError, ValueError, OverflowError, RecursionError)
 
 _ID_FIELDS: Final = frozenset({"trace_id", "span_id", "parent_span_id"})
 _NULL: Final = msgspec.Raw(b"null")
-_split_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-_split_array: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
+_split_object: Final = make_json_decoder(dict[str, msgspec.Raw]).decode
+_split_array: Final = make_json_decoder(list[msgspec.Raw]).decode
 
 
 def split_json(text: memoryview, fields: list[Any]) -> tuple[bytes, Iterator[tuple[Any, msgspec.Raw]]]:

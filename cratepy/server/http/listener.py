@@ -62,7 +62,7 @@ class HttpServer(ClientListener):
     async def _serve_client(self, client: ClientSocket) -> None:
         """Serve one connection, which counts toward the limit of unauthenticated ones until it logs in."""
         with trio.CancelScope() as scope:
-            forget = self._unauthenticated.add(scope, at_most=limits.STRANGERS_MAX)
+            forget = self._add_unauthenticated(scope)
             try:
                 await self._admit_and_serve(client, on_login=forget)
             finally:

@@ -36,16 +36,6 @@ from cratepy.server.ingest.writer import write_batches
 from cratepy.server.session.session import Session
 from cratepy.types.memory_checks import NODE_MEMORY, share_of_memory
 
-#: The requests that may wait for their turn, and the seconds that one may wait in all.
-INGEST_WAITING_MAX: Final = 10_000
-INGEST_WAIT_S: Final = 20.0
-#: The node's memory is divided by these for the bodies of requests, for their decoded data, and for writing that.
-INGEST_BODIES_MEMORY_FRACTION: Final = 8
-INGEST_DECODED_MEMORY_FRACTION: Final = 3
-INGEST_WORK_MEMORY_FRACTION: Final = 5
-#: Large requests take turns while the process uses more than this share of the node's memory.
-INGEST_FULL_MEMORY_SHARE: Final = 0.6
-
 #: The memory for decoding a byte of text, a blank or control character, and each separator, as line protocol takes it.
 _TEXT_FACTOR, _BLANK_BYTES = 5, 35
 _SEPARATOR_BYTES: Final = {"\n": 350, ",": 100, "=": 70, '"': 45, "\\": 25}
@@ -61,14 +51,16 @@ class IngestLoad:
         self.threads = trio.CapacityLimiter(limits.INGEST_DECODE_THREADS_MAX)
         self.reads = trio.CapacityLimiter(limits.REMOTE_READS_MAX)
         self.decoded = MemoryPool(
-            share_of_memory(INGEST_DECODED_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full
+            share_of_memory(limits.INGEST_DECODED_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full
         )
-        self.work = MemoryPool(share_of_memory(INGEST_WORK_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full)
+        self.work = MemoryPool(
+            share_of_memory(limits.INGEST_WORK_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full
+        )
         #: Requests get their memory for work in the order in which they ask, so that a large one is not starved.
         self.work_queue = trio.StrictFIFOLock()
         #: The bytes of the bodies of the admitted requests.
         self.held_bytes = 0
-        self._held_bytes_max = share_of_memory(INGEST_BODIES_MEMORY_FRACTION, limits.INGEST_HELD_BYTES_MAX)
+        self._held_bytes_max = share_of_memory(limits.INGEST_BODIES_MEMORY_FRACTION, limits.INGEST_HELD_BYTES_MAX)
         self._requests = 0
         self._last_arrival_us = 0
         self._released = trio.Event()
@@ -85,7 +77,7 @@ class IngestLoad:
     @contextmanager
     def admit(self, call: Call) -> Iterator[None]:
         """Count a request during the ``with`` block, and then release all that it holds. Raises TooManyRequests."""
-        if self._requests >= limits.INGEST_REQUESTS_MAX + INGEST_WAITING_MAX:
+        if self._requests >= limits.INGEST_REQUESTS_MAX + limits.INGEST_WAITING_MAX:
             raise TooManyRequests(f"The node is serving {self._requests} requests of agents. Try again later.")
         if self.held_bytes > self._held_bytes_max:
             raise TooManyRequests("The node holds too much data of agents that is not written yet. Try again later.")
@@ -113,7 +105,7 @@ class IngestLoad:
 
 
 def _is_node_full() -> bool:
-    return 0 < NODE_MEMORY.limit_bytes * INGEST_FULL_MEMORY_SHARE < machine.private_memory_bytes()
+    return 0 < NODE_MEMORY.limit_bytes * limits.INGEST_FULL_MEMORY_SHARE < machine.private_memory_bytes()
 
 
 def predict_text_bytes(body: bytes) -> int:
@@ -136,7 +128,7 @@ class Call:
         #: The memory for the decoded data. A decoder takes from it before it builds something.
         self.allowance = Allowance(load.decoded)
         self.has_turn = False
-        self._wait_left_s = INGEST_WAIT_S
+        self._wait_left_s = limits.INGEST_WAIT_S
         #: The schema to which the user may write, once that has been checked.
         self.schema = ""
         #: The written and refused rows, once the endpoint has begun to write.
@@ -230,6 +222,8 @@ class Call:
         with trio.move_on_after(self._wait_left_s) as scope:
             yield
         if scope.cancelled_caught:
-            raise TooManyRequests(f"The node was busy with other requests for {INGEST_WAIT_S:g} s. Try again later.")
+            raise TooManyRequests(
+                f"The node was busy with other requests for {limits.INGEST_WAIT_S:g} s. Try again later."
+            )
         # A request that has come this far is not refused for a lock that is free.
         self._wait_left_s = max(self._wait_left_s - (trio.current_time() - started), limits.INGEST_RETRY_AFTER_S)

@@ -83,7 +83,12 @@ async def _write(call: Call) -> Reply:
         from cratepy.protocols.ingest.line_batches import decode_lines
 
         return decode_lines(
-            body, schema=schema, unit_ns=_PRECISIONS[precision], now_ns=now_us * 1000, is_questdb=is_questdb
+            body,
+            schema=schema,
+            unit_ns=_PRECISIONS[precision],
+            now_ns=now_us * 1000,
+            is_questdb=is_questdb,
+            allowance=call.allowance,
         )
 
     batches, outcome = await call.decode(decode)

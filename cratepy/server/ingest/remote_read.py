@@ -28,9 +28,6 @@ from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.types.data_types import TEXT, TIMESTAMPTZ_MICROS, DataType, array_of
 
-#: The conditions that narrow the search for a label's values, unless it finds too many with them.
-REMOTE_READ_NARROWING_MAX: Final = 8
-
 #: The memory of a label's value apart from its characters.
 _VALUE_BYTES: Final = 150
 
@@ -103,7 +100,7 @@ class RemoteRead:
 
     async def _select_values(self, name: str, label: str, where: list[_Condition]) -> list[str]:
         """Return the label's values, at least those of the rows that satisfy the conditions so far."""
-        for count in sorted({min(len(where), 2 + REMOTE_READ_NARROWING_MAX), len(where)}):
+        for count in sorted({min(len(where), 2 + limits.REMOTE_READ_NARROWING_MAX), len(where)}):
             result = await self._select(f"DISTINCT {label}", where[:count], limits.REMOTE_READ_VALUES_MAX + 1)
             if len(rows := await collect_rows(result)) <= limits.REMOTE_READ_VALUES_MAX:
                 return await trio.to_thread.run_sync(list, (row[0] for row in rows if row[0] is not None))

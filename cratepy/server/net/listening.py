@@ -10,11 +10,11 @@ from __future__ import annotations
 import logging
 import socket
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import trio
 
-from cratepy import limits
+from cratepy import limits, machine
 from cratepy.cluster.transport.acceptor import Acceptor
 from cratepy.cluster.transport.unauthenticated import UnauthenticatedConnections
 from cratepy.records import dataclass
@@ -52,6 +52,15 @@ class ClientListener(ABC):
         """
         kept = limits.CONNECTIONS_KEPT if is_local(client.peer_address) else 0
         return self.counts.open > self._connections_max + kept or client.uses_reserved_descriptor
+
+    def _add_unauthenticated(self, scope: trio.CancelScope) -> Callable[[], None]:
+        """Track a connection until the returned function is called, and close the oldest one if there are too many.
+
+        Thousands of agents may connect in the same second, so they may use the room that other clients leave.
+        """
+        places = min(self._connections_max, machine.descriptors_max() // 2)
+        free = places - (self.counts.open - len(self._unauthenticated)) - limits.STRANGERS_KEPT
+        return self._unauthenticated.add(scope, at_most=min(limits.STRANGERS_MAX, max(limits.STRANGERS_KEPT, free)))
 
     @abstractmethod
     async def _serve_client(self, client: ClientSocket) -> None:

@@ -57,7 +57,7 @@ class PostgresServer(ClientListener):
         decoder = FrontendDecoder(message_bytes_max=limits.LOGIN_MESSAGE_BYTES_MAX)
         connection: PostgresConnection | None = None
         with trio.move_on_after(limits.PG_STARTUP_TIMEOUT_S) as scope:
-            forget = self._unauthenticated.add(scope, at_most=limits.STRANGERS_MAX)
+            forget = self._add_unauthenticated(scope)
             try:
                 connection = await self._start(client, decoder)
             except CrateError as error:

@@ -7,9 +7,9 @@ from functools import partial
 
 import pytest
 
+from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.protocols.http.requests import BodyRefused
-from cratepy.protocols.ingest import message_reader
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING, repair_json, repair_utf8
 from cratepy.protocols.ingest.otlp import decode_export_request
@@ -25,7 +25,7 @@ decode_write = partial(decode_write_request, schema="s")
 
 @pytest.fixture(autouse=True, params=[64 * 1024, 40], ids=["whole", "in runs"])
 def _run_bytes(request, monkeypatch):
-    monkeypatch.setattr(message_reader, "INGEST_PARSE_RUN_BYTES", request.param)
+    monkeypatch.setattr(limits, "INGEST_PARSE_RUN_BYTES", request.param)
 
 
 def fixed(number, value=NOW_NS):

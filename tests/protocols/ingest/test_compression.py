@@ -7,8 +7,8 @@ import google_crc32c
 import pyarrow as pa
 import pytest
 
+from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
-from cratepy.protocols.ingest import compression
 from cratepy.protocols.ingest.compression import decompress
 
 DATA = random.Random(0).randbytes(1000) + bytes(2**20)
@@ -59,6 +59,6 @@ def test_the_bytes_of_the_collectors_libraries_are_read(encoding):
 def test_framed_snappy_has_checksums_and_a_limited_number_of_chunks(monkeypatch):
     with pytest.raises(BadRequest):
         decompress(frame_snappy(b"hello").replace(b"hello", b"jello"), "snappy", bytes_max=100)
-    monkeypatch.setattr(compression, "INGEST_SNAPPY_CHUNKS_MAX", 3)
+    monkeypatch.setattr(limits, "INGEST_SNAPPY_CHUNKS_MAX", 3)
     with pytest.raises(BodyTooLarge):
         decompress(STREAM * 4, "snappy", bytes_max=100)

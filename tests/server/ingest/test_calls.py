@@ -11,7 +11,7 @@ import trio.testing
 from cratepy import limits
 from cratepy.errors import BodyTooLarge, TooManyRequests
 from cratepy.protocols.http.requests import Request
-from cratepy.server.ingest.calls import INGEST_DECODED_MEMORY_FRACTION, INGEST_WAIT_S, Call, IngestLoad
+from cratepy.server.ingest.calls import Call, IngestLoad
 from cratepy.server.session.session import Session
 from cratepy.types.memory_checks import NODE_MEMORY
 from tests.server.fakes import Fakes
@@ -21,7 +21,7 @@ POOL_BYTES = 30 * limits.MIB
 
 @pytest.fixture
 def load(monkeypatch: pytest.MonkeyPatch) -> IngestLoad:
-    monkeypatch.setattr(NODE_MEMORY, "limit_bytes", POOL_BYTES * INGEST_DECODED_MEMORY_FRACTION)
+    monkeypatch.setattr(NODE_MEMORY, "limit_bytes", POOL_BYTES * limits.INGEST_DECODED_MEMORY_FRACTION)
     monkeypatch.setattr(limits, "INGEST_REQUESTS_MAX", 4)
     return IngestLoad()
 
@@ -63,7 +63,7 @@ def test_a_request_waits_for_a_limited_time(load: IngestLoad, holders: int, size
         async with trio.open_nursery() as nursery:
             for _ in range(holders):
                 await nursery.start(hold)
-            clock.rate = 100 * INGEST_WAIT_S
+            clock.rate = 100 * limits.INGEST_WAIT_S
             with pytest.raises(TooManyRequests):
                 await serve(load, size_bytes)
             nursery.cancel_scope.cancel()

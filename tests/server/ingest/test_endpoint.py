@@ -11,7 +11,6 @@ import trio.testing
 from cratepy import errors, limits
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.protocols.http.requests import Request
-from cratepy.server.ingest import calls
 from cratepy.server.ingest.calls import Call, IngestLoad
 from cratepy.server.ingest.endpoint import Endpoint, Reply, serve
 from cratepy.server.session.session import Session
@@ -29,7 +28,7 @@ async def answer(endpoint: Endpoint, load: IngestLoad, request: Request = REQUES
 @pytest.mark.parametrize("limit", ["INGEST_REQUESTS_MAX", "INGEST_HELD_BYTES_MAX"])
 def test_an_overloaded_node_answers_429_until_a_request_has_ended(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, limit, 1)
-    monkeypatch.setattr(calls, "INGEST_WAITING_MAX", 0)
+    monkeypatch.setattr(limits, "INGEST_WAITING_MAX", 0)
 
     async def main() -> None:
         load, may_end = IngestLoad(), trio.Event()
