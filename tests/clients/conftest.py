@@ -25,6 +25,7 @@ def output_of(command, node):
     given = {
         "DSN": node.dsn,
         "PGPORT": str(node.psql_port),
+        "HTTP_PORT": str(node.http_port),
         "NODE_PATH": str(INSTALLED / "node_modules"),
         "DO_NOT_TRACK": "1",
         "TZ": "UTC",

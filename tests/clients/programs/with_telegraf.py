@@ -1,4 +1,4 @@
-"""The kinds of statements that Telegraf's PostgreSQL output sends. Telegraf itself is in no package registry we use."""
+"""The kinds of statements that Telegraf's PostgreSQL output sends."""
 
 import datetime
 import os
