@@ -3,10 +3,11 @@
 import pytest
 
 from harness.processes import Cluster
-from tests.clients.agents.processes import Collector, Telegraf, create_users, now_ms
+from tests.clients.agents.processes import Collector, Telegraf, create_users, now_ms, post
 from tests.clients.conftest import INSTALLED
+from tests.processes.waiting import wait_for
 
-TEXTS = {"not UTF-8": "bad <\udcff> byte {}", "40 KB": "{} " + "long text " * 4000, "40 KB word": "{}" + "x" * 40_000}
+LONG_TEXTS = ["{} " + "long text " * 4000, "{}" + "x" * 40_000]
 
 
 @pytest.fixture(scope="module")
@@ -28,7 +29,7 @@ def nodes(three_nodes):
 
 
 def deliver(agent, node, *texts):
-    """Send ordinary records before and after one with each of the texts, all within one of the agent's batches."""
+    """Send ordinary records before and after one with each of the texts, and check that all are stored."""
     with agent:
         agent.wait_until_ready()
         agent.send(range(1000), now_ms())
@@ -45,15 +46,23 @@ def test_the_collector_delivers_with_each_compression(nodes, tmp_path, compressi
 
 
 @pytest.mark.parametrize("encoding", ["proto", "json"])
-@pytest.mark.parametrize("text", TEXTS)
-def test_the_collector_delivers_a_log_with_an_awkward_text(nodes, tmp_path, text, encoding):
-    deliver(Collector(tmp_path / "collector", nodes[0], encoding=encoding), nodes[1], TEXTS[text])
+@pytest.mark.parametrize("texts", [["bad <\udcff> byte {}"], LONG_TEXTS], ids=["not UTF-8", "40 KB"])
+def test_the_collector_delivers_logs_with_awkward_texts(nodes, tmp_path, texts, encoding):
+    deliver(Collector(tmp_path / "collector", nodes[0], encoding=encoding), nodes[1], *texts)
 
 
 @pytest.mark.parametrize("output", ["influxdb", "influxdb_v2"])
-@pytest.mark.parametrize("text", TEXTS)
-def test_telegraf_delivers_a_field_with_an_awkward_text(nodes, tmp_path, output, text):
-    deliver(Telegraf(tmp_path / "telegraf", nodes, output), nodes[1], TEXTS[text])
+def test_telegraf_delivers_fields_with_long_texts(nodes, tmp_path, output):
+    deliver(Telegraf(tmp_path / "telegraf", nodes, output), nodes[1], *LONG_TEXTS)
+
+
+@pytest.mark.parametrize("output", ["influxdb", "influxdb_v2"])
+def test_telegraf_loses_only_the_line_that_is_not_utf8(nodes, tmp_path, output):
+    with Telegraf(tmp_path / "telegraf", nodes, output) as telegraf:
+        telegraf.wait_until_ready()
+        lines = [b'm n=%di,text="%b" %d' % (n, b"\xff" if n == 1 else b"good", n) for n in range(3)]
+        post(f"http://{telegraf.address}/write", b"\n".join(lines))
+        wait_for(nodes[1], f"SELECT n, text FROM {telegraf.table} ORDER BY n", [[0, "good"], [2, "good"]])
 
 
 @pytest.mark.parametrize(

@@ -21,6 +21,8 @@ ROUND_RECORDS = 100
 UNAVAILABLE = r"503 Service Unavailable|Status Code 503"
 #: More requests than a node serves at once.
 CROWD = 300
+JANUARY = "ALTER TABLE otel.logs PARTITION (time_partition = '2026-01-01')"
+DISK_BLOCK = '"blocks.read_only_allow_delete"'
 
 
 class Fleet:
@@ -129,18 +131,26 @@ def test_agents_lose_nothing_at_the_limit_on_shards(fleet):
     fleet.check_delivery()
 
 
-def test_logs_are_not_repeated_while_a_part_of_their_batch_waits_for_a_partition(cluster, tmp_path):
-    """This happens when a month ends at the limit on shards, and the Collector sends the batch again and again."""
+@pytest.mark.parametrize(
+    ("fault", "remedy"),
+    [
+        ("SET GLOBAL cluster.max_shards_per_node = 1", "RESET GLOBAL cluster.max_shards_per_node"),
+        (f"{JANUARY} SET ({DISK_BLOCK} = true)", f"{JANUARY} RESET ({DISK_BLOCK})"),
+    ],
+    ids=["shard limit", "blocked partition"],
+)
+def test_logs_are_not_repeated_while_one_of_their_partitions_refuses_them(cluster, tmp_path, fault, remedy):
+    """A batch spans the end of a month. Log records have no key, so each retry would store its other part again."""
     node, february_ms = cluster.nodes[0], 1_769_904_000_000
     create_users(node)
     with Collector(tmp_path / "collector", node) as collector:
         collector.wait_until_ready()
         collector.send_logs({0: february_ms - 2})
         collector.check_stored(node)
-        node.sql("SET GLOBAL cluster.max_shards_per_node = 1")
+        node.sql(fault)
         collector.send_logs({1: february_ms - 1, 2: february_ms})
         collector.wait_until(lambda: len(re.findall(UNAVAILABLE, collector.read_log())) >= 2, "a second refusal")
-        node.sql("RESET GLOBAL cluster.max_shards_per_node")
+        node.sql(remedy)
         collector.check_stored(node)
 
 

@@ -131,14 +131,9 @@ class Telegraf(Agent):
         lines = (
             f'm,host=web\\ {n % 7} n={n}i,half={n / 2},text="{text.format(n)}" {time_ms * 10**6 + n}' for n in numbers
         )
-        post(f"http://{self.address}/write", "\n".join(lines).encode(errors="surrogateescape"))
-        rows = [[n, f"web {n % 7}", n / 2, as_stored(text.format(n)), n % 1000] for n in numbers]
+        post(f"http://{self.address}/write", "\n".join(lines).encode())
+        rows = [[n, f"web {n % 7}", n / 2, text.format(n), n % 1000] for n in numbers]
         self.expect(self.table, "n, tags['host'], half, text, time_nanos", rows)
-
-
-def as_stored(text):
-    """Return a text with U+FFFD for each byte that is not UTF-8, which the given one holds as a surrogate."""
-    return text.encode(errors="surrogateescape").decode(errors="replace")
 
 
 # --- the Collector ---------------------------------------------------------------------------------------------------
@@ -182,8 +177,8 @@ class Collector(Agent):
         self.expect("otel.metrics", "attributes['n'], metric, temporality, value, time::bigint", rows)
 
     def send_logs(self, times_ms, text="état {}"):
-        """Send a log record for each number at its time. The text may hold bytes that are not UTF-8 as surrogates."""
-        # Protobuf's library refuses such bytes, so they replace a placeholder of the same length afterwards.
+        """Send a log record for each number at its time. The surrogate U+DCFF in angle brackets stands for 0xFF."""
+        # Protobuf's library refuses a byte that is not UTF-8, so it replaces a placeholder afterwards.
         placeholder, bad_byte = "<?>", "<\udcff>"
         records = [
             {"time_unix_nano": time_ms * 10**6, "attributes": attributes(n)}
@@ -194,7 +189,7 @@ class Collector(Agent):
         if bad_byte in text:
             body = body.replace(placeholder.encode(), bad_byte.encode(errors="surrogateescape"))
         post(f"http://{self.address}/v1/logs", body, "application/x-protobuf")
-        rows = [[n, as_stored(text.format(n)), time_ms] for n, time_ms in times_ms.items()]
+        rows = [[n, text.format(n).replace("\udcff", "\ufffd"), time_ms] for n, time_ms in times_ms.items()]
         self.expect("otel.logs", "attributes['n'], body, time::bigint", rows)
 
     def export(self, signal, request):
