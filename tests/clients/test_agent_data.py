@@ -15,8 +15,12 @@ def three_nodes(tmp_path_factory):
     if not (INSTALLED / ".installed").exists():
         pytest.skip("the clients are not installed: make clients")
     with Cluster(tmp_path_factory.mktemp("agents")) as cluster:
-        create_users(cluster.nodes[0])
         yield cluster.nodes
+
+
+@pytest.fixture(scope="module", autouse=True)
+def token(three_nodes):
+    return create_users(three_nodes[0])
 
 
 @pytest.fixture
@@ -52,13 +56,13 @@ def test_the_collector_delivers_logs_with_awkward_texts(nodes, tmp_path, texts, 
 
 
 @pytest.mark.parametrize("output", ["influxdb", "influxdb_v2"])
-def test_telegraf_delivers_fields_with_long_texts(nodes, tmp_path, output):
-    deliver(Telegraf(tmp_path / "telegraf", nodes, output), nodes[1], *LONG_TEXTS)
+def test_telegraf_delivers_fields_with_long_texts(nodes, token, tmp_path, output):
+    deliver(Telegraf(tmp_path / "telegraf", nodes, output, token), nodes[1], *LONG_TEXTS)
 
 
 @pytest.mark.parametrize("output", ["influxdb", "influxdb_v2"])
-def test_telegraf_loses_only_the_line_that_is_not_utf8(nodes, tmp_path, output):
-    with Telegraf(tmp_path / "telegraf", nodes, output) as telegraf:
+def test_telegraf_loses_only_the_line_that_is_not_utf8(nodes, token, tmp_path, output):
+    with Telegraf(tmp_path / "telegraf", nodes, output, token) as telegraf:
         telegraf.wait_until_ready()
         lines = [b'm n=%di,text="%b" %d' % (n, b"\xff" if n == 1 else b"good", n) for n in range(3)]
         post(f"http://{telegraf.address}/write", b"\n".join(lines))
@@ -72,5 +76,5 @@ def test_telegraf_loses_only_the_line_that_is_not_utf8(nodes, tmp_path, output):
         ("influxdb_v2", {"bucket": "telegraf/autogen", "content_encoding": "identity"}),
     ],
 )
-def test_telegraf_may_name_a_retention_policy(nodes, tmp_path, output, options):
-    deliver(Telegraf(tmp_path / "telegraf", nodes, output, **options), nodes[1])
+def test_telegraf_may_name_a_retention_policy(nodes, token, tmp_path, output, options):
+    deliver(Telegraf(tmp_path / "telegraf", nodes, output, token, **options), nodes[1])

@@ -7,7 +7,6 @@ import concurrent.futures
 import contextlib
 import itertools
 import re
-import select
 import socket
 
 import pytest
@@ -31,9 +30,9 @@ class Fleet:
     def __init__(self, cluster, directory, stack):
         self.master = cluster.master()
         self.other = next(node for node in cluster.nodes if node is not self.master)
-        create_users(self.master)
+        token = create_users(self.master)
         self.telegrafs = [
-            stack.enter_context(Telegraf(directory / output, cluster.nodes, output))
+            stack.enter_context(Telegraf(directory / output, cluster.nodes, output, token))
             for output in ("influxdb", "influxdb_v2")
         ]
         self.collector = stack.enter_context(Collector(directory / "collector", self.master))
@@ -155,21 +154,27 @@ def test_logs_are_not_repeated_while_one_of_their_partitions_refuses_them(cluste
 
 
 def test_agents_lose_nothing_while_the_nodes_are_overloaded(cluster, fleet):
-    """A crowd of other senders fills every node with requests that wait for a shard which is not allocated."""
+    """A crowd of other senders fills every node with requests that wait for more copies than their table can have."""
     fleet.check_delivery()
-    fleet.master.sql(
-        "CREATE TABLE crowd.slow (time TIMESTAMPTZ, n BIGINT) CLUSTERED INTO 1 SHARDS"
-        """ WITH ("routing.allocation.enable" = 'none', "write.wait_for_active_shards" = 0)"""
-    )
+    fleet.master.sql("CREATE TABLE crowd.slow (time TIMESTAMPTZ, n BIGINT) CLUSTERED INTO 1 SHARDS")
+    fleet.master.sql("""ALTER TABLE crowd.slow SET (number_of_replicas = 3, "write.wait_for_active_shards" = 'all')""")
     request = b"POST /write?db=crowd HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 9\r\n\r\nslow n=1i"
     with contextlib.ExitStack() as stack:
-        for node in cluster.nodes:
-            replies = select.poll()
-            for _ in range(CROWD):
-                sender = stack.enter_context(socket.create_connection(("127.0.0.1", node.http_port)))
-                sender.sendall(request)
-                replies.register(sender, select.POLLIN)
-            assert replies.poll(WAIT_S * 1000), "the node has refused none of the crowd"
-        fleet.send_until_retried(f"{UNAVAILABLE}|429 Too Many Requests|Status Code 429")
-        fleet.master.sql('ALTER TABLE crowd.slow RESET ("routing.allocation.enable")')
+        for node in cluster.nodes * CROWD:
+            stack.enter_context(socket.create_connection(("127.0.0.1", node.http_port))).sendall(request)
+        fleet.send_until_retried(UNAVAILABLE)
+        fleet.master.sql("ALTER TABLE crowd.slow SET (number_of_replicas = 0)")
         fleet.check_delivery()
+    reasons = "SELECT DISTINCT reason FROM sys.ingest_counts WHERE outcome = 'deferred' AND protocol <> 'line_protocol'"
+    assert fleet.master.sql(reasons)["rows"] == [["overload"]]
+
+
+def test_agents_lose_nothing_while_their_users_cannot_log_in(fleet):
+    fleet.check_delivery()
+    users = ("telegraf", "otel", "prometheus")
+    for user in users:
+        fleet.master.sql(f"ALTER USER {user} NOLOGIN")
+    fleet.send_until_retried(UNAVAILABLE)
+    for user in users:
+        fleet.master.sql(f"ALTER USER {user} LOGIN")
+    fleet.check_delivery()

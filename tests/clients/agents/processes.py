@@ -106,14 +106,13 @@ class Telegraf(Agent):
     retries = (r"When writing to \[http",)
     loss = r"will be dropped|discarding points|have been dropped"
 
-    def __init__(self, directory, nodes, output, **options):
+    def __init__(self, directory, nodes, output, token, **options):
         super().__init__(directory)
         self.table = f"telegraf.{output}"
-        manual = tomllib.loads(blocks(self.page, "toml")[0])
+        manual = tomllib.loads(blocks(self.page, "toml")[0].replace("${CRATEPY_TOKEN}", token))
         (settings,) = manual["outputs"]["influxdb_v2"]
         if output == "influxdb":
-            user, password = settings["token"].split(":")
-            settings = {"database": settings["bucket"], "username": user, "password": password, "timeout": "30s"}
+            settings = {"database": settings["bucket"], "username": "telegraf", "password": token, "timeout": "30s"}
         sections = {
             "[agent]": manual.get("agent", {}) | {"flush_interval": "500ms", "omit_hostname": True},
             "[[inputs.influxdb_listener]]": {"service_address": self.address, "name_override": output},
@@ -144,7 +143,7 @@ class Collector(Agent):
 
     page = "ingest-opentelemetry.md"
     retries = tuple(f"Will retry.*/v1/{signal}" for signal in ("logs", "traces", "metrics"))
-    loss = r"Dropping data|Rejecting data|Partial success"
+    loss = r'Dropping data|Rejecting data|"dropped_(log_records|spans|data_points)": [1-9]'
 
     def __init__(self, directory, node, **options):
         super().__init__(directory)
@@ -189,7 +188,7 @@ class Collector(Agent):
         if bad_byte in text:
             body = body.replace(placeholder.encode(), bad_byte.encode(errors="surrogateescape"))
         post(f"http://{self.address}/v1/logs", body, "application/x-protobuf")
-        rows = [[n, text.format(n).replace("\udcff", "\ufffd"), time_ms] for n, time_ms in times_ms.items()]
+        rows = [[n, text.format(n).replace("\udcff", "\ufffdFF"), time_ms] for n, time_ms in times_ms.items()]
         self.expect("otel.logs", "attributes['n'], body, time::bigint", rows)
 
     def export(self, signal, request):
@@ -260,10 +259,10 @@ class Prometheus(Agent):
 
 
 def create_users(node):
-    """Create the user of each agent with the first statements of its page."""
-    for agent in (Telegraf, Collector, Prometheus):
-        for statement in sql_blocks(agent.page)[0]:
-            node.sql(statement)
+    """Create the user of each agent with the first statements of its page, and return Telegraf's token."""
+    statements = [one for agent in (Collector, Prometheus, Telegraf) for one in sql_blocks(agent.page)[0]]
+    replies = [node.sql(statement) for statement in statements]
+    return replies[-1]["rows"][0][0]
 
 
 def now_ms():
