@@ -129,7 +129,7 @@ def serve_unusual_metrics():
 def test_prometheus_reads_back_what_it_wrote_while_a_node_was_killed(cluster, tmp_path):
     """A second Prometheus, which has no samples of its own, must answer like the one that scraped them."""
     first, second, victim = cluster.nodes
-    create_user, queries = sql_blocks("ingest-prometheus.md")
+    create_user, queries = sql_blocks("ingest-prometheus.md")[:2]
     for statement in create_user:
         first.sql(statement)
     (text,) = blocks("ingest-prometheus.md", "yaml")
