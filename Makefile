@@ -109,13 +109,19 @@ drivers: .drivers/postgresql.jar .drivers/node_modules/pg .drivers/pgx  ## pgjdb
 .drivers/pgx: $(wildcard tests/processes/drivers/pgx/*)
 	@cd tests/processes/drivers/pgx && go build -o $(CURDIR)/.drivers/pgx .
 
-clients: $(COMPILED) .drivers/postgresql.jar .drivers/go-drivers .drivers/prometheus .drivers/clients/.installed  ## drivers, ORMs, data frames, dbt and agents against three nodes (needs mvn, npm and go)
+clients: $(COMPILED) .drivers/postgresql.jar .drivers/go-drivers .drivers/prometheus .drivers/telegraf .drivers/collector .drivers/clients/.installed  ## drivers, ORMs, data frames, dbt and agents against three nodes (needs mvn, npm and go)
 	@$(BIN)/python -m pytest tests/clients $(ARGS)
 
 # Debian's package is unpacked instead of installed, because installing it would start a service.
 .drivers/prometheus:
 	@mkdir -p $@.download && cd $@.download && apt-get download -qq prometheus && dpkg -x prometheus_*.deb .
 	@mv $@.download/usr/bin/prometheus $@ && rm -r $@.download
+
+.drivers/telegraf: $(wildcard tests/clients/agents/telegraf/*)
+	@cd tests/clients/agents/telegraf && go build -o $(CURDIR)/$@ .
+
+.drivers/collector: $(wildcard tests/clients/agents/collector/*)
+	@cd tests/clients/agents/collector && go build -o $(CURDIR)/$@ .
 
 .drivers/go-drivers: $(wildcard tests/clients/drivers/go/*)
 	@cd tests/clients/drivers/go && go build -o $(CURDIR)/$@ .
