@@ -46,6 +46,17 @@ async def test_insert_adds_rows_and_shows_no_stored_value(node: LocalNode) -> No
     assert await node.run(f"{_ROW} (6, '') RETURNING id", "ann") == [(6,)]
 
 
+@with_node("GRANT INSERT", "GRANT FILES")
+async def test_replacing_rows_from_a_file_needs_dml(node: LocalNode) -> None:
+    copy = "COPY vault.wages FROM '/no/such/*.json' WITH (overwrite_duplicates = {})"
+    for value in ("true", "'T'"):
+        with pytest.raises(MissingPrivilege, match="DML"):
+            await node.run(copy.format(value), "ann")
+    assert "privilege" not in await node.attempt(copy.format("false"), "ann")
+    await node.run("GRANT DML TO ann")
+    assert "privilege" not in await node.attempt(copy.format("true"), "ann")
+
+
 @pytest.mark.parametrize(
     ("script", "may_insert", "may_delete"),
     [

@@ -60,6 +60,9 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
         case plans.CopyFromPlan():
             access.require("FILES")
             _authorize_insert(plan.insert, access)
+            # The readers parse the options later, so whatever is not plainly false counts as true here.
+            if str(plan.options.get("overwrite_duplicates", False)).lower() not in ("false", "f"):
+                _require(access, "DML", plan.table)
         case plans.CopyToPlan():
             raise MissingPrivilege(f"Only '{SUPERUSER}' may write files")
         case (
