@@ -151,6 +151,18 @@ def test_a_token_works_wherever_a_password_does_and_is_never_shown_again(nodes):
     assert not any(token.encode() in file.read_bytes() for file in first.data.glob("nodes/0/_state/*"))
 
 
+def test_a_dropped_token_reads_no_more_rows_of_an_open_cursor(nodes):
+    node = nodes.nodes[0]
+    run(node, "CREATE USER fetcher")
+    with connect(node, "fetcher", create_token(node, "leaked FOR fetcher")) as connection:
+        connection.execute("DECLARE numbers CURSOR WITH HOLD FOR SELECT * FROM generate_series(1, 9)")
+        assert connection.execute("FETCH 1 FROM numbers").fetchall() == [(1,)]
+        run(node, "DROP TOKEN leaked FOR fetcher")
+        for text in ("FETCH 1 FROM numbers", "SHOW timezone"):
+            with pytest.raises(psycopg.Error, match="has been revoked"):
+                connection.execute(text)
+
+
 def test_an_expiry_ends_an_open_connection(nodes):
     node = nodes.nodes[0]
     run(node, "CREATE USER brief")

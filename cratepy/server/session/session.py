@@ -525,6 +525,8 @@ class Session:
                 refreshed.add(uuid)
         handler, is_restoring = SESSION_PLANS.get(plan_type), self.settings.dump_mode == RESTORE
         if handler is not None:
+            if self.token is not None:  # These plans make no context, and FETCH would go on returning rows.
+                self._check_token(self.token, compiled.plan)
             result = await handler(self, compiled, parameters)
         else:
             context, timeout_s = self.make_context(compiled, parameters), self.settings.statement_timeout_s
