@@ -580,6 +580,8 @@ INGEST_LINES_MAX: Final = 500_000
 INGEST_SEPARATORS_MAX: Final = 4_000_000
 #: The batches into which the lines of one measurement are split if they disagree about the types of fields.
 INGEST_TYPE_VARIANTS_MAX: Final = 16
+#: The parts into which a batch for a declared table is split if its lines use one name for a tag, a field or the time.
+INGEST_NAME_VARIANTS_MAX: Final = 256
 #: The parsed series keys that a node keeps, and the longest that it keeps.
 INGEST_CACHED_SERIES_MAX: Final = 32_768
 INGEST_CACHED_SERIES_BYTES_MAX: Final = 512

@@ -11,6 +11,7 @@ import pyarrow as pa
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from cratepy import limits
 from harness.processes import Cluster
 from tests.processes.test_agents import STREAM, T0, query, to_stream, write
 from tests.processes.web import request
@@ -73,6 +74,32 @@ def test_a_refused_line_leaves_no_column_key_or_wider_type(node, table, wrong):
     assert columns(node, table) == {"v": "bigint", "s": "text", "good": "boolean", "tags['host']": "text"}
     assert write(node, f'{table} extra="text" {T0 + 3}')[0] == 204
     assert query(node, f'SELECT v FROM agents."{table}" ORDER BY time') == [[1], [2], [None]]
+
+
+def test_a_line_that_uses_a_name_differently_does_not_affect_the_others(node):
+    node.sql("CREATE TABLE agents.plain (ts TIMESTAMPTZ, station TEXT, c INT) CLUSTERED INTO 1 SHARDS")
+    lines = ["plain,station=a c=1i", 'plain station="b",c=2i', "plain,c=3 c=3i", "plain,ts=4 c=4i", "plain ts=5i,c=5i"]
+    status, body = write(node, "\n".join(f"{line} {T0}" for line in [*lines, "plain,station=f c=6i"]))
+    assert (status, [line for line in range(1, 7) if f"line {line}:" in body]) == (400, [3, 4, 5]), body
+    assert query(node, "SELECT * FROM agents.plain ORDER BY c") == [[T0, "a", 1], [T0, "b", 2], [T0, "f", 6]]
+
+    node.sql(
+        "CREATE TABLE agents.tagged (ts TIMESTAMPTZ PRIMARY KEY, seen TIMESTAMPTZ, tags OBJECT, station TEXT, c INT)"
+        " CLUSTERED INTO 1 SHARDS"
+    )
+    fields = [("c=1i", T0), ('station="b",c=2i', T0 + 1), ("c=3i", T0 + 1), ("ts=4i,c=4i", T0 + 2)]
+    assert write(node, "\n".join(f"tagged,station=a {own} {time}" for own, time in fields))[0] == 204
+    assert query(node, "SELECT ts, seen, station, c FROM agents.tagged ORDER BY c") == [
+        [T0, None, "a", 1],
+        [T0 + 1, None, "a", 3],
+        [4, T0 + 2, "a", 4],
+    ]
+
+
+def test_lines_that_keep_changing_the_use_of_a_name_are_too_many(node):
+    node.sql("CREATE TABLE agents.mixed (time TIMESTAMPTZ, tags OBJECT, s TEXT, c INT) CLUSTERED INTO 1 SHARDS")
+    lines = f'mixed,s=a s="b" {T0}\nmixed,s=a c=1i {T0}\n' * limits.INGEST_NAME_VARIANTS_MAX
+    assert write(node, lines)[0] == 413
 
 
 def test_a_row_that_breaks_a_constraint_leaves_no_column_or_key(node):

@@ -24,6 +24,9 @@ PARTITION_COLUMN: Final = "time_partition"
 AMBIGUOUS_PERCENT: Final = r"%(?=[0-9A-F]{2})"
 _NOT_IN_TABLE_NAMES: Final = re.compile(rf'[\\/*?"<>| ,#.\x00]|{AMBIGUOUS_PERCENT}')
 
+#: The indexes of some rows of a batch, and either those rows with the columns for their table or why they are refused.
+AdaptedRows = tuple[np.ndarray, pa.RecordBatch | CrateError]
+
 
 class OnDuplicate(StrEnum):
     """What happens to a row whose primary key exists."""
@@ -64,7 +67,7 @@ class TableBatch:
     #: The columns that the decoder has added. They are left out if the user's own table lacks them.
     derived: frozenset[str] = frozenset()
     #: Rearranges the columns for a table that may not follow the template. It runs on a worker thread.
-    adapt: Callable[[pa.RecordBatch, TableDefinition], pa.RecordBatch] | None = None
+    adapt: Callable[[pa.RecordBatch, TableDefinition], list[AdaptedRows]] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import re
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from typing import Final
 
 import numpy as np
@@ -22,6 +22,7 @@ from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import (
     AMBIGUOUS_PERCENT,
     PARTITION_COLUMN,
+    AdaptedRows,
     OnDuplicate,
     Outcome,
     TableBatch,
@@ -273,10 +274,72 @@ def _column_name(key: str) -> str:
 # --- tables that a user has declared ---------------------------------------------------------------------------------
 
 
-def _adapt_to_table(rows: pa.RecordBatch, table: TableDefinition) -> pa.RecordBatch:
+def _adapt_to_table(rows: pa.RecordBatch, table: TableDefinition) -> list[AdaptedRows]:
+    """Fit the lines to the table, each as if it had been sent alone. Raises BodyTooLarge.
+
+    A field takes its column away from the time or from a tag. That must not affect the lines without this field, so
+    lines that differ in such names are fitted separately.
+    """
+    fields, tags = _find_contested_names(rows, table)
+    if not fields and not tags:
+        return [(np.arange(rows.num_rows), _place_time_and_tags(rows, table))]
+    column = rows.column(_TAGS)
+    of_series = [frozenset(tags.intersection(one)) for one in _decode_tags(column)]
+    has_fields = np.zeros((rows.num_rows, len(fields)), bool)
+    for index, name in enumerate(fields):
+        has_fields[:, index] = rows.column(name).is_valid().to_numpy(zero_copy_only=False)
+    usages = zip(map(bytes, has_fields), map(of_series.__getitem__, column.indices.to_pylist()), strict=True)
+    parts: list[AdaptedRows] = []
+    for indexes in _separate_usages(rows, usages):
+        part = rows.drop_columns([name for name, has in zip(fields, has_fields[indexes[0]], strict=True) if not has])
+        used, codes = np.unique(column.indices.to_numpy()[indexes], return_inverse=True)
+        own_tags = json_column(column.dictionary.storage.take(used), codes.astype(np.int32))
+        part = part.take(indexes).set_column(part.schema.get_field_index(_TAGS), _TAGS, own_tags)
+        parts.append((indexes, _place_time_and_tags(part, table)))
+    return parts
+
+
+def _find_contested_names(rows: pa.RecordBatch, table: TableDefinition) -> tuple[list[str], set[str]]:
+    """Return the fields whose column the time or a tag could want, and the tags that could be left without a column."""
+    declared = {one.name for one in table.columns if not (one.is_guessed or one.generated_sql)}
+    fields, has_tags = set(rows.schema.names).difference(_OWN_COLUMNS), table.column(_TAGS) is not None
+    if has_tags and declared.isdisjoint(fields):
+        return [], set()
+    times = set() if table.column(_TIME) else {one.name for one in table.columns if one.type.is_timestamp} & declared
+    names = {key: _column_name(key) for key in set[str]().union(*_decode_tags(rows.column(_TAGS)))}
+    if has_tags:
+        return sorted(fields & declared & (times | set(names.values()))), set()
+    tags = {key for key, name in names.items() if name in fields or name in times}
+    return sorted(fields & (times | set(names.values()))), tags
+
+
+def _separate_usages(rows: pa.RecordBatch, usages: Iterable[Hashable]) -> list[np.ndarray]:
+    """Return the indexes of groups of rows with one usage each. A point's lines keep their order."""
+    groups: list[list[int]] = []
+    newest: dict[Hashable, int] = {}
+    latest: dict[tuple[int, ...], int] = {}
+    keys = (rows.column(_SERIES), rows.column(_TIME).view(pa.int64()), rows.column(_NANOS))
+    points = zip(*(key.to_pylist() for key in keys), strict=True)
+    for row, (usage, point) in enumerate(zip(usages, points, strict=True)):
+        if newest.get(usage, -1) < latest.get(point, 0):
+            if len(groups) == limits.INGEST_NAME_VARIANTS_MAX:
+                raise BodyTooLarge("The lines mix too many tags and fields of the same name. Send smaller batches.")
+            newest[usage] = len(groups)
+            groups.append([])
+        latest[point] = newest[usage]
+        groups[newest[usage]].append(row)
+    return list(map(np.array, groups))
+
+
+def _decode_tags(tags: pa.DictionaryArray) -> list[dict[str, str]]:
+    """Return the tags of each series in the dictionary."""
+    return list(map(orjson.loads, tags.dictionary.storage.to_pylist()))
+
+
+def _place_time_and_tags(rows: pa.RecordBatch, table: TableDefinition) -> pa.RecordBatch | BadRequest:
     """Send the time to the table's timestamp column, and tags to the columns that have their names.
 
-    A table without the column ``tags`` needs a column for every tag. Raises BadRequest if a field has its name too.
+    A table without the column ``tags`` needs a column for every tag. Return an error if a field has its name too.
     """
     given, has_tags = set(rows.schema.names), table.column(_TAGS) is not None
     unfilled = [one for one in table.columns if not (one.is_guessed or one.generated_sql or one.name in given)]
@@ -286,14 +349,14 @@ def _adapt_to_table(rows: pa.RecordBatch, table: TableDefinition) -> pa.RecordBa
     if has_tags and not declared:
         return rows
     tags = rows.column(_TAGS)
-    series = list(map(orjson.loads, tags.dictionary.storage.to_pylist()))
+    series = _decode_tags(tags)
     names = {key: _column_name(key) for key in dict.fromkeys(key for one in series for key in one)}
     wanted = {key: name for key, name in names.items() if name in declared or not has_tags}
     cells_max = share_of_memory(limits.INGEST_TAG_CELLS_MEMORY_FRACTION, limits.INGEST_CELLS_MAX)
     if len(wanted) > limits.INGEST_COLUMNS_MAX or len(wanted) * rows.num_rows > cells_max:
         raise BodyTooLarge("The lines have too many different tags. Send smaller batches.")
     if taken := set(wanted.values()).intersection(rows.schema.names):
-        raise BadRequest(f'Table {table.name} has no column {_TAGS}, and "{min(taken)}" is not only a tag')
+        return BadRequest(f'Table {table.name} has no column {_TAGS}, and "{min(taken)}" is not only a tag')
     encoded = [pa.array([one.get(key) for one in series], pa.string()).dictionary_encode() for key in wanted]
     columns = [values.take(tags.indices) for values in encoded]
     return pa.record_batch([*rows.columns, *columns], names=[*rows.schema.names, *wanted.values()])

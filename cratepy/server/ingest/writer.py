@@ -152,10 +152,27 @@ def _prepare_blocks(
 
     Also return the positions of the rows that have a value in another column, with the reason.
     """
-    given = batch.rows if batch.adapt is None else batch.adapt(batch.rows, table)
     positions = _positions(batch)
+    if batch.adapt is None:
+        return _prepare_part(batch, _Rows(batch.rows, positions), table)
+    blocks, reasons = list[_Rows](), list[tuple[np.ndarray, CrateError]]()
+    for indexes, part in batch.adapt(batch.rows, table):
+        if isinstance(part, CrateError):
+            reasons.append((positions[indexes], part))
+        else:
+            own_blocks, own_reasons = _prepare_part(batch, _Rows(part, positions[indexes]), table)
+            blocks += own_blocks
+            reasons += own_reasons
+    return blocks, reasons
+
+
+def _prepare_part(
+    batch: TableBatch, part: _Rows, table: TableDefinition
+) -> tuple[list[_Rows], list[tuple[np.ndarray, CrateError]]]:
+    """Do the work of :func:`_prepare_blocks` for rows of the batch that have the same columns."""
+    positions = part.positions
     given, is_kept, refused = select_columns(
-        given, table, derived=batch.derived, merges=batch.on_duplicate is OnDuplicate.MERGE
+        part.batch, table, derived=batch.derived, merges=batch.on_duplicate is OnDuplicate.MERGE
     )
     reasons = [(positions[indexes], error) for indexes, error in refused]
     if not given.num_columns:
