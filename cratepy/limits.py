@@ -582,6 +582,8 @@ INGEST_SEPARATORS_MAX: Final = 4_000_000
 INGEST_TYPE_VARIANTS_MAX: Final = 16
 #: The parts into which a batch for a declared table is split if its lines use one name for a tag, a field or the time.
 INGEST_NAME_VARIANTS_MAX: Final = 256
+#: The further statements that look for the wrong row among rows of one key that were merged together and refused.
+INGEST_MERGE_RETRIES_MAX: Final = 64
 #: The parsed series keys that a node keeps, and the longest that it keeps.
 INGEST_CACHED_SERIES_MAX: Final = 32_768
 INGEST_CACHED_SERIES_BYTES_MAX: Final = 512

@@ -102,6 +102,20 @@ def test_lines_that_keep_changing_the_use_of_a_name_are_too_many(node):
     assert write(node, lines)[0] == 413
 
 
+def test_a_line_that_cannot_be_merged_costs_no_other_line_of_its_point(node):
+    node.sql(
+        "CREATE TABLE agents.bounds (time TIMESTAMPTZ PRIMARY KEY, low INT, high INT, a INT, b INT, CHECK (low < high))"
+        " CLUSTERED INTO 1 SHARDS"
+    )
+    assert write(node, f"bounds low=5i {T0}\nbounds low=5i {T0 + 1}")[0] == 204
+    fields = [("a=1i", 0), ("high=1i", 1), ("high=2i", 0), ("a=2i,b=3i", 0), ("b=4i", 1)]
+    status, body = write(node, "\n".join(f"bounds {own} {T0 + time}" for own, time in fields))
+    assert (status, "2 of 5 lines" in body, "line 2:" in body, "line 3:" in body) == (400, True, True, True), body
+    assert query(node, "SELECT high, a, b FROM agents.bounds ORDER BY time") == [[None, 2, 3], [None, None, 4]]
+    count = 4 * limits.INGEST_MERGE_RETRIES_MAX
+    assert f"{count} of {count} lines" in write(node, f"bounds high=1i {T0}\n" * count)[1]
+
+
 def test_a_row_that_breaks_a_constraint_leaves_no_column_or_key(node):
     node.sql(
         "CREATE TABLE checked (id INT PRIMARY KEY, v INT CHECK (v < 9), o OBJECT) CLUSTERED INTO 1 SHARDS"

@@ -227,20 +227,39 @@ async def _merge(session: Session, name: RelationName, rows: _Rows, outcome: Out
     outcome.written += len(rows.positions)
     if not assigned:
         return
-    batch, groups = await trio.to_thread.run_sync(_combine_equal_keys, rows.batch, fixed)
     overwrites = may_overwrite(session, name)
     assignment = "{0} = coalesce(excluded.{0}, {0})" if overwrites else "{0} = coalesce({0}, excluded.{0})"
     text = (
         f"{_insert_statement(name, names, ())} ON CONFLICT ({', '.join(map(_quote_path, table.primary_key))})"
         f" DO UPDATE SET {', '.join(map(assignment.format, assigned))}"
     )
-    for error, indexes in (await _execute(session, table.name, text, batch, outcome))[0]:
-        positions = rows.positions[np.isin(groups, indexes)]
-        outcome.written -= len(positions)
-        if overwrites or not is_fault_of_rows(error):
-            _refuse(outcome, positions, error)
-        else:  # The message may quote stored values.
-            _refuse(outcome, positions, type(error)(f"The row cannot be merged with the stored row of {name}"))
+    pending, retries_left = [rows], limits.INGEST_MERGE_RETRIES_MAX
+    while pending:
+        rows = pending.pop()
+        batch, groups = await trio.to_thread.run_sync(_combine_equal_keys, rows.batch, fixed)
+        sizes, is_retried = np.bincount(groups), np.zeros(len(groups), bool)
+        for error, indexes in (await _execute(session, table.name, text, batch, outcome))[0]:
+            is_failed = np.isin(groups, indexes)
+            if retries_left > 0 and is_fault_of_rows(error):
+                # Only one of the rows that were combined may be wrong, so they are tried again in two halves.
+                is_retried |= is_failed & (sizes[groups] > 1)
+            positions = rows.positions[is_failed & ~is_retried]
+            outcome.written -= len(positions)
+            if overwrites or not is_fault_of_rows(error):
+                _refuse(outcome, positions, error)
+            else:  # The message may quote stored values.
+                _refuse(outcome, positions, type(error)(f"The row cannot be merged with the stored row of {name}"))
+        if is_retried.any():
+            retries_left -= 2
+            pending += reversed(await trio.to_thread.run_sync(_halve_groups, rows, groups, is_retried))
+
+
+def _halve_groups(rows: _Rows, groups: np.ndarray, is_chosen: np.ndarray) -> list[_Rows]:
+    """Return the earlier half of the rows of each chosen group, and then the later half."""
+    order, sizes = np.argsort(groups, kind="stable"), np.bincount(groups)
+    ranks = np.argsort(order) - (np.cumsum(sizes) - sizes)[groups]
+    is_early = ranks < sizes[groups] // 2
+    return [rows.take(np.flatnonzero(is_chosen & is_half)) for is_half in (is_early, ~is_early)]
 
 
 def _insert_statement(table: RelationName, names: Sequence[str], defaulted: Collection[str]) -> str:
