@@ -116,6 +116,14 @@ def test_a_line_that_cannot_be_merged_costs_no_other_line_of_its_point(node):
     assert f"{count} of {count} lines" in write(node, f"bounds high=1i {T0}\n" * count)[1]
 
 
+def test_with_only_insert_the_first_value_of_a_field_stays_within_one_request_too(node):
+    node.sql("CREATE USER adder WITH (password = 'pw')")
+    node.sql("GRANT INSERT ON SCHEMA agents TO adder")
+    lines = "\n".join(f"firsts {fields} {T0}" for fields in ("a=1", "b=2", "a=3,b=4", "b=5"))
+    assert write(node, lines, **login("adder"))[0] == 204
+    assert query(node, "SELECT a, b FROM agents.firsts") == [[1, 2]]
+
+
 def test_a_row_that_breaks_a_constraint_leaves_no_column_or_key(node):
     node.sql(
         "CREATE TABLE checked (id INT PRIMARY KEY, v INT CHECK (v < 9), o OBJECT) CLUSTERED INTO 1 SHARDS"

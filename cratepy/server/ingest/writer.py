@@ -10,6 +10,7 @@ that were skipped, usually none, are then sent with ``DO UPDATE``.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from functools import partial
 from itertools import pairwise
 
 import numpy as np
@@ -236,8 +237,11 @@ async def _merge(session: Session, name: RelationName, rows: _Rows, outcome: Out
     pending, retries_left = [rows], limits.INGEST_MERGE_RETRIES_MAX
     while pending:
         rows = pending.pop()
-        batch, groups = await trio.to_thread.run_sync(_combine_equal_keys, rows.batch, fixed)
-        sizes, is_retried = np.bincount(groups), np.zeros(len(groups), bool)
+        batch, groups = await trio.to_thread.run_sync(
+            partial(_combine_equal_keys, rows.batch, fixed, overwrites=overwrites)
+        )
+        sizes = np.bincount(groups)
+        is_retried: np.ndarray = np.zeros(len(groups), bool)
         for error, indexes in (await _execute(session, table.name, text, batch, outcome))[0]:
             is_failed = np.isin(groups, indexes)
             if retries_left > 0 and is_fault_of_rows(error):
@@ -311,10 +315,13 @@ def _quote_path(path: str) -> str:
     return quoted_name(base) + path[len(base) :]
 
 
-def _combine_equal_keys(batch: pa.RecordBatch, fixed: Collection[str]) -> tuple[pa.RecordBatch, np.ndarray]:
+def _combine_equal_keys(
+    batch: pa.RecordBatch, fixed: Collection[str], *, overwrites: bool
+) -> tuple[pa.RecordBatch, np.ndarray]:
     """Combine the rows that agree in the ``fixed`` columns into one, with the last value of each other column.
 
-    Also return the index in the result of each row. The write path would need a round for each repetition of a key.
+    Without ``overwrites``, it has the first value. Also return the index in the result of each row. The write path
+    would need a round for each repetition of a key.
     """
     keys = [array for name, array in zip(batch.schema.names, batch.columns, strict=True) if name in fixed]
     try:
@@ -329,7 +336,9 @@ def _combine_equal_keys(batch: pa.RecordBatch, fixed: Collection[str]) -> tuple[
     groups = np.argsort(np.argsort(first_rows))[groups.ravel()]
     columns = []
     for array in batch.columns:
-        valid, last = np.flatnonzero(array.is_valid().to_numpy(zero_copy_only=False)), np.full(groups.max() + 1, -1)
-        np.maximum.at(last, groups[valid], valid)
-        columns.append(array.take(pa.array(last, mask=last < 0)))
+        valid = np.flatnonzero(array.is_valid().to_numpy(zero_copy_only=False))
+        absent, choose = (-1, np.maximum) if overwrites else (len(array), np.minimum)
+        chosen = np.full(groups.max() + 1, absent)
+        choose.at(chosen, groups[valid], valid)
+        columns.append(array.take(pa.array(chosen, mask=chosen == absent)))
     return pa.RecordBatch.from_arrays(columns, names=batch.schema.names), groups
