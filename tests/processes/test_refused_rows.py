@@ -124,6 +124,19 @@ def test_with_only_insert_the_first_value_of_a_field_stays_within_one_request_to
     assert query(node, "SELECT a, b FROM agents.firsts") == [[1, 2]]
 
 
+def test_seconds_that_overflow_are_refused_and_not_stored_as_another_time(node):
+    seconds, huge = pa.timestamp("s"), 2**62
+    columns = {
+        "t": pa.array([huge, 1, 1, 1, 1], seconds),
+        "l": pa.array([[1], [1, huge], None, [], [2]], pa.list_(seconds)),
+        "o": pa.array([None, None, {"t": -huge}, None, {"t": 3}], pa.struct({"t": seconds})),
+        "d": pa.array([1, 1, 1, huge, 1], pa.duration("s")),
+    }
+    status, body = request(node, "POST", "/_upload/overflows", to_stream(pa.table(columns)), content_type=STREAM)
+    assert (status, [row for row in range(1, 6) if b"row %d:" % row in body]) == (400, [1, 2, 3, 4]), body
+    assert query(node, "SELECT t, l, o['t'] FROM overflows") == [[1000, [2000], 3000]]
+
+
 def test_a_row_that_breaks_a_constraint_leaves_no_column_or_key(node):
     node.sql(
         "CREATE TABLE checked (id INT PRIMARY KEY, v INT CHECK (v < 9), o OBJECT) CLUSTERED INTO 1 SHARDS"

@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError, InvalidColumnName
@@ -174,6 +175,7 @@ def _convert_column(
     type.
     """
     data_type = UNDEFINED if column is None else column.type
+    array = _drop_overflowing_seconds(array, errors)
     try:
         keeps_micros = with_millis(data_type) != data_type
         array = array.cast(_canonical_type(array.type, keeps_micros=keeps_micros), safe=False)
@@ -200,6 +202,40 @@ def _convert_column(
             errors.setdefault(row, error)
             values[row] = None
     return values
+
+
+def _drop_overflowing_seconds(array: pa.Array, errors: dict[int, CrateError]) -> pa.Array:
+    """Replace by NULL the values with more seconds than milliseconds can count, and record their rows in ``errors``.
+
+    The cast that cuts off nanoseconds is unchecked, and would turn such a value into another time.
+    """
+    wanted = _map_types(array.type, _seconds_as_millis)
+    if wanted == _map_types(array.type, _unchanged):
+        return array
+    is_dropped: np.ndarray = np.zeros(len(array), bool)
+    pending = [np.arange(len(array))]
+    while pending:
+        rows = pending.pop()
+        try:
+            array.take(rows).cast(wanted)
+        except pa.ArrowNotImplementedError:
+            return array
+        except pa.ArrowInvalid:
+            if len(rows) > 1:
+                pending += np.array_split(rows, 2)
+            else:
+                is_dropped[rows] = True
+    error = ConversionError(f"Cannot read a value of type {array.type}: it is out of range")
+    for row in np.flatnonzero(is_dropped).tolist():
+        errors.setdefault(row, error)
+    return array.take(pa.array(np.arange(len(array)), mask=is_dropped)) if is_dropped.any() else array
+
+
+def _seconds_as_millis(arrow_type: pa.DataType) -> pa.DataType:
+    """Return the type in milliseconds for a timestamp or a duration in seconds, and any other type unchanged."""
+    if pa.types.is_timestamp(arrow_type) and arrow_type.unit == "s":
+        return pa.timestamp("ms", arrow_type.tz)
+    return pa.duration("ms") if arrow_type == pa.duration("s") else arrow_type
 
 
 def _python_values(array: pa.Array) -> list[Any]:
