@@ -137,6 +137,21 @@ def test_seconds_that_overflow_are_refused_and_not_stored_as_another_time(node):
     assert query(node, "SELECT t, l, o['t'] FROM overflows") == [[1000, [2000], 3000]]
 
 
+@pytest.mark.parametrize(
+    "array",
+    [
+        pa.nulls(2),
+        pa.array([[]]),
+        pa.DictionaryArray.from_arrays([0, None], [[1]]),
+        pa.ListArray.from_arrays([0, 1], pa.DictionaryArray.from_arrays([0], [{"a": 1}])),
+    ],
+    ids=lambda array: str(array.type)[:20],
+)
+def test_a_stream_that_can_never_be_stored_is_refused_for_good(node, array):
+    assert request(node, "POST", "/_upload/never", to_stream(pa.table({"a": array})), content_type=STREAM)[0] == 400
+    assert not columns(node, "never")
+
+
 def test_a_row_that_breaks_a_constraint_leaves_no_column_or_key(node):
     node.sql(
         "CREATE TABLE checked (id INT PRIMARY KEY, v INT CHECK (v < 9), o OBJECT) CLUSTERED INTO 1 SHARDS"

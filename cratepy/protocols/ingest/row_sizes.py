@@ -37,7 +37,7 @@ WRITING: Final = Weights(row=500, value=40, nested_value=100, struct=500, charac
 def measure_rows(batch: pa.RecordBatch, weights: Weights = STORED) -> np.ndarray:
     """Return the approximate bytes of each row, as floats so that no sum overflows.
 
-    Raises UnsupportedFeature for unions, list views and run-end encoding.
+    Raises UnsupportedFeature for unions, list views, run-end encoding and dictionaries of nested values.
     """
     sizes = np.full(batch.num_rows, float(weights.row))
     for array in batch.columns:
@@ -61,7 +61,7 @@ def _measure(array: pa.Array, weights: Weights, value_bytes: int) -> np.ndarray 
         if weights.json_separator and isinstance(kind, pa.JsonType):
             return sizes + weights.json_separator * _count_json_separators(array.storage.cast(pa.large_string()))
         return sizes
-    if pa.types.is_dictionary(kind):
+    if pa.types.is_dictionary(kind) and not pa.types.is_nested(kind.value_type):
         sizes = _measure(array.dictionary, weights, value_bytes)
         return sizes[array.indices.fill_null(0).to_numpy()] if isinstance(sizes, np.ndarray) else sizes
     if pa.types.is_struct(kind):
@@ -81,7 +81,7 @@ def _measure(array: pa.Array, weights: Weights, value_bytes: int) -> np.ndarray 
         bounds = (offset + np.arange(count + 1)) * kind.list_size
     elif pa.types.is_list(kind) or pa.types.is_large_list(kind) or pa.types.is_map(kind):
         bounds = array.offsets.to_numpy()
-    elif pa.types.is_nested(kind):
+    elif pa.types.is_nested(kind) or pa.types.is_dictionary(kind):
         raise UnsupportedFeature(f"The Arrow type {kind} is not supported")
     else:
         return float(weights.character * kind.byte_width)

@@ -85,6 +85,8 @@ def _build_template(rows: pa.RecordBatch, time_column: str | None) -> TableTempl
         elif not is_undetermined(kind := infer_column_type(array)):
             paths = msgspec.json.encode([keys for keys, _ in types_by_keys(kind)]).decode()
             definitions.append(f"{quoted_name(name)} {format_dumped_type(kind)}{format_hint('guessed', paths)}")
+    if not definitions:
+        raise BadRequest("A table cannot be created for a stream whose columns hold only NULLs and empty lists")
     return TableTemplate(columns=", ".join(definitions), time_column=time_column)
 
 
