@@ -280,6 +280,17 @@ def test_operators_see_the_counts_and_other_users_only_their_own_tables(node):
         assert [word for word in (b"door", b"secret") if word in body] == shown
 
 
+def test_a_request_that_is_refused_before_its_body_has_arrived_is_counted(node):
+    node.sql("CREATE USER crowded WITH (password = 'pw') CONNECTION LIMIT 0")
+    for length, expected in ((10**10, 413), (10**7, 503)):
+        body = b"x" * 2 * limits.LOGIN_MESSAGE_BYTES_MAX
+        assert (
+            request(node, "POST", "/api/v1/write", body, content_length=str(length), **login("crowded"))[0] == expected
+        )
+    text = "SELECT outcome, reason, request_count FROM sys.ingest_counts WHERE protocol = 'remote_write' ORDER BY 1"
+    assert query(node, text) == [["deferred", "connection limit", 1], ["refused", "too large", 1]]
+
+
 def test_agents_that_connect_in_the_same_second_are_all_answered(node):
     assert write(node, "crowd v=1")[0] == 204
     with contextlib.ExitStack() as stack:

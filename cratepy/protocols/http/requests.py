@@ -116,6 +116,11 @@ class RequestParser:
         """
         return self._build_request(b"") if self._body_bytes > limits.LOGIN_MESSAGE_BYTES_MAX else None
 
+    @property
+    def oversized_request(self) -> Request | None:
+        """Return the current request without its body if it was refused for the size of that, else None."""
+        return self._build_request(b"") if self.refusal is not None and self.refusal.status == 413 else None
+
     def _parse(self, data: bytes) -> None:
         """Feed bytes to the parser. A request that offers a protocol upgrade is reparsed without the offer."""
         while data:

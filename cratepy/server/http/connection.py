@@ -17,7 +17,7 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError, InternalError, NotJoined, TooManyConnections, Unauthorized
+from cratepy.errors import BodyTooLarge, CrateError, InternalError, NotJoined, TooManyConnections, Unauthorized
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.model.catalog.roles import Access
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB
@@ -47,6 +47,7 @@ from cratepy.server.http.sql_reply import SqlReply, state_header
 from cratepy.server.http.uploads import UPLOAD_PATH, upload
 from cratepy.server.ingest import influx
 from cratepy.server.ingest.calls import IngestLoad
+from cratepy.server.ingest.counting import count_failure
 from cratepy.server.ingest.endpoint import Endpoint, Reply, serve, turn_away
 from cratepy.server.ingest.routes import find_endpoint
 from cratepy.server.net.open_connections import OpenConnections
@@ -172,15 +173,23 @@ class HttpConnection:
         False.
         """
         if parser.refusal is not None:
+            if (request := parser.oversized_request) is not None:
+                self._count_refusal(request, BodyTooLarge(parser.refusal.text))
             self._refuse(parser.refusal)
             return False
         if (request := parser.large_request) is not None:
             try:
                 return await self._log_in(request) is not None
             except (NotJoined, TooManyConnections) as error:
+                self._count_refusal(request, error)
                 self._refuse(Refusal(error.http_status, error.message))
                 return False
         return True
+
+    def _count_refusal(self, request: Request, error: CrateError) -> None:
+        """Count a request that is refused before its body has arrived, if it brings the data of an agent."""
+        if (endpoint := find_endpoint(request)) is not None and endpoint.protocol is not None:
+            count_failure(self._settings.ingest_counts, endpoint.protocol, error, status=error.http_status, call=None)
 
     async def _handle_request(self, request: Request) -> bool:
         """Route one request and write its response. Return False if the connection has to close afterwards."""
