@@ -48,6 +48,14 @@ class CrateError(Exception):
         self.position = position
         self.obstacle = obstacle
 
+    def without_frames(self) -> CrateError:
+        """Drop the traceback and the causes, and return the error. Use this to keep an error for each of many rows.
+
+        The frames take kilobytes, and hold the rows of their batch until the next collection of cycles.
+        """
+        self.__traceback__ = self.__context__ = self.__cause__ = None
+        return self
+
     @property
     def http_status(self) -> int:
         """Return the HTTP status, which is the first three digits of the code."""

@@ -324,7 +324,7 @@ def column_of_raw_values(values: ParameterColumn, data_type: DataType, errors: d
         try:
             converted.append(convert_raw(value, data_type))
         except CrateError as error:
-            errors.setdefault(row, error)
+            errors.setdefault(row, error.without_frames())
             converted.append(None)
     try:
         return to_arrow(converted, data_type, for_storage=True)

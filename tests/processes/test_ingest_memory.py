@@ -7,7 +7,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from harness.processes import Cluster
+from harness.processes import Cluster, peak_memory_mib
 from harness.prometheus import encode_fields
 from tests.processes.web import request
 from tests.protocols.ingest.test_arrow_streams import to_stream
@@ -30,6 +30,16 @@ def upload_lists(node, lengths):
     table = pa.table({"events": pa.ListArray.from_arrays(np.cumsum([0, *lengths], dtype=np.int32), structs)})
     body = to_stream(table, "zstd")
     return request(node, "POST", "/_upload/t?refresh", body, Content_Type="application/vnd.apache.arrow.stream")
+
+
+def test_the_errors_of_many_wrong_lines_take_little_memory(node):
+    assert request(node, "POST", "/write?db=wrong", b"m v=1")[0] == 204
+    with peak_memory_mib(node) as peak:
+        assert request(node, "POST", "/write?db=wrong", b'm v="a"\n' * 1000)[0] == 400
+        before = peak()
+        status, reply = request(node, "POST", "/write?db=wrong", b'm v="a"\n' * 60_000)
+        assert (status, b"60000 of 60000 lines" in reply) == (400, True)
+        assert peak() - before < 120
 
 
 def test_a_full_batch_of_the_collector_is_written_after_a_request_that_can_never_fit(node):

@@ -221,7 +221,7 @@ class _ColumnReader:
             try:
                 values += _decode_all(name, texts[index : index + 1])
             except ConversionError as error:
-                errors.setdefault(row, error)
+                errors.setdefault(row, error.without_frames())
                 values.append(None)
         return values
 

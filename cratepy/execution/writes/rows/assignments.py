@@ -227,7 +227,7 @@ def _apply_path_assignments(
             try:
                 values[row] = _replace_at_path(values[row], path, new_value)
             except CrateError as error:
-                block.errors.setdefault(row, error)
+                block.errors.setdefault(row, error.without_frames())
     return values
 
 

@@ -174,7 +174,7 @@ def convert_inferred_column(
         try:
             value, wider = guesses.convert_or_widen(value, data_type)
         except CrateError as error:
-            block.errors[row] = error
+            block.errors[row] = error.without_frames()
             value, wider = None, data_type
         if wider is not data_type:
             return wider

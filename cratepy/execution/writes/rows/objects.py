@@ -131,7 +131,7 @@ def fit_objects(
                     f"Cannot cast value `{format_for_message(value)}` to type `{data_type.name}`"
                 )
             else:
-                errors[row] = error
+                errors[row] = error.without_frames()
             fitted[row] = None
             fitter.undo()
         if fitter.new_keys or fitter.conflicts:
@@ -169,7 +169,7 @@ def guess_type(
         except _Mismatch:
             errors[row] = ConversionError(f"Cannot detect the type of the values of `{format_for_message(value)}`")
         except CrateError as error:
-            errors[row] = error
+            errors[row] = error.without_frames()
     data_type = _shape_to_type(shape, None)
     if holds_objects(data_type):
         data_type = fit_objects(values, name=name, data_type=data_type, errors=errors, block=block)[1]

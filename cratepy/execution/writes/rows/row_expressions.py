@@ -134,7 +134,7 @@ def _evaluate_bisecting(
         if errors is None:
             raise
         if batch.num_rows <= 1:
-            errors.setdefault(offset, error)
+            errors.setdefault(offset, error.without_frames())
             yield pa.RecordBatch.from_arrays(
                 [pa.nulls(batch.num_rows, arrow_type(item.expression.type)) for item in items],
                 names=[f"c{item.id}" for item in items],

@@ -198,7 +198,7 @@ def _parse_line_by_line(
             try:
                 check_new_columns(new, unknown=unknown)
             except CrateError as error:
-                errors.setdefault(row, error)
+                errors.setdefault(row, error.without_frames())
             else:
                 added.update(dict.fromkeys(new))
     wanted = (*wanted, *added)

@@ -199,7 +199,7 @@ def _convert_column(
                 raise value
             values[row] = convert(value)
         except CrateError as error:
-            errors.setdefault(row, error)
+            errors.setdefault(row, error.without_frames())
             values[row] = None
     return values
 

@@ -167,7 +167,7 @@ def fit_to_inferred_type(
                     raise changed_value_error(column.name, (), value, data_type, "the value is no date or time")
             except ConversionError as error:
                 values[row] = None
-                if parsed.errors.setdefault(row, error) is error:
+                if parsed.errors.setdefault(row, error.without_frames()) is error:
                     parsed.failed_columns[row] = column.name
     parsed.columns[index] = values
 
