@@ -428,6 +428,7 @@ class _Node:
                     publish_host=self._options.publish_host,
                 )
             )
+        nursery.start_soon(supervised.admit_new_processes)
         await supervised.wait_for_all_processes()
         if assignment.is_surplus:
             nursery.start_soon(self._stop_after_handover, supervised, nursery.cancel_scope)

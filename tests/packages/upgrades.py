@@ -116,6 +116,25 @@ def test_a_rolling_upgrade_from_the_latest_release_keeps_queries_and_ddl_working
                 _changes_a_table(asked, f"made_{step}_{number}")
 
 
+def test_new_processes_start_only_when_no_node_would_take_them_for_machines(tmp_path):
+    shared = "SELECT 1 FROM sys.shards GROUP BY table_name, id, split_part(node['name'], '/', 1) HAVING count(*) > 1"
+    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on):
+        first = cluster.nodes[0]
+        master = cluster.master()
+        for number, node in enumerate(sorted(cluster.nodes, key=lambda node: node is master)):
+            assert first.sql("SELECT count(*) FROM sys.nodes")["rows"] == [[3]]
+            assert node.stop() == 0
+            node.prefix, node.processes = (), 2 if number == 0 else 1
+            node.start()
+            assert any(node.is_ready() for _ in polls(120))
+            wait_for(node, "green")
+            goes_on()
+            first.sql(f"CREATE TABLE made_{number} (x int) CLUSTERED INTO 8 SHARDS WITH (number_of_replicas = 1)")
+            wait_for(first, "green")
+            assert not first.sql(shared)["rows"]
+        assert any(first.sql("SELECT count(*) FROM sys.nodes")["rows"] == [[4]] for _ in polls(60))
+
+
 def _changes_a_table(node, name):
     node.sql(f"CREATE TABLE {name} (id int PRIMARY KEY, o object) CLUSTERED INTO 3 SHARDS")
     node.sql(f"INSERT INTO {name} SELECT g, {{n = g}} FROM generate_series(1, 30) g")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Collection
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.tools import shards_on_disk
 from cratepy.model.cluster.machines import find_machine_nodes
 from cratepy.model.cluster.state import ClusterState
+from cratepy.server.processes.older_nodes import UPGRADE_POLL_S, OlderNodes
 from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
 
 log = logging.getLogger(__name__)
@@ -26,6 +28,8 @@ class SupervisedProcess:
         self.assignment = assignment
         self._cluster, self._path = cluster, path
         self._is_handed_over = False
+        #: True once a node of an earlier version has kept the new processes from starting.
+        self._is_mixed = False
         self._exiting = trio.Lock()
 
     def report(self, message: Report | FirstProcess) -> None:
@@ -40,16 +44,45 @@ class SupervisedProcess:
         finally:
             self.assignment.heartbeat.end()
 
+    async def admit_new_processes(self) -> None:
+        """In process 0, let the supervisor start the processes that have never run, once all nodes know machines."""
+        if self.assignment.number or not self.assignment.held_back:
+            return
+        cluster, older = self._cluster, OlderNodes()
+        await cluster.wait_for(lambda state: cluster.node_id in state.nodes and cluster.has_master, timeout_s=math.inf)
+        while True:
+            transport = cluster.transport
+            levels = {
+                node: transport.message_version(node) if transport.is_connected(node) else None
+                for node in cluster.state.nodes
+            }
+            if older.observe(levels, now_s=trio.current_time()) and cluster.has_master:
+                break
+            if older.exist and not self._is_mixed:
+                self._is_mixed = True
+                log.info(
+                    "%d more processes start when all nodes are upgraded: earlier versions take each for a machine",
+                    self.assignment.held_back,
+                )
+            await trio.sleep(UPGRADE_POLL_S)
+        self.report(Report.MAY_GROW)
+
     async def wait_for_all_processes(self) -> None:
-        """Wait a limited time until all processes of the machine have joined, so that clients meet a whole server."""
-        first = self.assignment.first
-        machine_id = self._cluster.node_id if first is None else first.node_id
+        """Wait a limited time until all processes of the machine have joined, so that clients meet a whole server.
+
+        Processes that wait for the upgrade of other nodes are not waited for.
+        """
+        assignment = self.assignment
+        machine_id = self._cluster.node_id if assignment.first is None else assignment.first.node_id
 
         def have_joined(state: ClusterState) -> bool:
-            return len(find_machine_nodes(state, machine_id)) >= self.assignment.total
+            missing = assignment.held_back if self._is_mixed or assignment.number else 0
+            return len(find_machine_nodes(state, machine_id)) >= assignment.total - missing
 
         with trio.move_on_after(limits.PROCESSES_JOIN_S):
-            await self._cluster.wait_for(have_joined, timeout_s=float("inf"))
+            while not have_joined(self._cluster.state):
+                with trio.move_on_after(UPGRADE_POLL_S):
+                    await self._cluster.wait_for(have_joined, timeout_s=math.inf)
 
     async def wait_for_permission_to_exit(self) -> None:
         """Report that this node's statements have finished, and wait until no other process needs its shards."""

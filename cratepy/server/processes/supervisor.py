@@ -4,6 +4,9 @@ Process 0 starts alone, so that a wrong setting is reported once. It locks the d
 reports them; then the others start. The supervisor holds no data and handles no traffic. If it is killed, the kernel
 kills its processes, which is an ordinary crash of the machine.
 
+A process that has never run waits until process 0 has found that all nodes know machines. A master of an earlier
+version would take it for a machine of its own, and put all copies of a shard on one disk.
+
 A stop has two steps, because a statement on one process may need the shards of another::
 
     supervisor ── SIGTERM ──► every process finishes its statements ── IDLE ──► supervisor
@@ -63,6 +66,8 @@ class Report(enum.Enum):
 
     #: The process has joined the cluster.
     READY = enum.auto()
+    #: Process 0 has found that no node would take a new process for a machine of its own.
+    MAY_GROW = enum.auto()
     #: The process has finished its statements, and waits for permission to exit.
     IDLE = enum.auto()
     #: ALTER CLUSTER DECOMMISSION has asked the machine to stop.
@@ -84,6 +89,8 @@ class Assignment:
     first: FirstProcess | None
     connection: Connection
     heartbeat: Heartbeat = field(default_factory=Heartbeat)
+    #: The number of processes that have never run, and wait for the report ``MAY_GROW`` of process 0.
+    held_back: int = 0
 
     @property
     def is_surplus(self) -> bool:
@@ -152,6 +159,8 @@ class Supervisor:
         self._service_manager = service_manager
         self._data, self._count, self._run_process, self._clock = data, count, run_process, clock
         self._slots = [_Slot(number) for number in (*range(count), *surplus)]
+        #: The numbers of the processes that have never run, until process 0 allows them to start.
+        self._held_back = set(range(1, count)) - set(layout.find_further_processes(data))
         self._first: FirstProcess | None = None
         self._is_stopping = False
         #: The time at which the processes that have not stopped are killed.
@@ -183,8 +192,11 @@ class Supervisor:
 
     def _list_waiting(self) -> list[_Slot]:
         """Return the processes that are to be started once they are due."""
-        candidates = self._slots[:1] if self._first is None else self._slots
+        candidates = self._slots[:1] if self._first is None else self._list_admitted()
         return [slot for slot in candidates if slot.running is None and not self._is_stopping]
+
+    def _list_admitted(self) -> list[_Slot]:
+        return [slot for slot in self._slots if slot.number not in self._held_back]
 
     def _wait_for_event(self, signals: socket.socket) -> Sequence[object]:
         """Wait for a signal, a report, the end of a process or the next deadline. Return what is readable."""
@@ -198,7 +210,12 @@ class Supervisor:
         context = multiprocessing.get_context("fork")
         ours, theirs = context.Pipe()
         given = Assignment(
-            number=slot.number, count=self._count, total=len(self._slots), first=self._first, connection=theirs
+            number=slot.number,
+            count=self._count,
+            total=len(self._slots),
+            first=self._first,
+            connection=theirs,
+            held_back=len(self._held_back),
         )
         process = context.Process(target=self._enter_process, args=(given, os.getpid()))
         # A signal must not reach the new process while it still has the supervisor's handlers.
@@ -284,8 +301,10 @@ class Supervisor:
                 layout.finish_removals(self._data)
             case Report.READY:
                 slot.was_ready = True
-                if all(one.was_ready for one in self._slots[: self._count]):
+                if all(one.was_ready for one in self._list_admitted() if one.number < self._count):
                     self._service_manager.report_ready()
+            case Report.MAY_GROW:
+                self._held_back.clear()
             case Report.IDLE:
                 running.is_idle = True
             case Report.DECOMMISSIONED:
