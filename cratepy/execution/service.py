@@ -32,6 +32,7 @@ from cratepy.errors import (
 )
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.statements import KillExecutor, classify_plan
+from cratepy.execution.commands.verifications import Verifications
 from cratepy.execution.distributed.distributed_copy import DistributedCopy
 from cratepy.execution.distributed.phases import NodeServices, to_client_error
 from cratepy.execution.distributed.queries import QueryRunner
@@ -142,6 +143,7 @@ class ExecutionService:
         self.ingest_counts = IngestCounts(clock)
         self.load_history = LoadHistory(self._jobs.durations, clock)
         self._admission = WriteAdmission(cluster=cluster, jobs=self._jobs)
+        self.verifications = Verifications(cluster=cluster, clock=clock)
         self._killer = KillExecutor(cluster=cluster, jobs=self._jobs)
         self.alter_cluster = AlterClusterExecutor(
             cluster=cluster,
@@ -217,6 +219,7 @@ class ExecutionService:
             self._admission.register()
             self._readers.register()
             self._shards.start(nursery)
+            nursery.start_soon(self.verifications.run)
             task_status.started()
             try:
                 await trio.sleep_forever()
@@ -373,6 +376,10 @@ class ExecutionService:
         result = await self._run_write(job, compiled, context, write)
         self._jobs.finish(job, error=None, rowcount=result.written)
         return result
+
+    def admit_stream(self, session_id: int, table_uuid: str) -> contextlib.AbstractAsyncContextManager[None]:
+        """Return a context manager within which all of a session's writes to a table are on one side of a rewrite."""
+        return self._admission.admit_stream(session_id, table_uuid)
 
     def _load_batch_inserts(self) -> BatchInserter:
         """Import the conversions of Arrow batches, which most nodes never need, and return their executor."""

@@ -7,6 +7,7 @@ import io
 import shutil
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ import asyncpg
 import psycopg
 import pytest
 
-from harness.processes import Cluster, Node, SqlError
+from harness.processes import Cluster, Node, SqlError, polls
 
 
 @pytest.fixture(scope="module")
@@ -173,3 +174,19 @@ def test_a_partition_clause_selects_the_rows_sent_and_supplies_no_values_for_row
     client.execute("REFRESH TABLE parted")
     assert sorted(export("day = NULL, ok = false, o['k'] = 'x'")) == [("3",), ("4",)]
     client.execute("DROP TABLE parted")
+
+
+def test_a_rewrite_converts_all_rows_of_a_copy_that_began_before_it(
+    node: Node, client: psycopg.Connection[Any]
+) -> None:
+    with ThreadPoolExecutor() as threads:
+        with client.cursor().copy("COPY t (id, v) FROM STDIN") as copy:
+            copy.write("1\t5\n")
+            alter = threads.submit(node.sql, "ALTER TABLE t ALTER v TYPE BIGINT USING (v * 100)::bigint")
+            copied = "SELECT count(*) FROM sys.resizes WHERE reason IS NOT NULL"
+            assert any(node.sql("SELECT 1 FROM sys.resizes")["rows"] or alter.done() for _ in polls(60))
+            assert any(node.sql(copied)["rows"] == [[0]] for _ in polls(60))
+            assert not any(alter.done() for _ in polls(1))
+            copy.write("2\t5\n")
+        alter.result()
+    assert _rows(client, "v") == [(500,), (500,)]

@@ -23,11 +23,15 @@ from cratepy.errors import (
     ValueConversionError,
     first_cause,
 )
+from cratepy.execution.writes.inserts import StaleInBulk
 from cratepy.execution.writes.routing.router import WriteRouter
+from cratepy.execution.writes.write_service import WriteService
+from cratepy.model.cluster.commands import AdvanceResize
 from cratepy.model.cluster.state import ClusterState
+from cratepy.server.session import nested_statements
 from cratepy.server.session.session import Session
 from cratepy.shards.mirroring.resizing import Resizer
-from tests.simulation.nodes.node import Process
+from tests.simulation.nodes.node import ConnectionLost, Process
 from tests.simulation.nodes.scripts import LocalNode, fetch, lagging, run_local_script, run_script
 
 _TIMEOUT_S = 120
@@ -41,12 +45,15 @@ def is_copied(state: ClusterState) -> bool:
 
 
 @asynccontextmanager
-async def rewriting(node: LocalNode, change: str) -> AsyncIterator[trio.Nursery]:
-    """Run the block when an ALTER TABLE has copied the rows, before it switches. Raise the statement's error."""
+async def rewriting(node: LocalNode, change: str, outer: trio.Nursery | None = None) -> AsyncIterator[trio.Nursery]:
+    """Run the block when an ALTER TABLE has copied the rows, before it switches. Raise the statement's error.
+
+    With an ``outer`` nursery, the statement runs there and may outlast the block.
+    """
     try:
         async with trio.open_nursery() as nursery:
             with mock.patch.object(Resizer, "_advance", mock.AsyncMock()):
-                nursery.start_soon(node.sql, f"ALTER TABLE t {change}")
+                (outer or nursery).start_soon(node.sql, f"ALTER TABLE t {change}")
                 await node.cluster.wait_for(is_copied, timeout_s=_TIMEOUT_S)
                 yield nursery
     except BaseExceptionGroup as group:
@@ -213,6 +220,124 @@ def test_a_change_of_the_schema_waits_for_running_writes(tmp_path: Path) -> None
             await run(node, "INSERT INTO t (k) VALUES ('c')", "DELETE FROM t WHERE v IS NULL")
 
     run_local_script(script, tmp_path)
+
+
+def test_a_stream_of_jobs_runs_on_one_side_of_a_rewrite(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node)
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        (uuid,) = node.cluster.state.tables
+
+        async def write(k: int) -> None:
+            await session.execute_bulk(await session.compile("INSERT INTO t (k, v) VALUES (?, 'x')"), [[k]])
+
+        async with trio.open_nursery() as nursery, node.statements.execution.admit_stream(session.id, uuid):
+            await write(1)
+            async with rewriting(node, "ALTER k TYPE BIGINT USING k * 100", nursery):
+                # The master has not heard of the stream yet, as if that had begun after its first wait.
+                mirror_uuid = node.cluster.state.tables[uuid].definition.resize.mirror_uuid
+                await node.cluster.submit(AdvanceResize(mirror_uuid=mirror_uuid, step=0, holds_writes=True))
+                await write(2)
+            with trio.move_on_after(1):
+                await node.cluster.wait_for(lambda state: uuid not in state.tables, timeout_s=_TIMEOUT_S)
+            await write(3)
+        await node.sql("REFRESH TABLE t")
+        assert await fetch(node, "SELECT k FROM t WHERE v = 'x' ORDER BY k") == [(100,), (200,), (300,)]
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_bulk_request_that_is_retried_stays_on_its_side_of_a_rewrite(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node)
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        (uuid,), bulk = node.cluster.state.tables, WriteService.bulk
+
+        async def write_one_and_go_stale(service, plan, context, rows, **options):
+            if len(rows) == 1:
+                return await bulk(service, plan, context, rows, **options)
+            items = await bulk(service, plan, context, rows[:1], **options)
+            await node.cluster.wait_for(is_copied, timeout_s=_TIMEOUT_S)
+            mirror_uuid = node.cluster.state.tables[uuid].definition.resize.mirror_uuid
+            await node.cluster.submit(AdvanceResize(mirror_uuid=mirror_uuid, step=0, holds_writes=True))
+            raise StaleInBulk("a shard has moved", items)
+
+        compiled = await session.compile("INSERT INTO t (k, v) VALUES (?, 'x')")
+        with mock.patch.object(WriteService, "bulk", write_one_and_go_stale):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(node.sql, "ALTER TABLE t ALTER k TYPE BIGINT USING k * 100")
+                await session.execute_bulk(compiled, [[1], [2]])
+        await node.sql("REFRESH TABLE t")
+        assert await fetch(node, "SELECT k FROM t WHERE v = 'x' ORDER BY k") == [(100,), (200,)]
+
+    run_local_script(script, tmp_path)
+
+
+def test_closed_and_read_only_partitions_are_neither_skipped_nor_overwritten(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node, "PARTITIONED BY (d)")
+        await run(node, "ALTER TABLE t ALTER k SET NOT NULL")
+        await node.sql("ALTER TABLE t PARTITION (d = 0) CLOSE")
+        for change in ("ALTER v SET NOT NULL", "ADD CHECK (k > 5)", "ALTER k TYPE INT USING 0"):
+            with pytest.raises(CrateError, match="currently closed"):
+                await node.sql(f"ALTER TABLE t {change}")
+        await run(node, "ALTER TABLE t ALTER k SET NOT NULL", "ALTER TABLE t PARTITION (d = 0) OPEN")
+        with pytest.raises(ResizeFailed, match="made read-only"):
+            async with rewriting(node, "ALTER k TYPE INT USING 0"):
+                await node.sql('ALTER TABLE t PARTITION (d = 0) SET ("blocks.write" = true)')
+        for change in ("ALTER k TYPE INT USING 0", "ALTER k TYPE REAL USING k::real"):
+            with pytest.raises(CrateError, match=r"\[blocks.write\] is set"):
+                await node.sql(f"ALTER TABLE t {change}")
+        await run(node, "ALTER TABLE t ALTER k TYPE BIGINT USING k::bigint")
+        assert await fetch(node, ROWS) == [(k, str(k)) for k in range(1, 9)]
+
+    run_local_script(script, tmp_path)
+
+
+def test_hidden_shards_leave_room_for_new_partitions_and_tables(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node, "PARTITIONED BY (d)")
+        await node.sql("SET GLOBAL cluster.max_shards_per_node = 5")
+        async with rewriting(node, "ALTER k TYPE BIGINT"):
+            await run(node, "INSERT INTO t VALUES (9, '9', 1)", "CREATE TABLE u (x INT) CLUSTERED INTO 1 SHARDS")
+            with pytest.raises(CrateError, match=r"\[5\]/\[5\] maximum shards"):
+                await node.sql("INSERT INTO t VALUES (10, '10', 2)")
+        assert await fetch(node, ROWS) == [(k, str(k)) for k in range(1, 10)]
+
+    run_local_script(script, tmp_path)
+
+
+@pytest.mark.parametrize("change", ["ALTER v SET NOT NULL", "ADD CHECK (v IS NOT NULL)"])
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_constraint_is_removed_if_its_node_dies_before_the_second_check(change: str, nodes: int) -> None:
+    async def script(*processes: Process) -> None:
+        handler, world = processes[0], processes[0].world
+        await handler.sql("CREATE TABLE t (k INT, v TEXT) CLUSTERED INTO 1 SHARDS")
+        is_added = trio.Event()
+
+        async def check_rows(_session: Session, _plan: object) -> None:
+            if any(table.definition.unverified for table in handler.cluster.state.tables.values()):
+                is_added.set()
+                await trio.sleep_forever()
+
+        async def alter() -> None:
+            with pytest.raises(ConnectionLost):
+                await handler.sql(f"ALTER TABLE t {change}")
+
+        with mock.patch.object(nested_statements, "_check_rows", check_rows):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(alter)
+                await is_added.wait()
+                with pytest.raises(CrateError):
+                    await processes[-1].sql("INSERT INTO t VALUES (1, NULL)")
+                world.crash(handler.name, is_power_cut=False)
+        if nodes == 1:
+            world.start(handler.name)
+        await trio.sleep(30)
+        (table,) = (one.definition for one in world.living[0].cluster.state.tables.values())
+        assert (table.checks, table.columns[1].is_nullable, table.unverified) == ((), True, ())
+
+    run_script(script, nodes=nodes)
 
 
 def test_a_rewrite_ends_if_it_is_cancelled_or_its_column_changes(tmp_path: Path) -> None:

@@ -18,6 +18,7 @@ from cratepy.cluster.metadata.catalog_objects import drop_objects, put_objects
 from cratepy.cluster.metadata.publications import change_publications, publish_new_tables
 from cratepy.cluster.metadata.sequences import change_sequences
 from cratepy.cluster.metadata.subscriptions import change_subscriptions
+from cratepy.cluster.metadata.verifications import end_verification
 from cratepy.errors import (
     AnalyzerUnknown,
     DependentObjects,
@@ -76,6 +77,7 @@ from cratepy.model.cluster.commands import (
     EndRefresh,
     EndRestore,
     EndSnapshot,
+    EndVerification,
     ExpireRows,
     GrantRoles,
     MoveCopies,
@@ -129,6 +131,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return table_commands.add_columns(state, command)
         case ChangeTable():
             return table_commands.change_table(state, command)
+        case EndVerification():
+            return end_verification(state, command)
         case CreateView():
             return _create_view(state, command)
         case DropView():

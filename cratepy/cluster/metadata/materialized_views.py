@@ -63,7 +63,7 @@ def begin_refresh(state: ClusterState, command: BeginRefresh, avoided: Collectio
         if command.column_types:
             columns = zip(staging.columns, command.column_types, strict=True)
             staging = replace(staging, columns=tuple(replace(column, type=kind) for column, kind in columns))
-        check_shard_limit(state, 0 if staging.partitioned_by else staging.shards)
+        check_shard_limit(state, 0 if staging.partitioned_by else staging.shards, are_hidden=True)
         (placed,) = allocation.allocate_new_tables(state, (staging,), avoided)
         state = replace(state, tables={**state.tables, staging.uuid: placed}, next_oid=state.next_oid + 1)
     view = replace(

@@ -28,6 +28,7 @@ from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.catalog.retention import retention_policy
 from cratepy.model.catalog.rewrites import apply_rewrite, find_disturbed_column
 from cratepy.model.catalog.schema import Partition, TableDefinition
+from cratepy.model.catalog.table_blocks import is_write_protected
 from cratepy.model.cluster.commands import AdvanceResize, BeginResize, BeginRewrite, MirrorReport
 from cratepy.model.cluster.partitions import partitions_of
 from cratepy.model.cluster.routing import routing_shards_of
@@ -59,6 +60,7 @@ def begin_resize(state: ClusterState, command: BeginResize, avoided: Collection[
         state = drop_tables(state, (running.mirror_uuid,))
     if command.shards == source.shards:
         return state if source.resize is None else with_definitions(state, (replace(source, resize=None),))
+    check_shard_limit(state, command.shards, are_hidden=True)
     resize = Resize(mirror_uuid=command.mirror_uuid, shards=command.shards, started_ms=command.started_ms)
     return _add_mirrors(state, [replace(source, resize=resize)], avoided)
 
@@ -73,22 +75,27 @@ def begin_rewrite(state: ClusterState, command: BeginRewrite, avoided: Collectio
     table = state.tables.get(target.uuid)
     if table is None or table.definition.version != target.version or is_being_replaced(state, target.uuid):
         raise VersionConflict(f"Relation '{target.name}' was changed by another statement at the same time")
-    for entry in _with_partitions(state, table.definition):
+    entries = _with_partitions(state, table.definition)
+    for entry in entries:
         _check_replaceable(entry, f'The table "{target.name}" cannot be rewritten')
+    check_shard_limit(state, sum(entry.shards for entry in entries if not entry.partitioned_by), are_hidden=True)
     retention_policy(target)
     refuse_broken_views(state, table.definition, target)
     resize = Resize(mirror_uuid=command.mirror_uuid, shards=target.shards, started_ms=command.started_ms)
     source = replace(
         table.definition,
         resize=resize,
-        rewrite=replace(command.rewrite, target=target.make_standalone()),
+        rewrite=replace(command.rewrite, target=replace(target, unverified=()).make_standalone()),
         next_column_oid=target.next_column_oid,
     )
     return mirror_new_partitions(_add_mirrors(state, [source], avoided), source.uuid, avoided)
 
 
 def mirror_new_partitions(state: ClusterState, table_uuid: str, avoided: Collection[str]) -> ClusterState:
-    """Add a mirror for each partition that has none, if the table is being rewritten."""
+    """Add a mirror for each partition that has none, if the table is being rewritten.
+
+    The shard limit does not apply, because it would fail the write that creates the partition.
+    """
     table = state.tables[table_uuid].definition
     if table.rewrite is None or table.resize is None:
         return state
@@ -135,7 +142,6 @@ def _list_sources(state: ClusterState, leader: TableDefinition) -> list[tuple[Ta
 def _add_mirrors(state: ClusterState, sources: Sequence[TableDefinition], avoided: Collection[str]) -> ClusterState:
     """Store definitions that have a new resize, and add and allocate the mirrors of those resizes."""
     mirrors = [_build_mirror_definition(source, oid=oid) for oid, source in enumerate(sources, state.next_oid)]
-    check_shard_limit(state, sum(mirror.shards for mirror in mirrors if not mirror.partitioned_by))
     terms = {}
     for source, mirror in zip(sources, mirrors, strict=True):
         term = max((routing.primary_term for routing in state.tables[source.uuid].routing), default=0)
@@ -214,7 +220,7 @@ def record_mirror_checkpoints(state: ClusterState, reports: Iterable[MirrorRepor
     routings: dict[str, list[ShardRouting]] = {}
     for report in reports:
         table = state.tables.get(report.table_uuid)
-        if table is None or table.definition.mirror_of is None:
+        if table is None or table.definition.mirror_of is None or table.definition.mirror_of.is_outdated:
             continue
         routing = table.routing[report.shard]
         if routing.primary_term == report.primary_term and routing.mirrored != report.checkpoint:
@@ -250,7 +256,7 @@ def _finish_if_due(state: ClusterState, mirror_uuid: str) -> ClusterState:
 def _source_of(state: ClusterState, mirror_uuid: str) -> TableDefinition | None:
     """Return the definition of the table that is being resized into this hidden mirror, or None."""
     mirror = state.tables.get(mirror_uuid)
-    if mirror is None or mirror.definition.mirror_of is None or not mirror.definition.is_hidden:
+    if mirror is None or mirror.definition.mirror_of is None or mirror.definition.subscription:
         return None
     return state.tables[mirror.definition.mirror_of.uuid].definition
 
@@ -263,19 +269,27 @@ def describe_resize_wait(state: ClusterState, leader: TableDefinition) -> str:
 def _describe_wait(state: ClusterState, source: TableDefinition) -> str:
     """Describe what the resize of one table or partition waits for, or return an empty string."""
     assert source.resize is not None
-    copies = min(map(_count_started_copies, state.tables[source.uuid].routing), default=0)
-    for routing in state.tables[source.resize.mirror_uuid].routing:
+    return describe_switch_wait(state, source.uuid, source.resize.mirror_uuid, step=source.resize.step)
+
+
+def describe_switch_wait(state: ClusterState, old_uuid: str, mirror_uuid: str, *, step: int) -> str:
+    """Describe why a hidden mirror cannot replace a table or partition yet, or return an empty string if it can.
+
+    The mirror has to have caught up in ``step``, and to have as many started copies as the old shards.
+    """
+    copies = min(map(_count_started_copies, state.tables[old_uuid].routing), default=0)
+    for routing in state.tables[mirror_uuid].routing:
         checkpoint = routing.mirrored
         if routing.primary is None:
             return f"new shard {routing.shard} has no started primary"
         if checkpoint is not None and checkpoint.problem:
             return f"new shard {routing.shard}: {checkpoint.problem}"
-        if checkpoint is None or checkpoint.caught_up != source.resize.step:
+        if checkpoint is None or checkpoint.caught_up != step:
             return f"new shard {routing.shard} copies rows"
         if _count_started_copies(routing) < min(copies, sum(not copy.is_extra for copy in routing.copies)):
             return f"new shard {routing.shard} has fewer started copies than the old ones"
     for snapshot in state.snapshots.values():
-        if snapshot.is_running and (source.uuid in snapshot.entries or source.uuid in snapshot.relations):
+        if snapshot.is_running and (old_uuid in snapshot.entries or old_uuid in snapshot.relations):
             return f"snapshot {snapshot.repository}.{snapshot.name} reads the old shards"
     return ""
 
@@ -308,8 +322,12 @@ def _find_rewrite_failure(state: ClusterState, table: TableDefinition) -> str:
         return f'another statement has changed the definition of column "{name}"; try again'
     for _, name in find_broken_views(state, table, apply_rewrite(table)):
         return f'a new materialized view reads column "{name}"'
-    if any(entry.running_resize is None for entry in _with_partitions(state, table)):
+    entries = _with_partitions(state, table)
+    if any(entry.running_resize is None for entry in entries):
         return "a partition was restored into the table; try again"
+    assert table.rewrite is not None
+    if table.rewrite.changes_values and any(map(is_write_protected, entries)):
+        return "the table or one of its partitions was closed or made read-only, and USING would change its rows"
     return ""
 
 

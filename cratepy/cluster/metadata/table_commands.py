@@ -98,11 +98,14 @@ def _check_settings(definition: TableDefinition) -> None:
         raise SQLParseError("A materialized view cannot have translog.durability = async: a crash could lose its rows")
 
 
-def check_shard_limit(state: ClusterState, added: int) -> None:
-    """Raise BadRequest if ``added`` more shards would exceed the limit set by ``cluster.max_shards_per_node``."""
+def check_shard_limit(state: ClusterState, added: int, *, are_hidden: bool = False) -> None:
+    """Raise BadRequest if ``added`` more shards would exceed the limit set by ``cluster.max_shards_per_node``.
+
+    Hidden shards will replace others, so they count only against further hidden ones and never make a write fail.
+    """
     setting = state.setting("cluster.max_shards_per_node")
     data_nodes = sum(1 for node in state.nodes.values() if node.is_data)
-    total = sum(len(table.routing) for table in state.tables.values())
+    total = sum(len(table.routing) for table in state.tables.values() if are_hidden or not table.definition.is_hidden)
     # Assume one data node until the first has joined.
     allowed = int(setting or limits.SHARDS_PER_NODE_MAX) * max(data_nodes, 1)
     if total + added > allowed:
@@ -134,6 +137,7 @@ def drop_tables(state: ClusterState, uuids: Collection[str]) -> ClusterState:
     definitions = [state.tables[uuid].definition for uuid in uuids]
     claims = (definition.materialized.claim for definition in definitions if definition.materialized is not None)
     uuids = {*uuids, *(claim.staging_uuid for claim in claims if claim is not None and claim.staging_uuid)}
+    uuids = {*uuids, *(definition.replacement_uuid for definition in definitions if definition.replacement_uuid)}
     uuids = {*uuids, *(part for uuid in uuids for part in partitions_of(state, uuid).by_oid.values())}
     uuids = {
         *uuids,
@@ -320,6 +324,9 @@ def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
     definition.
     """
     definition = command.definition
+    # The verification of a constraint that is dropped must not apply to a later one of the same name.
+    unverified = tuple(one for one in definition.unverified if definition.has_constraint(one.constraint))
+    definition = replace(definition, unverified=unverified)
     _check_not_rewritten(state, definition.uuid)
     table = state.current(definition.uuid)
     if table is None:
@@ -494,7 +501,7 @@ def create_partitions(state: ClusterState, command: CreatePartitions, avoided: C
             f"Table '{definition.name}' has [{len(known)}] partitions, and [{len(new)}] more would exceed the limit of "
             f"[{allowed}] (cluster.max_partitions_per_table). Partition by a coarser value, or drop old partitions"
         )
-    check_shard_limit(state, len(new) * definition.shards)
+    check_shard_limit(state, len(new) * definition.shards, are_hidden=definition.is_staging)
     partitions = [
         TableDefinition(
             name=definition.name,

@@ -67,6 +67,7 @@ async def run_rewrite(plan: RewritePlan, context: StatementContext, cluster: Clu
         conversion=encode_conversion(plan.conversion, context),
         used_columns=plan.used_columns,
         moves_rows=plan.moves_rows,
+        changes_values=plan.changes_values,
     )
     command = BeginRewrite(rewrite=rewrite, mirror_uuid=clock.new_id(), started_ms=clock.wall_ms())
 

@@ -83,6 +83,7 @@ from cratepy.model.cluster.commands import (
     EndRefresh,
     EndRestore,
     EndSnapshot,
+    EndVerification,
     ExpireRows,
     GrantRoles,
     MoveCopies,
@@ -349,6 +350,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | BeginResize()
             | BeginRewrite()
             | AdvanceResize()
+            | EndVerification()
             | ReportMirrors()
         ):
             return UNKNOWN_ROWS

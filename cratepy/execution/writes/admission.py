@@ -2,10 +2,14 @@
 
 Just before a rewritten table replaces the old one, new statements wait here while the master waits for the running ones
 (:mod:`cratepy.shards.primary.write_barrier`). The waiting statements are then compiled again.
+
+A *stream*, such as COPY FROM STDIN, runs one job for each batch of rows. It is admitted once for all of them.
 """
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
 from cratepy import limits
@@ -22,6 +26,7 @@ from cratepy.model.plan.plans import (
     Plan,
     UpdatePlan,
 )
+from cratepy.records import dataclass
 from cratepy.shards.primary.primary_routing import wait_for_routing
 from cratepy.shards.primary.write_barrier import EARLIER_WRITES, EarlierWrites, WritesEnded
 
@@ -31,12 +36,22 @@ if TYPE_CHECKING:
 _Write = InsertPlan | UpdatePlan | DeletePlan
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Stream:
+    """A statement or request that writes to a table in several jobs, and the version of the state that admitted it."""
+
+    session_id: int
+    table_uuid: str
+    state_version: int
+
+
 class WriteAdmission:
     """Holds writes back while their table is being replaced, and records which tables the running jobs write."""
 
     def __init__(self, *, cluster: ClusterService, jobs: JobRegistry) -> None:
         self._cluster = cluster
         self._jobs = jobs
+        self._streams: dict[int, list[_Stream]] = {}
 
     def register(self) -> None:
         """Register the handler that tells other nodes whether earlier writes have ended."""
@@ -45,29 +60,79 @@ class WriteAdmission:
     async def admit(self, job: Job, compiled: CompiledStatement) -> None:
         """Wait until the statement may write to its tables, and record them in its job.
 
-        Raises StaleRouting if the plan was made for an earlier schema, and ShardUnavailable if the wait does not end.
+        A job that is retried, or that belongs to a stream, does not wait, because the master is waiting for it. Raises
+        StaleRouting if the plan was made for an earlier schema, and ShardUnavailable if the wait does not end.
         """
-        writes = _list_writes(compiled.plan)
-        job.written_tables = ()
+        writes, state = _list_writes(compiled.plan), self._cluster.state
+        uuids = tuple(write.table_uuid for write in writes)
+        streamed = [stream.table_uuid for stream in self._streams.get(job.context.session_id, ())]
+        # The master does not wait for a node that is out of the cluster.
+        for uuid in (*streamed, *(job.written_tables if job.is_bulk else ())):
+            if uuid not in state.tables and (table := state.find_rewritten(uuid)) is not None:
+                raise ShardUnavailable(
+                    f"[{table.definition.name}] was rewritten while this node was out of the cluster, so the remaining "
+                    "rows were not written"
+                )
+        admitted = {state.current_uuid(uuid) for uuid in (*streamed, *job.written_tables)}
+        is_admitted = bool(admitted) and admitted >= set(map(state.current_uuid, uuids))
         # A reader of a distributed COPY works for a statement that has been admitted on its own node.
-        may_wait = not (isinstance(compiled.plan, CopyFromPlan) and compiled.plan.share is not None)
-
-        def is_open(state: ClusterState) -> bool:
-            return not any(is_held(state, write.table_uuid) for write in writes)
-
-        while may_wait and not is_open(self._cluster.state):
-            if not await wait_for_routing(self._cluster, is_open, timeout_s=limits.WRITE_RETRY_TIMEOUT_S):
-                raise ShardUnavailable(f"[{writes[0].table}] is being rewritten, and no master has finished that")
-        state = self._cluster.state
+        is_reader = isinstance(compiled.plan, CopyFromPlan) and compiled.plan.share is not None
+        if not is_admitted:
+            job.written_tables = ()
+            if not is_reader:
+                state = await self._wait_until_open(uuids)
         if state.version > compiled.state_version and any(is_outdated(state, write) for write in writes):
             raise StaleRouting("The schema of the table has changed since the statement was compiled")
-        job.record_writes(tuple(write.table_uuid for write in writes), state_version=state.version)
+        job.record_writes(uuids, state_version=job.writes_since if job.written_tables else state.version)
+
+    @contextlib.asynccontextmanager
+    async def admit_stream(self, session_id: int, table_uuid: str) -> AsyncIterator[None]:
+        """Wait until a session may write to a table, and keep a rewrite from replacing the table during the block.
+
+        The table may have been rewritten by the time the block begins. Raises ShardUnavailable if the wait does not
+        end.
+        """
+        state = self._cluster.state
+        while is_held(state, table_uuid := _follow_rewrites(state, table_uuid)):
+            state = await self._wait_until_open((table_uuid,))
+        stream = _Stream(session_id=session_id, table_uuid=table_uuid, state_version=state.version)
+        streams = self._streams.setdefault(session_id, [])
+        streams.append(stream)
+        try:
+            yield
+        finally:
+            streams.remove(stream)
+            if not streams:
+                del self._streams[session_id]
+
+    async def _wait_until_open(self, uuids: tuple[str, ...]) -> ClusterState:
+        """Wait until none of these tables holds writes back, and return the current state. Raises ShardUnavailable."""
+
+        def find_held(state: ClusterState) -> str:
+            return next((uuid for uuid in uuids if is_held(state, uuid)), "")
+
+        while held := find_held(state := self._cluster.state):
+            timeout_s = limits.WRITE_RETRY_TIMEOUT_S
+            if not await wait_for_routing(self._cluster, lambda new: not find_held(new), timeout_s=timeout_s):
+                name = state.tables[state.current_uuid(held)].definition.name
+                raise ShardUnavailable(f"[{name}] is being rewritten, and no master has finished that")
+        return state
 
     def _on_earlier_writes(self, _source: str, request: EarlierWrites) -> WritesEnded:
         """Reply whether this node has the cluster state, and runs no write to the table that it admitted before."""
         state = self._cluster.state
         wanted, running = state.current_uuid(request.table_uuid), self._jobs.list_written(request.state_version)
+        # A new constraint need not wait for a stream, whose next job is compiled with it.
+        if wanted in state.tables and state.tables[wanted].definition.rewrite is not None:
+            streams = (stream for of_session in self._streams.values() for stream in of_session)
+            running.update(stream.table_uuid for stream in streams if stream.state_version < request.state_version)
         return WritesEnded(state.version >= request.state_version and wanted not in map(state.current_uuid, running))
+
+
+def _follow_rewrites(state: ClusterState, table_uuid: str) -> str:
+    """Return the uuid that a table has now, after any resizes and rewrites, or the given one if it was dropped."""
+    table = state.current(table_uuid) or state.find_rewritten(table_uuid)
+    return table_uuid if table is None else table.definition.uuid
 
 
 def is_held(state: ClusterState, table_uuid: str) -> bool:

@@ -17,6 +17,9 @@ class MirrorSource(msgspec.Struct, frozen=True, gc=False):
     routing_shards: int
     #: The subscription that the source belongs to. Empty if the source is in this cluster and is being resized.
     subscription: str = ""
+    #: True if a subscribed table or partition has stopped copying, and keeps its rows until a staging table has the new
+    #: ones (:mod:`cratepy.cluster.metadata.replacements`).
+    is_outdated: bool = False
 
 
 class HashRange(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -78,6 +81,8 @@ class MirrorCheckpoint(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit
     lacks_space: bool = False
     #: The class name and message of the error that ends a rewrite, such as a row that cannot be converted.
     error: tuple[str, str] | None = None
+    #: True if a shard of a subscribed table has missed changes and has stopped, so that the master must replace it.
+    needs_replacement: bool = False
 
 
 class Resize(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):

@@ -125,6 +125,18 @@ class Rewrite(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     used_columns: tuple[ColumnDefinition, ...]
     #: True if rows get other ids or routing values.
     moves_rows: bool
+    #: True if a USING expression may change values, which a write block forbids as it forbids an UPDATE.
+    changes_values: bool = False
+
+
+class Verification(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """A running statement's check that the rows of a table satisfy a constraint which the statement has added."""
+
+    id: str
+    #: The node of the statement. The constraint is removed if the statement no longer runs there.
+    node_id: str
+    #: The name of a CHECK constraint, or the oid of a NOT NULL column.
+    constraint: str | int
 
 
 class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
@@ -187,12 +199,16 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     comment: str = ""
     #: Set if the table stores a materialized view. Its partitions do not have the record.
     materialized: MaterializedView | None = None
-    #: True for the table, and its partitions, that a refresh fills to replace the rows of a materialized view.
+    #: True for the table, and its partitions, that is filled to replace a materialized view or a subscribed table.
     is_staging: bool = False
+    #: For a subscribed table, the uuid of the staging table that is filled to replace it or some of its partitions.
+    replacement_uuid: str = ""
+    #: The running checks of constraints that apply to writes already, but that older rows may violate.
+    unverified: tuple[Verification, ...] = ()
 
     @property
     def is_hidden(self) -> bool:
-        """True for the target of a running resize or refresh, which statements cannot see until it is complete."""
+        """True for a staging table and the target of a resize, which statements cannot see until it is complete."""
         return self.is_staging or (self.mirror_of is not None and not self.mirror_of.subscription)
 
     @property
@@ -241,14 +257,19 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
         """Return a copy of the definition without the state that ties it to this cluster's other tables or disks.
 
         That is its link to the table that it follows (``mirror_of``), its resize, publication and restore state, its
-        former uuids, the full-disk block, and a view's running refresh. A copy of the table starts with this
-        definition.
+        former uuids, the full-disk block, a view's running refresh, and constraints that are not verified yet. A copy
+        of the table starts with this definition.
         """
+        verified = self
+        for verification in self.unverified:
+            verified = verified.without_constraint(verification.constraint)
         view = self.materialized and msgspec.structs.replace(self.materialized, claim=None)
         settings = {name: value for name, value in self.settings.items() if name != FULL_DISK_BLOCK}
         return msgspec.structs.replace(
-            self,
+            verified,
+            unverified=(),
             mirror_of=None,
+            replacement_uuid="",
             resize=None,
             formerly=(),
             rewrite=None,
@@ -258,6 +279,25 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
             settings=settings,
             materialized=view,
         )
+
+    def has_constraint(self, constraint: str | int) -> bool:
+        """Return True if the table has the CHECK constraint of this name, or the NOT NULL column of this oid."""
+        required = (column.oid for column in self.columns if not column.is_nullable)
+        return constraint in (*required, *(check.name for check in self.checks))
+
+    def without_constraint(self, constraint: str | int) -> TableDefinition:
+        """Return the definition without the CHECK constraint of this name, or with the column of this oid nullable.
+
+        The columns of the primary key stay NOT NULL.
+        """
+        columns = tuple(
+            msgspec.structs.replace(column, is_nullable=True)
+            if column.oid == constraint and column.name not in self.primary_key
+            else column
+            for column in self.columns
+        )
+        checks = tuple(check for check in self.checks if check.name != constraint)
+        return msgspec.structs.replace(self, columns=columns, checks=checks)
 
     def column(self, name: str) -> ColumnDefinition | None:
         """Return the top-level column with this name, or None if there is none."""

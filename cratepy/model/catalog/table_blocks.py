@@ -64,6 +64,12 @@ def check_blocks(definition: TableDefinition, operation: str) -> None:
             )
 
 
+def is_write_protected(definition: TableDefinition) -> bool:
+    """Return True if a user has closed the table or partition, or has blocked its writes."""
+    settings = definition.settings
+    return definition.is_closed or settings.get("blocks.read_only") is True or settings.get("blocks.write") is True
+
+
 def check_replication(definition: TableDefinition, operation: str) -> None:
     """Raise OperationOnInaccessibleRelation if a publication or subscription of the table forbids the operation to
     users.

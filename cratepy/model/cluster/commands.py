@@ -25,6 +25,7 @@ from cratepy.model.catalog.schema import (
     SequenceOptions,
     SettingValue,
     TableDefinition,
+    Verification,
     ViewDefinition,
 )
 from cratepy.model.catalog.sequences import Counter
@@ -105,6 +106,14 @@ class ChangeTable(msgspec.Struct, frozen=True, tag_field="$", tag="change_table"
     """
 
     definition: TableDefinition
+
+
+class EndVerification(msgspec.Struct, frozen=True, tag_field="$", tag="end_verification", kw_only=True):
+    """Ends the check of the rows against a new constraint. Unless ``is_verified``, the constraint is removed."""
+
+    table_oid: int
+    verification: Verification
+    is_verified: bool
 
 
 class CreateView(msgspec.Struct, frozen=True, tag_field="$", tag="create_view", kw_only=True):
@@ -549,6 +558,8 @@ class SyncSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="sync_sub
     id: str
     published: PublishedTables | None = None
     problem: str = ""
+    #: True if all nodes know the staging tables that replace subscribed ones.
+    may_stage: bool = False
 
 
 class DropSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="drop_subscription"):
@@ -612,6 +623,7 @@ Command = (
     | DropPartitions
     | AddColumns
     | ChangeTable
+    | EndVerification
     | CreateView
     | DropView
     | DropMaterializedViews

@@ -20,11 +20,12 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.errors import PartitionUnknown
+from cratepy.errors import OperationOnInaccessibleRelation, PartitionUnknown
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rewrites import build_mirror_schema
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
+from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.routing import decode_document_id, shard_of, vint
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import compare_tables
@@ -115,6 +116,19 @@ def tables_with_shards(state: ClusterState, table_uuid: str) -> Iterable[str]:
     return partitions_of(state, table_uuid).by_oid.values()
 
 
+def check_all_blocks(state: ClusterState, table: TableDefinition, operation: str) -> None:
+    """Raise an error if the table or one of its partitions is closed or has a block that forbids the operation."""
+    check_blocks(table, operation)
+    for uuid in partitions_of(state, table.uuid).by_oid.values():
+        partition = state.tables[uuid].definition
+        if partition.is_closed:
+            raise OperationOnInaccessibleRelation(
+                f'The partition {ident_of(partition)} of the relation "{table.name}" doesn\'t allow {operation} '
+                "operations, as it is currently closed. Open it first"
+            )
+        check_blocks(partition, operation)
+
+
 # --- definitions -----------------------------------------------------------------------------------------------------
 
 #: A cache by partition uuid: the table's definition, the partition's definition, and the result of merging them.
@@ -129,7 +143,7 @@ def full_definition(state: ClusterState, table: TableState) -> TableDefinition:
     then, the same object is returned while it stays cached.
     """
     own = table.definition
-    if own.mirror_of is not None and own.is_hidden:
+    if own.mirror_of is not None and not own.mirror_of.subscription:
         return merge_definitions(full_definition(state, state.tables[own.mirror_of.uuid]), own)
     if own.partition is None:
         return own

@@ -199,6 +199,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.BeginRefresh()
             | commands.EndRefresh()
             | commands.ExpireRows()
+            | commands.EndVerification()
             | commands.BeginResize()
             | commands.BeginRewrite()
             | commands.AdvanceResize()

@@ -378,6 +378,7 @@ class RewritePlan(msgspec.Struct, frozen=True, tag_field="$", tag="rewrite", kw_
     conversion: RowConversion
     used_columns: tuple[ColumnDefinition, ...]
     moves_rows: bool
+    changes_values: bool = False
 
 
 class SubscribePlan(msgspec.Struct, frozen=True, tag_field="$", tag="subscribe", kw_only=True):
@@ -631,7 +632,8 @@ class ConstraintPlan(msgspec.Struct, frozen=True, tag_field="$", tag="constraint
     table: RelationName
     condition: str
     undo: str
-    is_not_null: bool
+    #: The name of the CHECK constraint, or the oid of the column that becomes NOT NULL.
+    constraint: str | int
 
 
 class PreparePlan(msgspec.Struct, frozen=True, tag_field="$", tag="prepare", kw_only=True):

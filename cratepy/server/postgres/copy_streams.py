@@ -17,7 +17,7 @@ from cratepy import limits
 from cratepy.errors import BadCopyData, CrateError, JobKilled, ProtocolViolation
 from cratepy.execution.results import BulkItem, Result
 from cratepy.model.plan.parameter_columns import ParameterColumns
-from cratepy.model.plan.plans import CopyStreamPlan
+from cratepy.model.plan.plans import CopyStreamPlan, InsertPlan
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.copy_input import Row, copy_input
 from cratepy.protocols.postgres.copy_output import BinaryOutput, LineOutput, copy_output
@@ -71,6 +71,16 @@ async def copy_from_client(
     If the statement skips errors, a warning gives the number of skipped rows. Otherwise the error of the first rejected
     row is raised.
     """
+    target = (await session.compile(plan.statement)).plan
+    assert isinstance(target, InsertPlan)
+    async with session.services.execution.admit_stream(session.id, target.table_uuid):
+        return await _receive_rows(plan, session, client, next_message)
+
+
+async def _receive_rows(
+    plan: CopyStreamPlan, session: Session, client: ClientSocket, next_message: NextMessage
+) -> Result:
+    """Ask the client for the rows of a COPY FROM STDIN, and insert them in batches until it sends no more."""
     insert = PreparedStatement("", plan.statement, ())
     await insert.prepare(session)
     formats = (int(plan.format.name == "binary"),) * len(plan.columns)

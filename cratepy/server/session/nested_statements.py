@@ -5,7 +5,7 @@ b``, and adding a constraint to existing rows.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -28,6 +28,8 @@ from cratepy.execution.results import Result
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.exact_values import raw_value
 from cratepy.model.catalog.names import quoted_name
+from cratepy.model.cluster.commands import ChangeTable
+from cratepy.model.cluster.partitions import check_all_blocks
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import (
     CommandPlan,
@@ -131,47 +133,69 @@ async def run_script(session: Session, compiled: CompiledStatement, _parameters:
 async def add_constraint(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
     """Add a constraint to a table if all existing rows satisfy it, and raise a violation error otherwise.
 
-    The rows are checked before, and again once every statement that began without the constraint has ended. If the
-    second check fails or is cancelled, the constraint is removed again.
+    The rows are checked before, and again once every statement that began without the constraint has ended. Unless the
+    second check succeeds, the constraint is removed again.
     """
-    plan = compiled.plan
-    assert isinstance(plan, ConstraintPlan)
-    table = quoted_name(plan.table.schema, plan.table.name)
+    assert isinstance(compiled.plan, ConstraintPlan)
+    await _check_rows(session, compiled.plan)
+    for _ in range(limits.ROUTING_RETRIES_MAX):
+        with contextlib.suppress(VersionConflict):
+            return await _add_and_check(session, compiled)
+    return await _add_and_check(session, compiled)
 
-    async def is_violated() -> bool:
-        await run_text(session, f"REFRESH TABLE {table}")
-        return bool(
-            await collect_rows(await run_text(session, f"SELECT 1 FROM {table} WHERE NOT ({plan.condition}\n) LIMIT 1"))
-        )
 
-    async def add() -> Result | None:
-        # Writers may have added columns during the check.
-        current = await session.compile(compiled.text)
-        if not isinstance(current.plan, ConstraintPlan):
-            return await session.execute(current)
-        command, undo = current.plan.command, current.plan.undo
-        step = CommandPlan(command=command, awaits_writes_to=command.definition.uuid)
-        try:
-            result = await session.execute(replace(compiled, plan=step, may_recompile=False))
-            if await is_violated():
-                return None
-            undo = ""
-            return result
-        except VersionConflict:
-            undo = ""  # If the table has such a constraint, another statement has added it.
-            raise
-        finally:
-            if undo:
-                with trio.move_on_after(limits.ALTER_UNDO_S, shield=True), contextlib.suppress(SQLParseError):
-                    await run_text(session, f"ALTER TABLE {table} {undo}")
+async def _add_and_check(session: Session, compiled: CompiledStatement) -> Result:
+    """Add a constraint and check the rows. Raise VersionConflict if another statement has changed the table."""
+    current = await session.compile(compiled.text)  # Writers may have added columns during the first check.
+    plan, verifications = current.plan, session.services.execution.verifications
+    if not isinstance(plan, ConstraintPlan):
+        return await session.execute(current)
+    table = plan.command.definition
+    async with contextlib.AsyncExitStack() as stack:
+        if not verifications.is_supported:
+            await stack.enter_async_context(_undo_on_failure(session, plan))
+        elif not _is_verified(plan):
+            verification = await stack.enter_async_context(verifications.verify(table.oid, plan.constraint))
+            table = replace(table, unverified=(*table.unverified, verification))
+        step = CommandPlan(command=ChangeTable(definition=table), awaits_writes_to=table.uuid)
+        result = await session.execute(replace(compiled, plan=step, may_recompile=False))
+        await _check_rows(session, plan)
+    return result
 
-    async def add_after_other_changes() -> Result | None:
-        for _ in range(limits.ROUTING_RETRIES_MAX):
-            with contextlib.suppress(VersionConflict):
-                return await add()
-        return await add()
 
-    if not await is_violated() and (result := await add_after_other_changes()) is not None:
-        return result
-    error = NotNullViolation if plan.is_not_null else CheckViolation
-    raise error(f"Some rows of {plan.table} do not satisfy {plan.condition}")
+def _is_verified(plan: ConstraintPlan) -> bool:
+    """Return True if the table has the constraint already, and no other statement is still verifying it."""
+    return not plan.undo and all(one.constraint != plan.constraint for one in plan.command.definition.unverified)
+
+
+async def _check_rows(session: Session, plan: ConstraintPlan) -> None:
+    """Raise a violation error if a row does not satisfy the constraint, and a CrateError if some cannot be read."""
+    name = quoted_name(plan.table.schema, plan.table.name)
+
+    def check_readable() -> None:
+        # A query leaves out closed partitions.
+        state = session.services.cluster.state
+        if (table := state.table(plan.table)) is not None and not _is_verified(plan):
+            check_all_blocks(state, table.definition, "READ")
+
+    check_readable()
+    await run_text(session, f"REFRESH TABLE {name}")
+    check_readable()
+    if await collect_rows(await run_text(session, f"SELECT 1 FROM {name} WHERE NOT ({plan.condition}\n) LIMIT 1")):
+        error = NotNullViolation if isinstance(plan.constraint, int) else CheckViolation
+        raise error(f"Some rows of {plan.table} do not satisfy {plan.condition}")
+    check_readable()
+
+
+@contextlib.asynccontextmanager
+async def _undo_on_failure(session: Session, plan: ConstraintPlan) -> AsyncIterator[None]:
+    """Drop the constraint if the block fails. This stands in for a verification while some nodes are not upgraded."""
+    try:
+        yield
+    except VersionConflict:
+        raise  # If the table has such a constraint, another statement has added it.
+    except BaseException:
+        if plan.undo:
+            with trio.move_on_after(limits.ALTER_UNDO_S, shield=True), contextlib.suppress(SQLParseError):
+                await run_text(session, f"ALTER TABLE {quoted_name(plan.table.schema, plan.table.name)} {plan.undo}")
+        raise

@@ -12,7 +12,7 @@ written since BEGIN. (CrateDB rejects ROLLBACK, which breaks most PostgreSQL dri
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import field
 from typing import Any, Final, Protocol, TypeVar
 
@@ -35,6 +35,7 @@ from cratepy.errors import (
     StatementTooComplex,
     Unauthorized,
 )
+from cratepy.execution.commands.verifications import Verifications
 from cratepy.execution.distributed.rollup_reads import RollupReads
 from cratepy.execution.local_view import JobProgress
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
@@ -163,6 +164,7 @@ class Execution(Protocol):
     """The subset of ``execution.service.ExecutionService`` that sessions use."""
 
     rollup_reads: RollupReads
+    verifications: Verifications
 
     def start(
         self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
@@ -189,6 +191,9 @@ class Execution(Protocol):
         self, compiled: CompiledStatement, context: StatementContext, batch: pa.RecordBatch, *, timeout_s: float | None
     ) -> BatchResult:
         """Execute an INSERT for the rows of an Arrow batch, and return the rows that failed or were skipped."""
+
+    def admit_stream(self, session_id: int, table_uuid: str) -> AbstractAsyncContextManager[None]:
+        """Return a context manager within which all of a session's writes to a table are on one side of a rewrite."""
 
     async def count_rows(self, uuid: str, name: RelationName) -> int:
         """Return the number of rows of a table or partition as of its last refresh."""

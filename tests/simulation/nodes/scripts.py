@@ -71,20 +71,22 @@ class LocalNode:
         return result.rowcount if result.columns is None else await collect_rows(result)
 
 
-def run_local_script(script: Callable[[LocalNode], Awaitable[None]], path: Path) -> None:
-    """Start a :class:`LocalNode` in a directory and call the script with it."""
+def run_local_script(script: Callable[..., Awaitable[None]], *paths: Path) -> None:
+    """Start a :class:`LocalNode` in each directory, as a cluster of its own, and call the script with them."""
 
     async def start_and_run() -> None:
-        node = LocalNode(path)
+        nodes = [LocalNode(path) for path in paths]
         try:
             async with trio.open_nursery() as nursery:
-                await nursery.start(node.statements.execution.run)
-                await nursery.start(node.cluster.run)
-                await node.cluster.wait_for(lambda state: state.version > 0, timeout_s=_SCRIPT_TIMEOUT_S)
-                await script(node)
+                for node in nodes:
+                    await nursery.start(node.statements.execution.run)
+                    await nursery.start(node.cluster.run)
+                    await node.cluster.wait_for(lambda state: state.version > 0, timeout_s=_SCRIPT_TIMEOUT_S)
+                await script(*nodes)
                 nursery.cancel_scope.cancel()
         finally:
-            node.statements.store.close()
+            for node in nodes:
+                node.statements.store.close()
 
     trio.run(start_and_run)
 

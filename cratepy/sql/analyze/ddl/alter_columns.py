@@ -278,13 +278,13 @@ def add_constraint(context: Context, node: statement_tree.AlterTableNode, table:
         column = column_at(table, node.paths[0])
         changed, name = with_column(table, replace(column, is_nullable=False)), quoted_name(column.name)
         condition, undo = f"{name} IS NOT NULL", f"ALTER COLUMN {name} DROP NOT NULL" if column.is_nullable else ""
+        constraint: str | int = column.oid
     else:
         (check,) = analyze_check_constraints(context, table, [(None, *node.check)])
         if any(known.name == check.name for known in table.checks):
             raise SQLParseError(f"a check constraint of the same name is already declared [{check.name}]")
         changed = replace(table, checks=(*table.checks, check))
         condition, undo = check.sql, f"DROP CONSTRAINT {quoted_name(check.name)}"
+        constraint = check.name
     command = ChangeTable(definition=changed)
-    return ConstraintPlan(
-        command=command, table=table.name, condition=condition, undo=undo, is_not_null=node.check is None
-    )
+    return ConstraintPlan(command=command, table=table.name, condition=condition, undo=undo, constraint=constraint)

@@ -20,6 +20,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, Identity, TableDefini
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.commands import AddColumns, ChangeTable
+from cratepy.model.cluster.partitions import check_all_blocks
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import NoOperationPlan, RewritePlan
 from cratepy.model.plan.row_conversions import UNCAST_VALUE_ID, RowConversion, TypeChange
@@ -163,6 +164,11 @@ def change_type(
         raise UnsupportedFeature(f'cannot alter type of column "{column.name}": {obstacle}')
     if not is_plain:
         context.catalog.access.require("DML", table.name.schema, table.name.name)
+    # A written cast may round or cut values, except between integers and to text.
+    is_exact = new == TEXT or (old.is_integer and new.is_integer)
+    changes_values = node.using is not None and not (is_plain and is_exact)
+    if changes_values:
+        check_all_blocks(context.catalog.state, table, "UPDATE")
     value = _analyze_using(context, table, node.using or itself)
     if isinstance(value, Literal) and value.type.kind in (TypeKind.TEXT, TypeKind.UNDEFINED):
         value = cast_to(context, value, new)
@@ -178,7 +184,8 @@ def change_type(
     conversion = RowConversion(type_change=_build_type_change(context, column.oid, value, new), checks=checks)
     used = {column.oid}.union(column_ids(value), *(column_ids(check.expression) for check in checks))
     moves_rows = _moves_rows(target, column, value)
-    return plan_rewrite(context, table, target, conversion, used=used, moves_rows=moves_rows)
+    plan = plan_rewrite(context, table, target, conversion, used=used, moves_rows=moves_rows)
+    return replace(plan, changes_values=changes_values)
 
 
 def _is_cast_of(using: tree.Node, name: str, written: tree.TypeName) -> bool:

@@ -1,0 +1,85 @@
+"""Removes a new constraint whose statement has ended, or has lost its node, before all rows were checked against it.
+
+A statement adds its constraint together with a :class:`Verification` in the table's definition. Each node ends the
+verifications that name it but that it does not run, as after a restart. The master ends those of nodes that have left.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING
+
+import trio
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.cluster.service import lowest_protocol_level
+from cratepy.errors import CrateError
+from cratepy.model.catalog.schema import Verification
+from cratepy.model.cluster.commands import EndVerification
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.shards.primary.primary_routing import newer_than
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+logger = logging.getLogger(__name__)
+
+
+class Verifications:
+    """Tracks the verifications that this node's statements run, and ends the abandoned ones."""
+
+    def __init__(self, *, cluster: ClusterService, clock: Clock) -> None:
+        self._cluster = cluster
+        self._clock = clock
+        self._running: set[str] = set()
+
+    @property
+    def is_supported(self) -> bool:
+        """True if all nodes keep verifications in the cluster state."""
+        return lowest_protocol_level(self._cluster) >= Capability.CONSTRAINT_VERIFICATIONS
+
+    @contextlib.asynccontextmanager
+    async def verify(self, table_oid: int, constraint: str | int) -> AsyncIterator[Verification]:
+        """Yield a verification, which the block adds to the table with the constraint before it checks the rows.
+
+        The constraint stays only if the block succeeds. Raises VersionConflict if it was removed in the meantime.
+        """
+        verification = Verification(id=self._clock.new_id(), node_id=self._cluster.node_id, constraint=constraint)
+        self._running.add(verification.id)
+        try:
+            yield verification
+            await self._cluster.submit(
+                EndVerification(table_oid=table_oid, verification=verification, is_verified=True)
+            )
+        except BaseException:
+            with trio.move_on_after(limits.ALTER_UNDO_S, shield=True):
+                await self._abandon(table_oid, verification)
+            raise
+        finally:
+            self._running.remove(verification.id)
+
+    async def run(self) -> None:
+        """Remove the constraints whose verifications no statement runs, until cancelled."""
+        while True:
+            state = self._cluster.state
+            found = [(one.definition, known) for one in state.tables.values() for known in one.definition.unverified]
+            for table, verification in found:
+                is_own, is_member = verification.node_id == self._cluster.node_id, verification.node_id in state.nodes
+                if verification.id not in self._running if is_own else self._cluster.is_master and not is_member:
+                    logger.warning("removing a new constraint of %s: its statement did not check all rows", table.name)
+                    await self._abandon(table.oid, verification)
+            with trio.move_on_after(limits.SHARD_RETRY_S if found else math.inf):
+                await self._cluster.wait_for(newer_than(state), timeout_s=math.inf)
+
+    async def _abandon(self, table_oid: int, verification: Verification) -> None:
+        """Remove an unverified constraint. A failure is only logged, because :meth:`run` tries again."""
+        try:
+            await self._cluster.submit(
+                EndVerification(table_oid=table_oid, verification=verification, is_verified=False)
+            )
+        except CrateError as error:
+            logger.info("could not remove an unverified constraint, will retry: %s", error.message)
