@@ -909,6 +909,10 @@ PROCESS_HUNG_S: Final = 15.0
 PROCESS_SILENT_MAX_S: Final = 300.0
 #: How long a hung process has to print its stacks before it is killed.
 PROCESS_STACK_DUMP_S: Final = 2.0
+#: How often process 0 looks at the versions of the other nodes while new processes wait for their upgrade.
+UPGRADE_POLL_S: Final = 0.2
+#: How long a node of an earlier version still counts after it has left, because it may come back without an upgrade.
+OLDER_NODE_ABSENCE_S: Final = 600.0
 #: How long a process waits for the metrics of another process of its machine, or for the outcome of a cancel request.
 SIBLING_ANSWER_S: Final = 3.0
 #: How often a surplus process checks whether its shards have moved, and how often it logs that they have not.

@@ -219,3 +219,34 @@ def test_a_rewritten_table_is_copied_again_and_keeps_its_oid(nodes):
     wait_same(publisher, subscriber, "t")
     wait_for(subscriber, STATES, [["t", "r"]])
     assert subscriber.sql("SELECT 't'::regclass::int")["rows"] == oid
+
+
+@pytest.mark.parametrize("change", ["ALTER n TYPE BIGINT USING n * 10", "PARTITION (d = 1) SET (number_of_shards = 2)"])
+def test_a_standby_keeps_its_rows_until_it_has_the_new_ones_also_across_a_restart(nodes, change):
+    publisher, subscriber = nodes
+    rows = "SELECT d, n FROM t ORDER BY d"
+    publisher.sql("CREATE TABLE t (d INT, n INT) CLUSTERED INTO 1 SHARDS PARTITIONED BY (d)")
+    publisher.sql("INSERT INTO t VALUES (1, 1), (2, 2)")
+    publisher.sql("CREATE PUBLICATION p FOR TABLE t")
+    for is_failover in (False, True):
+        if not is_failover:
+            subscribe(subscriber, publisher)
+        wait_same(publisher, subscriber, "t")
+        old = subscriber.sql(rows)["rows"]
+        subscriber.sql("ALTER SUBSCRIPTION s DISABLE")
+        publisher.sql("UPDATE t SET n = n + 1 WHERE d = 1")
+        publisher.sql(f"ALTER TABLE t {change.replace('= 2', '= 3') if is_failover else change}")
+        # The new rows of a closed partition cannot be copied.
+        publisher.sql("ALTER TABLE t PARTITION (d = 1) CLOSE")
+        subscriber.sql("ALTER SUBSCRIPTION s ENABLE")
+        wait_for(subscriber, "SELECT srsubstate <> 'r' FROM pg_subscription_rel", [[True]])
+        if is_failover:
+            subscriber.sql("DROP SUBSCRIPTION s")
+        else:
+            subscriber.kill()
+            subscriber.start()
+            assert any(subscriber.is_ready() for _ in polls(120))
+            wait_until_green(subscriber)
+        assert subscriber.sql(rows)["rows"] == old
+        publisher.sql("ALTER TABLE t PARTITION (d = 1) OPEN")
+    assert subscriber.sql("DELETE FROM t WHERE n > 0")["rowcount"] == 2

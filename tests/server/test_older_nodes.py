@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from cratepy import limits
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
-from cratepy.server.processes.older_nodes import OLDER_NODE_ABSENCE_S, OlderNodes
+from cratepy.server.processes.older_nodes import OlderNodes
 
 NEW, OLD = PROTOCOL_LEVEL, Capability.MACHINES - 1
 
@@ -17,5 +18,5 @@ def test_an_older_node_counts_until_it_returns_upgraded() -> None:
 def test_an_older_node_that_stays_away_is_forgotten() -> None:
     older = OlderNodes()
     assert not older.observe({"a": NEW, "b": OLD}, now_s=0)
-    assert not older.observe({"a": NEW}, now_s=OLDER_NODE_ABSENCE_S - 1)
-    assert older.observe({"a": NEW}, now_s=OLDER_NODE_ABSENCE_S)
+    assert not older.observe({"a": NEW}, now_s=limits.OLDER_NODE_ABSENCE_S - 1)
+    assert older.observe({"a": NEW}, now_s=limits.OLDER_NODE_ABSENCE_S)

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from unittest import mock
 
+import pyarrow as pa
 import pytest
 import trio
 
@@ -26,8 +27,10 @@ from cratepy.errors import (
 from cratepy.execution.writes.inserts import StaleInBulk
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.write_service import WriteService
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.commands import AdvanceResize
 from cratepy.model.cluster.state import ClusterState
+from cratepy.server.ingest import writer
 from cratepy.server.session import nested_statements
 from cratepy.server.session.session import Session
 from cratepy.shards.mirroring.resizing import Resizer
@@ -447,3 +450,32 @@ def test_the_switch_waits_for_a_node_that_still_has_the_old_schema() -> None:
         assert await fetch(handler, "SELECT v FROM t WHERE k = 1") == [("old",)]
 
     run_script(script, nodes=2)
+
+
+def test_all_blocks_of_an_ingested_batch_are_written_on_one_side_of_a_rewrite(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node)
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        (uuid,), insert = node.cluster.state.tables, writer._insert
+        rows = pa.record_batch({"k": [1, 2], "v": ["x", "x"]})
+
+        async def insert_and_let_the_rewrite_try(*arguments):
+            skipped = await insert(*arguments)
+            if arguments[2].positions[0] == 1:
+                nursery.start_soon(node.sql, "ALTER TABLE t ALTER k TYPE BIGINT USING k * 100")
+                with trio.move_on_after(2):
+                    await node.cluster.wait_for(lambda state: uuid not in state.tables, timeout_s=_TIMEOUT_S)
+            return skipped
+
+        name = RelationName("doc", "t")
+        batch = writer.TableBatch(
+            table=name, build_template=mock.Mock(), rows=rows, on_duplicate=writer.OnDuplicate.FAIL
+        )
+        with mock.patch.object(writer, "_insert", insert_and_let_the_rewrite_try):
+            async with trio.open_nursery() as nursery:
+                await writer._write_batch(session, batch, writer.Outcome())
+        await node.sql("REFRESH TABLE t")
+        assert await fetch(node, "SELECT k FROM t WHERE v = 'x' ORDER BY k") == [(100,), (200,)]
+
+    with mock.patch.object(limits, "INGEST_BLOCK_BYTES", 1):
+        run_local_script(script, tmp_path)

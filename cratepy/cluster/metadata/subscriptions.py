@@ -3,7 +3,8 @@
 A *mirror* is the local table or partition that receives the rows of a published one. New tables and partitions get a
 mirror, column changes are copied, and a dropped partition is dropped here too. A table that is dropped or no longer
 published stays here as an ordinary table, so that a mistake in one cluster does not delete it in both. Once a mirror
-exists, its name, shards and settings are managed by this cluster.
+exists, its name, shards and settings are managed by this cluster. A mirror that has to start anew is replaced by a
+staging table (:mod:`cratepy.cluster.metadata.replacements`).
 """
 
 from __future__ import annotations
@@ -16,7 +17,21 @@ import msgspec
 
 from cratepy import limits
 from cratepy.cluster.allocation import allocation
-from cratepy.cluster.metadata.table_commands import check_shard_limit, drop_tables, relation_exists, with_definitions
+from cratepy.cluster.metadata.replacements import (
+    can_follow,
+    drop_replacement,
+    find_partition,
+    is_outdated,
+    mark_outdated,
+    switch_complete,
+)
+from cratepy.cluster.metadata.table_commands import (
+    check_shard_limit,
+    drop_tables,
+    list_partitions,
+    relation_exists,
+    with_definitions,
+)
 from cratepy.errors import (
     CrateError,
     PublicationUnknown,
@@ -28,7 +43,7 @@ from cratepy.errors import (
 from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.model.catalog.names import check_relation_name
 from cratepy.model.catalog.roles import Access
-from cratepy.model.catalog.schema import Partition, TableDefinition
+from cratepy.model.catalog.schema import FULL_DISK_BLOCK, Partition, TableDefinition
 from cratepy.model.cluster.commands import (
     CreateSubscription,
     DropSubscription,
@@ -45,6 +60,9 @@ replace = msgspec.structs.replace
 #: Prefixes of the settings that are not copied, because they concern the publisher's nodes or its handling of its own
 #: rows.
 _UNCOPIED_SETTING_PREFIXES: Final = ("blocks.", "routing.allocation.", "retention.")
+#: Prefixes of the settings that a staging table does not take from the table that it replaces. It must accept writes,
+#: and must have its rows on disk by the time the old ones are deleted.
+_UNSTAGED_SETTING_PREFIXES: Final = ("blocks.", "translog.durability", "retention.")
 
 
 def change_subscriptions(state: ClusterState, command: SubscriptionCommand, avoided: Collection[str]) -> ClusterState:
@@ -58,7 +76,7 @@ def change_subscriptions(state: ClusterState, command: SubscriptionCommand, avoi
                 raise SubscriptionAlreadyExists(f"Subscription '{subscription.name}' already exists")
             if published is None:
                 return _with_subscription(state, subscription)
-            state, problems = _sync_subscription(state, subscription, published, avoided)
+            state, problems = _sync_subscription(state, subscription, published, avoided, may_stage=False)
             if problems:
                 raise problems[0]
             return state
@@ -72,7 +90,7 @@ def change_subscriptions(state: ClusterState, command: SubscriptionCommand, avoi
                 return state
             if published is None:
                 return _with_subscription(state, replace(known, problem=command.problem))
-            return _sync_subscription(state, known, published, avoided)[0]
+            return _sync_subscription(state, known, published, avoided, may_stage=command.may_stage)[0]
         case DropSubscription(name):
             state = _detach_mirrors(state, _find_mirrors(state, name).values())
             return replace(state, subscriptions={key: one for key, one in state.subscriptions.items() if key != name})
@@ -88,7 +106,12 @@ def _with_subscription(state: ClusterState, subscription: Subscription) -> Clust
 
 
 def _sync_subscription(
-    state: ClusterState, subscription: Subscription, published: PublishedTables, avoided: Collection[str]
+    state: ClusterState,
+    subscription: Subscription,
+    published: PublishedTables,
+    avoided: Collection[str],
+    *,
+    may_stage: bool,
 ) -> tuple[ClusterState, list[CrateError]]:
     """Create, update and detach the subscription's mirrors (its local tables) to match the published tables.
 
@@ -113,11 +136,8 @@ def _sync_subscription(
         # Publishers of earlier versions list their BLOB tables, too.
         if remote.partition is None and is_publishable(remote.make_standalone()):
             try:
-                known = _pop_mirror(mirrors, remote)
-                if outdated := next((mirrors.pop(old) for old in remote.rewritten_from if old in mirrors), None):
-                    state, known = _replace_rewritten(state, subscription, outdated, remote, avoided)
-                state, table = _sync_table(state, subscription, remote, known, avoided)
-                state = _sync_partitions(state, subscription, table, partitions.get(remote.uuid, ()), avoided)
+                known, remotes = _pop_mirror(mirrors, remote), partitions.get(remote.uuid, ())
+                state = _sync_mirror(state, subscription, known, remote, remotes, avoided, may_stage=may_stage)
             except CrateError as error:
                 problems.append(error)
     state = _detach_mirrors(state, (table for source, table in mirrors.items() if source not in published.withheld))
@@ -140,11 +160,11 @@ def _by_source(mirrors: Iterable[TableDefinition]) -> dict[str, TableDefinition]
 
 
 def _pop_mirror(mirrors: dict[str, TableDefinition], remote: TableDefinition) -> TableDefinition | None:
-    """Remove from ``mirrors`` and return the local copy of a remote table or partition, or None if it has none.
+    """Remove from ``mirrors`` and return the local copy of a remote table, or None if it has none.
 
-    The copy is also found under an earlier uuid of the remote table, which may have been resized since.
+    The copy is also found under an earlier uuid of the remote table, which may have been resized or rewritten since.
     """
-    return next((mirrors.pop(source) for source in remote.uuids if source in mirrors), None)
+    return next((mirrors.pop(source) for source in (*remote.uuids, *remote.rewritten_from) if source in mirrors), None)
 
 
 def _build_mirror_source(subscription: Subscription, remote: TableDefinition) -> MirrorSource:
@@ -155,6 +175,38 @@ def _build_mirror_source(subscription: Subscription, remote: TableDefinition) ->
     ):
         raise SubscriptionRefused(f"The publisher's table '{remote.name}' has an invalid number of shards")
     return MirrorSource(remote.uuid, remote.shards, remote.routing_shards, subscription.name)
+
+
+def _sync_mirror(
+    state: ClusterState,
+    subscription: Subscription,
+    known: TableDefinition | None,
+    remote: TableDefinition,
+    remotes: Sequence[TableDefinition],
+    avoided: Collection[str],
+    *,
+    may_stage: bool,
+) -> ClusterState:
+    """Create or update the local copy ``known`` of a published table and of its partitions, ``remotes``.
+
+    Without ``may_stage``, a resized table is copied over its rows, and a rewritten one raises SubscriptionRefused.
+    """
+    source = _build_mirror_source(subscription, remote)
+    if known is not None and not can_follow(state, known, source):
+        if may_stage or is_outdated(known):
+            partitions = list_partitions(state, state.tables[known.uuid])
+            stopped = [(one.uuid, one.mirror_of) for one in partitions if one.mirror_of is not None]
+            state = mark_outdated(state, [(known.uuid, source), *stopped])
+            return _sync_replacement(state, subscription, known.uuid, remote, remotes, avoided)
+        if known.mirror_of is not None and known.mirror_of.uuid not in remote.uuids:
+            raise SubscriptionRefused(
+                f"The publisher has rewritten '{remote.name}'. It is copied again once all nodes here are upgraded"
+            )
+    state, table = _sync_table(state, subscription, remote, known, avoided)
+    state, outdated = _sync_partitions(state, subscription, table, remotes, avoided, may_stage=may_stage)
+    if not outdated:
+        return drop_replacement(state, table.uuid)
+    return _sync_replacement(state, subscription, table.uuid, remote, outdated, avoided)
 
 
 def _sync_table(
@@ -204,29 +256,10 @@ def _adopt_schema(known: TableDefinition, remote: TableDefinition, subscription:
         settings=known.settings,
         is_published=known.is_published,
         rewritten_from=known.rewritten_from,
+        is_staging=known.is_staging,
+        replacement_uuid=known.replacement_uuid,
         version=known.version,
     )
-
-
-def _replace_rewritten(
-    state: ClusterState,
-    subscription: Subscription,
-    outdated: TableDefinition,
-    remote: TableDefinition,
-    avoided: Collection[str],
-) -> tuple[ClusterState, TableDefinition]:
-    """Replace the local copy of a table that the publisher has rewritten with an empty one of the new schema.
-
-    The copy keeps its name, oid, shards, settings and privileges. Return the new state and the copy's definition.
-    """
-    wanted = replace(
-        _adopt_schema(outdated, remote, subscription),
-        rewritten_from=(*outdated.rewritten_from, outdated.uuid)[-limits.FORMER_IDENTITIES_KEPT :],
-    )
-    state = replace(drop_tables(state, (outdated.uuid,)), roles=state.roles)
-    state, (made,) = _create_mirrors(state, subscription, [wanted], avoided)
-    state = with_definitions(state, (replace(made, oid=outdated.oid),))
-    return state, state.tables[made.uuid].definition
 
 
 def _sync_partitions(
@@ -235,32 +268,108 @@ def _sync_partitions(
     table: TableDefinition,
     remotes: Sequence[TableDefinition],
     avoided: Collection[str],
-) -> ClusterState:
-    """Create, update and drop the partitions of the mirror ``table`` to match the publisher's partitions."""
-    mirrors = _by_source(state.tables[one].definition for one in partitions_of(state, table.uuid).by_oid.values())
-    new, resized = [], []
+    *,
+    may_stage: bool,
+) -> tuple[ClusterState, list[TableDefinition]]:
+    """Create, update and drop the partitions of the mirror ``table`` to match the publisher's partitions.
+
+    Return the new state, and the publisher's partitions whose local copies have to be replaced.
+    """
+    mirrors = dict(partitions_of(state, table.uuid).by_values)
+    new, resized, outdated, stopped = [], [], [], []
     for remote in remotes:
         assert remote.partition is not None
-        known, source = _pop_mirror(mirrors, remote), _build_mirror_source(subscription, remote)
-        if known is None:
-            new.append(
-                replace(
-                    remote.make_standalone(),
-                    name=table.name,
-                    replicas=table.replicas,
-                    settings=table.settings,
-                    is_closed=False,
-                    partition=Partition(table.uuid, remote.partition.values),
-                    mirror_of=source,
-                )
-            )
+        known_uuid, source = mirrors.pop(remote.partition.values, None), _build_mirror_source(subscription, remote)
+        if known_uuid is None:
+            new.append(_build_partition(remote, subscription, table))
+        elif can_follow(state, known := state.tables[known_uuid].definition, source):
+            continue
+        elif may_stage or is_outdated(known):
+            outdated.append(remote)
+            stopped.append((known_uuid, source))
         elif known.mirror_of != source:
             resized.append(replace(known, mirror_of=source))
     if mirrors:
-        state = drop_tables(state, [gone.uuid for gone in mirrors.values()])
+        state = drop_tables(state, list(mirrors.values()))
     if resized:
         state = with_definitions(state, resized)
-    return _create_mirrors(state, subscription, new, avoided)[0] if new else state
+    state = mark_outdated(state, stopped)
+    return _create_mirrors(state, subscription, new, avoided)[0] if new else state, outdated
+
+
+def _build_partition(remote: TableDefinition, subscription: Subscription, table: TableDefinition) -> TableDefinition:
+    """Return the definition of a published partition as that of a mirror of it in the local ``table``."""
+    assert remote.partition is not None
+    return replace(
+        _build_copy(remote, subscription),
+        name=table.name,
+        replicas=table.replicas,
+        settings=table.settings,
+        partition=Partition(table.uuid, remote.partition.values),
+    )
+
+
+def _sync_replacement(
+    state: ClusterState,
+    subscription: Subscription,
+    table_uuid: str,
+    remote: TableDefinition,
+    remotes: Sequence[TableDefinition],
+    avoided: Collection[str],
+) -> ClusterState:
+    """Create or update the staging table of a mirror, with the partitions ``remotes``, and switch to it when it is due.
+
+    Whatever it has copied from a source that the publisher has replaced again is dropped.
+    """
+    table, source = state.tables[table_uuid].definition, _build_mirror_source(subscription, remote)
+    if table.replacement_uuid and not can_follow(state, state.tables[table.replacement_uuid].definition, source):
+        state = drop_replacement(state, table_uuid)
+        table = state.tables[table_uuid].definition
+    if table.replacement_uuid:
+        known = state.tables[table.replacement_uuid].definition
+        staging = _stage(_adopt_schema(known, remote, subscription), table)
+        state = state if staging == known else with_definitions(state, (staging,))
+    else:
+        wanted = _stage(replace(_build_copy(remote, subscription), settings={}), table)
+        state, (staging,) = _create_mirrors(state, subscription, [wanted], avoided)
+        state = with_definitions(state, (replace(table, replacement_uuid=staging.uuid),))
+    staged = _by_source(list_partitions(state, state.tables[staging.uuid]))
+    new, changed = [], []
+    for one in remotes:
+        assert one.partition is not None
+        fresh = _build_partition(one, subscription, staging)
+        old = find_partition(state, table_uuid, one.partition.values) or fresh
+        if (present := staged.pop(one.uuid, None)) is None:
+            new.append(_stage(fresh, old))
+        elif (updated := _stage(present, old)) != present:
+            changed.append(updated)
+    if staged:
+        state = drop_tables(state, [gone.uuid for gone in staged.values()])
+    if changed:
+        state = with_definitions(state, changed)
+    if new:
+        old_shards = sum(one.shards for one in list_partitions(state, state.tables[table_uuid]))
+        kept_shards = sum(one.shards for one in list_partitions(state, state.tables[staging.uuid]))
+        if (added := kept_shards + sum(one.shards for one in new) - old_shards) > 0:
+            check_shard_limit(state, added)
+        state = _create_mirrors(state, subscription, new, avoided)[0]
+    return switch_complete(state, table_uuid)
+
+
+def _stage(new: TableDefinition, old: TableDefinition) -> TableDefinition:
+    """Return a table or partition as a staged one, with the shards, replicas and settings of the one it replaces."""
+    settings = {name: value for name, value in old.settings.items() if not name.startswith(_UNSTAGED_SETTING_PREFIXES)}
+    if FULL_DISK_BLOCK in new.settings:
+        settings[FULL_DISK_BLOCK] = new.settings[FULL_DISK_BLOCK]
+    return replace(
+        new,
+        is_staging=True,
+        name=old.name,
+        shards=old.shards,
+        routing_shards=old.routing_shards,
+        replicas=old.replicas,
+        settings=settings,
+    )
 
 
 def _create_mirrors(
@@ -270,7 +379,9 @@ def _create_mirrors(
 
     Return the new state and their definitions.
     """
-    check_shard_limit(state, sum(one.shards for one in wanted if not one.partitioned_by))
+    # Staged shards take the place of others.
+    if added := sum(one.shards for one in wanted if not one.partitioned_by and not one.is_staging):
+        check_shard_limit(state, added)
     made = [
         replace(
             one, oid=oid, version=1, uuid=str(uuid.uuid5(uuid.NAMESPACE_OID, f"{subscription.id} {one.uuid} {oid}"))
@@ -282,10 +393,16 @@ def _create_mirrors(
 
 
 def _detach_mirrors(state: ClusterState, tables: Iterable[TableDefinition]) -> ClusterState:
-    """Turn these mirrors and their partitions into ordinary tables that no longer replicate."""
+    """Turn these mirrors and their partitions into ordinary tables that no longer replicate.
+
+    A staging table replaces its table if it is complete, and is dropped otherwise.
+    """
     changed = {}
     for table in tables:
-        for one in (table.uuid, *partitions_of(state, table.uuid).by_oid.values()):
+        state = switch_complete(state, table.uuid)
+        table_uuid = table.uuid if table.uuid in state.tables else table.replacement_uuid
+        state = drop_replacement(state, table_uuid)
+        for one in (table_uuid, *partitions_of(state, table_uuid).by_oid.values()):
             entry = state.tables[one]
             changed[one] = TableState(
                 replace(entry.definition, mirror_of=None, version=entry.definition.version + 1),

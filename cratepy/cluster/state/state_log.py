@@ -28,6 +28,7 @@ from __future__ import annotations
 
 import re
 import struct
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -38,7 +39,7 @@ from cratepy import limits
 from cratepy.cluster.state.diff import BaseMismatch, StateDiff, diff, patch
 from cratepy.decoders import make_msgpack_decoder
 from cratepy.model.catalog.roles import has_agent_credentials
-from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.view_dependencies import has_materialized_views
 from cratepy.storage.io.filesystem import DISK_FULL_ERRNOS, AppendFile, FileSystem, RealFileSystem, is_disk_full
 
@@ -85,10 +86,29 @@ class DiffWithCredentials(DiffRecord, frozen=True, tag="change with tokens or li
     """A diff with such a user, under a tag that earlier versions refuse."""
 
 
+class FullStateWithReplacements(FullStateRecord, frozen=True, tag="state with a subscribed table that is replaced"):
+    """A full state in which a subscription fills a staging table, which earlier versions would take for a resize."""
+
+
+class DiffWithReplacements(DiffRecord, frozen=True, tag="change with a subscribed table that is replaced"):
+    """A diff that adds such a staging table, under a tag that earlier versions refuse."""
+
+
 _encode = msgspec.msgpack.Encoder().encode
 _record_decoder = make_msgpack_decoder(
-    FullStateRecord | DiffRecord | FullStateWithViews | DiffWithViews | FullStateWithCredentials | DiffWithCredentials
+    FullStateRecord
+    | DiffRecord
+    | FullStateWithViews
+    | DiffWithViews
+    | FullStateWithCredentials
+    | DiffWithCredentials
+    | FullStateWithReplacements
+    | DiffWithReplacements
 )
+
+
+def _has_staged_mirrors(tables: Mapping[str, TableState]) -> bool:
+    return any(table.definition.is_staging and table.definition.subscription for table in tables.values())
 
 
 class StateLog:
@@ -206,6 +226,8 @@ class StateLog:
         self._is_usable = False
         if self._end <= self._renew_at or not self._try_begin_generation(term, state):
             kind = DiffWithViews if change is not None and has_materialized_views(change.new_tables) else DiffRecord
+            if change is not None and _has_staged_mirrors(change.new_tables):
+                kind = DiffWithReplacements
             if change is not None and has_agent_credentials(change.roles.values()):
                 kind = DiffWithCredentials
             self._append(_frame_record(_encode(kind(term, change)), self._end))
@@ -280,6 +302,8 @@ class StateLog:
         """
         old_file: AppendFile | None = getattr(self, "_file", None)
         kind = FullStateWithViews if has_materialized_views(state.tables) else FullStateRecord
+        if _has_staged_mirrors(state.tables):
+            kind = FullStateWithReplacements
         if has_agent_credentials(state.roles.values()):
             kind = FullStateWithCredentials
         record = _frame_record(_encode(kind(term, state)), 0)

@@ -123,13 +123,17 @@ def _subscription_state(view: SystemView, table: TableDefinition) -> tuple[str, 
 
     The letters are CrateDB's: i (initializing), d (copying data), r (running), e (error).
     """
-    entries = tables_with_shards(view.state, table.uuid)
-    shards = [routing.mirrored for uuid in entries for routing in view.state.tables[uuid].routing]
+    entries = [view.state.tables[uuid] for uuid in tables_with_shards(view.state, table.uuid)]
+    if table.replacement_uuid:
+        staged = tables_with_shards(view.whole_state, table.replacement_uuid)
+        entries = [one for one in entries if one.definition.mirror_of and not one.definition.mirror_of.is_outdated]
+        entries += [view.whole_state.tables[uuid] for uuid in staged]
+    shards = [routing.mirrored for entry in entries for routing in entry.routing]
     begun = [checkpoint for checkpoint in shards if checkpoint is not None]
     for checkpoint in begun:
         if checkpoint.problem:
             return "e", checkpoint.problem
-    if sum(checkpoint.caught_up >= 0 for checkpoint in begun) == len(shards):
+    if not table.replacement_uuid and sum(checkpoint.caught_up >= 0 for checkpoint in begun) == len(shards):
         return "r", None
     return ("d", f"{sum(one.percent for one in begun) / len(shards):.0f} % copied") if begun else ("i", None)
 

@@ -103,10 +103,21 @@ def _positions(batch: TableBatch) -> np.ndarray:
 
 
 async def _write_batch(session: Session, batch: TableBatch, outcome: Outcome) -> None:
-    """Write one batch to its table, which is created if it is missing."""
+    """Write one batch to its table, which is created if it is missing. No rewrite switches between its blocks."""
     try:
         if (table := find_table(session, batch.table)) is None:
             table = await _create_table(session, batch)
+    except CrateError as error:
+        _refuse(outcome, _positions(batch), error)
+        return
+    async with session.services.execution.admit_stream(session.id, table.uuid):
+        await _write_blocks(session, batch, table, outcome)
+
+
+async def _write_blocks(session: Session, batch: TableBatch, table: TableDefinition, outcome: Outcome) -> None:
+    """Write one batch to its table, in blocks of a size that one statement writes."""
+    try:
+        table = find_table(session, batch.table) or table  # It may have been rewritten during the admission.
         blocks, refused = await trio.to_thread.run_sync(_prepare_blocks, batch, table)
     except CrateError as error:
         _refuse(outcome, _positions(batch), error)

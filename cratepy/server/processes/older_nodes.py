@@ -3,14 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
 
+from cratepy import limits
 from cratepy.protocols.node.capabilities import Capability
-
-#: How often process 0 looks at the versions of the other nodes while new processes wait for their upgrade.
-UPGRADE_POLL_S: Final = 0.2
-#: How long a node of an earlier version still counts after it has left, because it may come back without an upgrade.
-OLDER_NODE_ABSENCE_S: Final = 600.0
 
 
 class OlderNodes:
@@ -32,6 +27,8 @@ class OlderNodes:
             elif level is not None:
                 self._last_seen_s[node_id] = now_s
         self._last_seen_s = {
-            node_id: seen_s for node_id, seen_s in self._last_seen_s.items() if now_s - seen_s < OLDER_NODE_ABSENCE_S
+            node_id: seen_s
+            for node_id, seen_s in self._last_seen_s.items()
+            if now_s - seen_s < limits.OLDER_NODE_ABSENCE_S
         }
         return not self.exist and None not in levels.values()

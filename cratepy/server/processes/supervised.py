@@ -15,7 +15,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.tools import shards_on_disk
 from cratepy.model.cluster.machines import find_machine_nodes
 from cratepy.model.cluster.state import ClusterState
-from cratepy.server.processes.older_nodes import UPGRADE_POLL_S, OlderNodes
+from cratepy.server.processes.older_nodes import OlderNodes
 from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
 
 log = logging.getLogger(__name__)
@@ -64,7 +64,7 @@ class SupervisedProcess:
                     "%d more processes start when all nodes are upgraded: earlier versions take each for a machine",
                     self.assignment.held_back,
                 )
-            await trio.sleep(UPGRADE_POLL_S)
+            await trio.sleep(limits.UPGRADE_POLL_S)
         self.report(Report.MAY_GROW)
 
     async def wait_for_all_processes(self) -> None:
@@ -81,7 +81,7 @@ class SupervisedProcess:
 
         with trio.move_on_after(limits.PROCESSES_JOIN_S):
             while not have_joined(self._cluster.state):
-                with trio.move_on_after(UPGRADE_POLL_S):
+                with trio.move_on_after(limits.UPGRADE_POLL_S):
                     await self._cluster.wait_for(have_joined, timeout_s=math.inf)
 
     async def wait_for_permission_to_exit(self) -> None:

@@ -13,10 +13,12 @@ from weakref import WeakValueDictionary
 import trio
 
 from cratepy import limits
+from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CrateError
 from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.model.cluster.commands import MirrorReport, ReportMirrors
 from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.mirroring.shard_mirror import MirrorServices, ShardMirror
 from cratepy.shards.primary.durability import Durability
@@ -54,6 +56,7 @@ class LocalMirrors:
             writer=PrimaryWriter(store=store, durability=durability),
             wait_visible_on_replicas=wait_visible_on_replicas,
             request_report=lambda: self._report_requested.set(),
+            may_stage=lambda: lowest_protocol_level(cluster) >= Capability.STAGED_SUBSCRIPTIONS,
             poll_s=lambda: max(limits.MIRROR_POLL_S, len(self._running) / limits.MIRROR_POLLS_PER_S),
         )
 
@@ -77,7 +80,9 @@ class LocalMirrors:
         wanted = {}
         for uuid, table in state.tables.items():
             source = table.definition.mirror_of
-            if source is None or (source.subscription and not state.subscriptions[source.subscription].is_enabled):
+            if source is None or source.is_outdated:
+                continue
+            if source.subscription and not state.subscriptions[source.subscription].is_enabled:
                 continue
             for routing in table.routing:
                 copy, primary = self._store.shard(uuid, routing.shard), routing.primary

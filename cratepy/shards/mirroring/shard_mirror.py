@@ -4,7 +4,8 @@ ordinary writes.
 The changes therefore reach the replicas like any write, and a former primary is fenced in the usual way. A new primary
 resumes from the checkpoint in the cluster state. If there is no checkpoint, or the source cannot resume from it, all
 rows are copied again over the existing ones. Rows that this pass did not overwrite no longer exist at the source and
-are deleted. Readers see a complete table throughout.
+are deleted. A subscribed shard that was complete stops instead, because a failover would find a mix of old and new
+rows. The master then has a staging table filled (:mod:`cratepy.cluster.metadata.replacements`).
 
 In a rewrite that gives rows other ids, deletes name rows by their ids in the source, and two rows may claim one id
 (:mod:`cratepy.shards.mirroring.moved_rows`).
@@ -56,6 +57,8 @@ class MirrorServices:
     wait_visible_on_replicas: Callable[[Shard], Awaitable[bool]]
     #: Requests that changed checkpoints be reported to the master immediately.
     request_report: Callable[[], None]
+    #: Returns True if all nodes know the staging tables that replace subscribed ones.
+    may_stage: Callable[[], bool]
     poll_s: Callable[[], float]
 
 
@@ -64,6 +67,10 @@ class _RewriteFailed(Exception):
 
     def __init__(self, error: tuple[str, str]) -> None:
         self.error = error
+
+
+class _ReplacementNeeded(Exception):
+    """Raised when a subscribed shard has to keep its rows as they are until the master replaces it."""
 
 
 class ShardMirror:
@@ -103,8 +110,10 @@ class ShardMirror:
                 HashRange.of_shard(shard, shards=source.shards, routing_shards=source.routing_shards)
             )
         ]
-        if checkpoint is None or not self._can_resume(checkpoint):
+        if checkpoint is None:
             checkpoint = self._make_initial_checkpoint()
+        elif not self._can_resume(checkpoint):
+            checkpoint = self._start_over(checkpoint)
         #: The progress so far. Everything that it covers is durable on all in-sync copies.
         self.checkpoint = checkpoint
         #: The latest step of the resize that this node knows of.
@@ -118,6 +127,13 @@ class ShardMirror:
         """
         has_cursors = checkpoint.source_uuid == self.source.uuid and len(checkpoint.cursors) == len(self._source_shards)
         return has_cursors and self.copy.changes.has(checkpoint.written)
+
+    def _start_over(self, last: MirrorCheckpoint) -> MirrorCheckpoint:
+        """Return the checkpoint with which all rows are copied again, into this shard or into a staging table."""
+        is_standby = bool(self.source.subscription) and not self.copy.definition.is_staging
+        if is_standby and last.caught_up >= 0 and self._services.may_stage():
+            return replace(last, needs_replacement=True)
+        return self._make_initial_checkpoint()
 
     def _make_initial_checkpoint(self) -> MirrorCheckpoint:
         """Return a checkpoint that copies everything from the start and treats all existing rows as stale."""
@@ -145,6 +161,9 @@ class ShardMirror:
                     has_more = await self._pull()
                 except _RewriteFailed as failed:
                     self.checkpoint = replace(self.checkpoint, error=failed.error)
+                    self._services.request_report()
+                    pause_s = math.inf
+                except _ReplacementNeeded:
                     self._services.request_report()
                     pause_s = math.inf
                 except (CrateError, StaleRouting) as error:
@@ -205,6 +224,8 @@ class ShardMirror:
         After the last page, return the resize step that the source was in: 0 for a subscription, and -1 if the source
         does not know of this resize.
         """
+        if self.checkpoint.needs_replacement:
+            raise _ReplacementNeeded
         if self._moves_rows:
             await self._delete_stale_rows()  # Their ids may belong to other rows by now.
         page = await self._fetch(shard)
@@ -248,7 +269,7 @@ class ShardMirror:
                 # Starting over deletes the rows, and the master may be about to make this shard part of the table.
                 raise _RewriteFailed(error_to_wire(ResizeFailed("A shard of the table has lost changes; try again")))
             logger.warning("%s missed changes of its source and will copy all rows again", self.copy)
-            self.checkpoint = self._make_initial_checkpoint()
+            self.checkpoint = self._start_over(self.checkpoint)
             self._services.request_report()
         return page
 

@@ -14,11 +14,14 @@ import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
+from cratepy.cluster.metadata.replacements import has_replacements
+from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CrateError, SubscriptionUnknown
 from cratepy.model.cluster.commands import CreateSubscription, SyncSubscription
 from cratepy.model.cluster.publications import Subscription, parse_publisher_address
 from cratepy.model.plan.plans import SubscribePlan
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.mirroring.publisher import ListTables
 from cratepy.shards.primary.primary_routing import newer_than
@@ -108,10 +111,15 @@ class Subscriber:
         Return the version that is now fully applied, or -1 if something has to be retried.
         """
         client = await self._get_client(subscription)
+        if has_replacements(self._cluster.state, subscription.name):
+            version = -1  # They begin and end with a synchronization.
         published = await client.list_tables(ListTables(publications=subscription.publications, known_version=version))
         if published is None:
             return version
-        await self._cluster.submit(SyncSubscription(name=subscription.name, id=subscription.id, published=published))
+        may_stage = lowest_protocol_level(self._cluster) >= Capability.STAGED_SUBSCRIPTIONS
+        await self._cluster.submit(
+            SyncSubscription(name=subscription.name, id=subscription.id, published=published, may_stage=may_stage)
+        )
         return -1 if self._get_problem(subscription) else published.version
 
     def _get_problem(self, subscription: Subscription) -> str:
