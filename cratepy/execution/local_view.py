@@ -22,7 +22,7 @@ from cratepy.shards.replication.replicas import RecoveryProgress
 if TYPE_CHECKING:
     from cratepy.cluster.missing_nodes import MissingNode
     from cratepy.errors import CrateError
-    from cratepy.storage.repository.layout import SnapshotHead
+    from cratepy.storage.repository.layout import SnapshotHead, Verification
     from cratepy.storage.shard import Shard
 
 
@@ -147,6 +147,11 @@ def no_entries() -> tuple[()]:
     return ()
 
 
+def no_verifications(repository: str) -> dict[str, Verification]:
+    """Return no results. This is the default for nodes that read no repositories."""
+    return {}
+
+
 def no_snapshots(repository: str) -> tuple[()]:
     """Return an empty tuple. This is the default for nodes that read no repositories."""
     return ()
@@ -196,6 +201,8 @@ class LocalView:
     state_reserve_bytes: Callable[[], int] = zero_count
     #: Lists the snapshots of a repository as pairs of a key and either the head or the error from reading it.
     snapshot_heads: Callable[[str], Iterable[tuple[str, SnapshotHead | CrateError]]] = no_snapshots
+    #: Returns the latest verification of each snapshot of a repository, by snapshot id.
+    snapshot_verifications: Callable[[str], dict[str, Verification]] = no_verifications
     #: True if the statement queries no other node, so this node answers for the whole cluster.
     is_only_node_queried: bool = False
 

@@ -73,6 +73,7 @@ from cratepy.model.plan.plans import (
     SubscribePlan,
     TransactionPlan,
     UpdatePlan,
+    VerifySnapshotPlan,
 )
 from cratepy.model.plan.relations import RowCount
 from cratepy.outbound.access_policy import ExternalAccessPolicy
@@ -122,9 +123,7 @@ class PlanExecutor:
         self._killer = killer
         self._profiles = profiles
         self._alter_cluster = alter_cluster
-        self._snapshots = SnapshotStatements(
-            cluster=cluster, repositories=snapshots.repositories, verifier=snapshots.verifier, clock=clock
-        )
+        self._snapshots = SnapshotStatements(cluster=cluster, snapshots=snapshots, clock=clock)
         self._mirrors = mirrors
         self._run_query = run_query
         self._count = count
@@ -186,7 +185,13 @@ class PlanExecutor:
                 return await self.views.refresh(plan.view_oid, has_data=plan.has_data)
             case ClusterPlan():
                 return await self._alter_cluster.run(plan, context)
-            case PutRepositoryPlan() | CreateSnapshotPlan() | DropSnapshotPlan() | RestoreSnapshotPlan():
+            case (
+                PutRepositoryPlan()
+                | CreateSnapshotPlan()
+                | DropSnapshotPlan()
+                | VerifySnapshotPlan()
+                | RestoreSnapshotPlan()
+            ):
                 return await self._snapshots.execute(plan, context.user)
             case ResizePlan():
                 return await run_resize(plan, self._cluster, self._clock)

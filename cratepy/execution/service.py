@@ -490,6 +490,7 @@ class ExecutionService:
             pending_changes=lambda: self._cluster.pending_changes,
             transport_connections=lambda: self._cluster.transport.connection_count,
             snapshot_heads=self._shards.snapshots.list_snapshots,
+            snapshot_verifications=self._shards.snapshots.integrity.results,
         )
 
     def _dangling_tables(self) -> list[str]:

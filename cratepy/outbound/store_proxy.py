@@ -35,6 +35,7 @@ class StoreProxy:
         self._slots = threading.Semaphore(limits.STORE_CONNECTIONS_MAX)
         self._listener = socket.create_server(("127.0.0.1", 0))
         self._failure = ""
+        self._is_denied = False
         self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
         threading.Thread(target=self._accept, name="store-proxy", daemon=True).start()
 
@@ -49,6 +50,10 @@ class StoreProxy:
         The library itself reports only that a tunnel failed.
         """
         return self._failure
+
+    def is_denied(self) -> bool:
+        """Return True if the latest connection failed because the policy does not allow it."""
+        return self._is_denied
 
     def _accept(self) -> None:
         """Accept connections until the proxy is closed, and serve each on its own thread while slots are free."""
@@ -86,10 +91,11 @@ class StoreProxy:
         except (CrateError, OSError) as error:
             self._failure = error.message if isinstance(error, CrateError) else f"{parts.hostname}: {error}"
             # The library retries after 502 but not after 403.
-            status = "403 Forbidden" if isinstance(error, CrateError) and error.http_status < 500 else "502 Bad Gateway"
+            self._is_denied = isinstance(error, CrateError) and error.http_status < 500
+            status = "403 Forbidden" if self._is_denied else "502 Bad Gateway"
             client.sendall(f"HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".encode())
             return
-        self._failure = ""
+        self._failure, self._is_denied = "", False
         with server:
             for one in (client, server):
                 one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -196,6 +196,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "CREATE REPOSITORY made TYPE fs WITH (location = 'made')",
         "ALTER REPOSITORY store SET (compress = false)",
         "DROP [REPOSITORY store|SNAPSHOT store.everything]",
+        "VERIFY SNAPSHOT store.everything",
         f"CREATE SNAPSHOT store.made TABLE own.decoy WITH ({WAIT})",
         f"{_RESTORE} TABLE own.decoy WITH ({WAIT}, table_rename_replacement = 'copy')",
     ),

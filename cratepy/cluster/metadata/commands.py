@@ -85,6 +85,7 @@ from cratepy.model.cluster.commands import (
     PutRepository,
     RenameTable,
     ReportMirrors,
+    ReportRepositoryWait,
     RerouteShard,
     ReserveNumbers,
     RetireNodes,
@@ -184,7 +185,14 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
                 _check_owns_nothing(state, command.name)
             changed = roles.change_roles(state.roles, command)
             return state if changed is state.roles else replace(state, roles=changed)
-        case PutRepository() | DropRepository() | BeginSnapshot() | AbortSnapshot() | EndSnapshot():
+        case (
+            PutRepository()
+            | DropRepository()
+            | BeginSnapshot()
+            | AbortSnapshot()
+            | ReportRepositoryWait()
+            | EndSnapshot()
+        ):
             return snapshots.change_snapshots(state, command)
         case BeginRestore():
             return publish_new_tables(restores.begin_restore(state, command, avoided))

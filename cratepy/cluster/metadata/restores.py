@@ -53,7 +53,7 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
         state = replace(state, views={**state.views, str(view.name): replace(view, oid=oid)}, next_oid=next_oid)
     state = put_objects(state, command.objects, "replace")
     if not restore.entries:
-        restore = replace(restore, state="SUCCESS")
+        restore = replace(restore, state="SUCCESS", reason="")
     return replace(
         state,
         roles={**state.roles, **{role.name: role for role in command.roles}} if command.roles else state.roles,

@@ -19,7 +19,14 @@ from cratepy.errors import (
     SnapshotAlreadyExists,
     VersionConflict,
 )
-from cratepy.model.cluster.commands import AbortSnapshot, BeginSnapshot, DropRepository, EndSnapshot, PutRepository
+from cratepy.model.cluster.commands import (
+    AbortSnapshot,
+    BeginSnapshot,
+    DropRepository,
+    EndSnapshot,
+    PutRepository,
+    ReportRepositoryWait,
+)
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
@@ -30,7 +37,8 @@ SnapshotOperation = TypeVar("SnapshotOperation", RunningSnapshot, RunningRestore
 
 
 def change_snapshots(
-    state: ClusterState, command: PutRepository | DropRepository | BeginSnapshot | AbortSnapshot | EndSnapshot
+    state: ClusterState,
+    command: PutRepository | DropRepository | BeginSnapshot | AbortSnapshot | EndSnapshot | ReportRepositoryWait,
 ) -> ClusterState:
     """Apply a command about a repository or a snapshot, and return the new state."""
     match command:
@@ -46,9 +54,13 @@ def change_snapshots(
             running = state.snapshots.get(snapshot_id)
             if running is None or running.state != "IN_PROGRESS":
                 return state
-            return replace(state, snapshots={**state.snapshots, snapshot_id: replace(running, state="ABORTED")})
+            return replace(
+                state, snapshots={**state.snapshots, snapshot_id: replace(running, state="ABORTED", reason="")}
+            )
         case EndSnapshot():
             return _end_snapshot(state, command)
+        case ReportRepositoryWait(operation_id, reason):
+            return _report_wait(state, operation_id, reason)
         case _:
             assert_never(command)
 
@@ -140,6 +152,16 @@ def _end_snapshot(state: ClusterState, command: EndSnapshot) -> ClusterState:
         return replace(state, snapshots=others)
     ended = replace(snapshot, state=command.state, ended_ms=command.ended_ms, reason=command.reason)
     return replace(state, snapshots=trim_finished({**others, command.id: ended}))
+
+
+def _report_wait(state: ClusterState, operation_id: str, reason: str) -> ClusterState:
+    """Return the state with the reason why a snapshot or restore waits, unless that has ended."""
+    snapshot, restore = state.snapshots.get(operation_id), state.restores.get(operation_id)
+    if snapshot is not None and snapshot.state == "IN_PROGRESS":
+        return replace(state, snapshots={**state.snapshots, operation_id: replace(snapshot, reason=reason)})
+    if restore is not None and restore.is_running:
+        return replace(state, restores={**state.restores, operation_id: replace(restore, reason=reason)})
+    return state
 
 
 def trim_finished(operations: dict[str, SnapshotOperation]) -> dict[str, SnapshotOperation]:

@@ -7,7 +7,7 @@ for them.
 
 from __future__ import annotations
 
-import logging
+import contextlib
 from typing import TYPE_CHECKING
 
 from cratepy.clock import Clock
@@ -19,7 +19,6 @@ from cratepy.errors import (
     RepositoryInUse,
     RestoredSnapshotUnknown,
     RestoreFailed,
-    SnapshotAlreadyExists,
     SnapshotFailed,
     SnapshotUnknown,
     upgrade_needed,
@@ -30,35 +29,34 @@ from cratepy.model.cluster.commands import AbortSnapshot, BeginRestore, BeginSna
 from cratepy.model.cluster.repositories import REPOSITORY_TYPES
 from cratepy.model.cluster.snapshots import RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.plans import CreateSnapshotPlan, DropSnapshotPlan, PutRepositoryPlan, RestoreSnapshotPlan
+from cratepy.model.plan.plans import (
+    CreateSnapshotPlan,
+    DropSnapshotPlan,
+    PutRepositoryPlan,
+    RestoreSnapshotPlan,
+    VerifySnapshotPlan,
+)
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.shards.snapshots.repositories import Repositories
+from cratepy.shards.snapshots.creation import name_taken
+from cratepy.shards.snapshots.outages import OutageRetries
 from cratepy.shards.snapshots.restore_selection import build_restore_command
-from cratepy.shards.snapshots.verification import RepositoryVerifier
-from cratepy.storage.repository.cleaning import CleanupResult, clean
-from cratepy.storage.repository.layout import SnapshotHead, SnapshotLibrary
+from cratepy.shards.snapshots.snapshot_service import SnapshotService
+from cratepy.storage.repository.layout import SnapshotHead, SnapshotLibrary, head_key, snapshot_name_of
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, StoreUnavailable
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
-if TYPE_CHECKING:
-    from cratepy.cluster.service import ClusterService
-
-logger = logging.getLogger(__name__)
-
-
-SnapshotPlan = PutRepositoryPlan | CreateSnapshotPlan | DropSnapshotPlan | RestoreSnapshotPlan
+SnapshotPlan = PutRepositoryPlan | CreateSnapshotPlan | DropSnapshotPlan | VerifySnapshotPlan | RestoreSnapshotPlan
 
 
 class SnapshotStatements:
-    """Executes CREATE and ALTER REPOSITORY, and CREATE, DROP and RESTORE SNAPSHOT."""
+    """Executes CREATE and ALTER REPOSITORY, and CREATE, DROP, VERIFY and RESTORE SNAPSHOT."""
 
-    def __init__(
-        self, *, cluster: ClusterService, repositories: Repositories, verifier: RepositoryVerifier, clock: Clock
-    ) -> None:
+    def __init__(self, *, cluster: ClusterService, snapshots: SnapshotService, clock: Clock) -> None:
         self._cluster = cluster
-        self._repositories = repositories
-        self._verifier = verifier
+        self._snapshots = snapshots
+        self._repositories = snapshots.repositories
         self._clock = clock
 
     async def execute(self, plan: SnapshotPlan, user: str) -> Result:
@@ -70,6 +68,8 @@ class SnapshotStatements:
                 return await self._create_snapshot(plan)
             case DropSnapshotPlan():
                 return await self._drop_snapshot(plan)
+            case VerifySnapshotPlan():
+                return await self._verify_snapshot(plan)
             case RestoreSnapshotPlan():
                 return await self._restore_snapshot(plan, user)
 
@@ -81,7 +81,7 @@ class SnapshotStatements:
         repository = plan.repository
         if plan.replaced is None and repository.name in self._cluster.state.repositories:
             raise RepositoryAlreadyExists(f"Repository '{repository.name}' already exists")
-        await self._verifier.verify(repository)
+        await self._snapshots.verifier.verify(repository)
         await self._cluster.submit(PutRepository(repository=repository, replaced=plan.replaced))
         known = REPOSITORY_TYPES[repository.type]
         unused = [name for name in repository.settings if not known[name].has_effect]
@@ -93,12 +93,7 @@ class SnapshotStatements:
         Raises SnapshotAlreadyExists or RepositoryFailed. Raises SnapshotFailed if the awaited snapshot failed entirely
         or was aborted.
         """
-        library = await self._get_library(plan.repository)
-        if await self._repositories.run_in_thread(library.head_keys_named, plan.name):
-            raise SnapshotAlreadyExists(
-                f"[{plan.repository}:{plan.name}] Invalid snapshot name [{plan.name}], "
-                "snapshot with the same name already exists"
-            )
+        await self._check_name_free(plan)
         snapshot = RunningSnapshot(
             id=self._clock.new_id(),
             name=plan.name,
@@ -119,6 +114,18 @@ class SnapshotStatements:
             raise SnapshotFailed(f"Error creating snapshot '{plan.repository}.{plan.name}': {ended.reason}")
         warnings = (f"The snapshot is {ended.state}: {ended.reason}",) if ended.reason else ()
         return Result(rowcount=1, warnings=warnings)
+
+    async def _check_name_free(self, plan: CreateSnapshotPlan) -> None:
+        """Raise SnapshotAlreadyExists if the repository has the name. During an outage, the master checks it later."""
+        library = await self._get_library(plan.repository)
+        try:
+            keys = await self._repositories.run_read(library.head_keys_named, plan.name)
+        except StoreUnavailable:
+            if lowest_protocol_level(self._cluster) >= Capability.REPOSITORY_WAITS:
+                return
+            raise
+        if keys:
+            raise name_taken(plan.repository, plan.name)
 
     async def _wait_ended(self, snapshot_id: str) -> ClusterState:
         """Wait until the snapshot is no longer running, and return the cluster state that shows it."""
@@ -146,7 +153,10 @@ class SnapshotStatements:
         if get_repository(state, plan.repository).is_read_only:
             raise RepositoryFailed(f"[{plan.repository}] cannot delete snapshot from a readonly repository")
         library = await self._get_library(plan.repository)
-        keys = await self._repositories.run_in_thread(library.head_keys_named, plan.name)
+        keys = await self._repositories.run_read(_find_keys_to_drop, library, plan.name)
+        for restore in self._cluster.state.restores.values():
+            if restore.is_running and restore.snapshot_key in keys:  # Two repositories may have one location.
+                raise RepositoryInUse(f"[{plan.repository}:{plan.name}] cannot delete snapshot during a restore")
         failed = [
             snapshot.id
             for snapshot in state.snapshots.values()
@@ -154,23 +164,18 @@ class SnapshotStatements:
         ]
         if not keys and not failed:
             raise SnapshotUnknown(f"[{plan.repository}:{plan.name}] is missing")
-        if keys:
-            cleaned = await self._repositories.run_in_thread(self._drop, library, keys)
-            if cleaned.skip_reason:
-                logger.info("the cleanup of repository [%s] is postponed: %s", plan.repository, cleaned.skip_reason)
+        keys += [head_key(plan.name, snapshot_id) for snapshot_id in failed]
+        reason = await self._snapshots.cleaner.drop(plan.repository, keys)
         for snapshot_id in failed:
             await self._cluster.submit(EndSnapshot(id=snapshot_id, state="ABORTED", ended_ms=self._clock.wall_ms()))
+        return Result(rowcount=1, warnings=(f"Its files will be deleted later: {reason}",) if reason else ())
+
+    async def _verify_snapshot(self, plan: VerifySnapshotPlan) -> Result:
+        """Read every file of a snapshot. Raises SnapshotUnknown, RepositoryInUse or RepositoryFailed."""
+        if running_snapshot(self._cluster.state, plan.repository, plan.name) is not None:
+            raise RepositoryInUse(f"[{plan.repository}:{plan.name}] cannot verify a snapshot that is in progress")
+        await self._snapshots.integrity.verify(plan.repository, plan.name)
         return Result(rowcount=1)
-
-    def _drop(self, library: SnapshotLibrary, keys: list[str]) -> CleanupResult:
-        """Delete the objects at ``keys``, which define a snapshot, and then the files no longer referenced.
-
-        Those objects go first, so that the snapshot is gone even if the cleanup fails. The repository's index is
-        rewritten in between. Return the cleanup's result, which may say that it was skipped.
-        """
-        library.store.delete(keys)
-        library.write_index()
-        return clean(library, id=self._clock.new_id(), clock=self._clock)
 
     async def _restore_snapshot(self, plan: RestoreSnapshotPlan, user: str) -> Result:
         """Start a restore, and wait for it if the statement asks for that.
@@ -179,8 +184,9 @@ class SnapshotStatements:
         created.
         """
         library = await self._get_library(plan.repository)
-        key, head = await self._repositories.run_in_thread(self._find_newest_snapshot, library, plan)
-        contents = await self._repositories.run_in_thread(library.contents, head)
+        retries = OutageRetries(self._cluster)
+        key, head = await retries.run(self._repositories.run_read, self._find_newest_snapshot, library, plan)
+        contents = await retries.run(self._repositories.run_read, library.contents, head)
         command = build_restore_command(
             plan,
             head,
@@ -201,7 +207,10 @@ class SnapshotStatements:
     @staticmethod
     def _find_newest_snapshot(library: SnapshotLibrary, plan: RestoreSnapshotPlan) -> tuple[str, SnapshotHead]:
         """Return the key and head of the latest snapshot with the requested name."""
-        found = [(key, library.head(key)) for key in library.head_keys_named(plan.name)]
+        found = []
+        for key in library.head_keys_named(plan.name):
+            with contextlib.suppress(ObjectMissing):
+                found.append((key, library.head(key)))
         if not found:
             raise RestoredSnapshotUnknown(f"[{plan.repository}:{plan.name}] snapshot does not exist")
         return max(found, key=lambda one: one[1].started_ms)
@@ -224,4 +233,13 @@ class SnapshotStatements:
 
     async def _get_library(self, name: str) -> SnapshotLibrary:
         """Return the snapshot library of the named repository, opening it on a worker thread if needed."""
-        return await self._repositories.run_in_thread(self._repositories.get_library, name)
+        return await self._repositories.run_read(self._repositories.get_library, name)
+
+
+def _find_keys_to_drop(library: SnapshotLibrary, name: str) -> list[str]:
+    """Return the head keys of the snapshots with this name, including one of which only the index still knows."""
+    keys = library.head_keys_named(name)
+    if not keys:
+        with contextlib.suppress(ObjectDamaged):
+            keys = [key for key in library.indexed_keys() or () if snapshot_name_of(key) == name]
+    return keys

@@ -91,6 +91,7 @@ from cratepy.model.cluster.commands import (
     PutRepository,
     RenameTable,
     ReportMirrors,
+    ReportRepositoryWait,
     RerouteShard,
     ReserveNumbers,
     RetireNodes,
@@ -341,6 +342,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | PutRepository()
             | BeginSnapshot()
             | AbortSnapshot()
+            | ReportRepositoryWait()
             | EndSnapshot()
             | BeginRestore()
             | EndRestore()

@@ -17,7 +17,8 @@ from cratepy.model.cluster.partitions import ident_of, partition_ident
 from cratepy.model.cluster.repositories import REPOSITORY_TYPES, RepositorySetting
 from cratepy.model.cluster.snapshots import RunningSnapshot
 from cratepy.model.cluster.state import ShardRouting
-from cratepy.storage.repository.layout import SnapshotHead, SnapshotPart, snapshot_name_of
+from cratepy.storage.repository.layout import SnapshotHead, SnapshotPart, Verification, snapshot_id_of, snapshot_name_of
+from cratepy.storage.repository.object_store import StoreUnavailable
 
 #: Units, largest first.
 _SIZES: Final = {"gb": 1 << 30, "mb": 1 << 20, "kb": 1 << 10, "b": 1}
@@ -47,24 +48,44 @@ def _snapshots(view: SystemView) -> Iterator[Row]:
     access = Access(view.state.roles, view.context.user)
     found = set[str]()
     for repository in view.state.repositories:
-        for key, head in view.local.snapshot_heads(repository):
+        try:
+            heads = list(view.local.snapshot_heads(repository))
+            verifications = view.local.snapshot_verifications(repository) if heads else {}
+        except StoreUnavailable:
+            if any(one.is_running and one.repository == repository for one in view.whole_state.snapshots.values()):
+                continue  # The row of the snapshot that waits for the repository must stay visible.
+            raise
+        for key, head in heads:
+            verification = _verification_columns(verifications.get(snapshot_id_of(key)))
             if isinstance(head, SnapshotHead):
                 found.add(head.id)
                 if access.may("DDL") or any(access.sees(name.schema, name.name) for name in head.relations):
-                    yield _stored_snapshot_row(repository, head, access)
+                    yield {**_stored_snapshot_row(repository, head, access), **verification}
             elif access.may("DDL"):
                 yield {
-                    "id": key.rpartition(".")[2],
+                    "id": snapshot_id_of(key),
                     "name": snapshot_name_of(key),
                     "repository": repository,
                     "state": "FAILED",
                     "reason": head.message,
                     "failures": [],
+                    **verification,
                 }
     for snapshot in view.state.snapshots.values():
         is_shown = snapshot.is_running or snapshot.state == "FAILED"
         if is_shown and snapshot.id not in found and access.may("DDL"):
             yield _running_snapshot_row(view, snapshot)
+
+
+def _verification_columns(result: Verification | None) -> Row:
+    """Return the columns of sys.snapshots about a snapshot's latest verification, or none if it has had none."""
+    if result is None:
+        return {}
+    return {
+        "verified": result.ended_ms,
+        "verification": "FAILED" if result.failures else "SUCCESS",
+        "verification_failures": list(result.failures),
+    }
 
 
 def _stored_snapshot_row(repository: str, head: SnapshotHead, access: Access) -> Row:
@@ -134,6 +155,7 @@ def _index_name(part: SnapshotPart) -> str:
 
 def _restores(view: SystemView) -> Iterator[Row]:
     """Yield the rows of ``sys.snapshot_restore``."""
+    may_know = Access(view.state.roles, view.context.user).may("AL")  # A reason may name any table.
     for restore in view.state.restores.values():
         tables = [view.state.tables[uuid] for uuid in restore.entries if uuid in view.state.tables]
         yield {
@@ -141,6 +163,7 @@ def _restores(view: SystemView) -> Iterator[Row]:
             "name": restore.snapshot,
             "repository": restore.repository,
             "state": restore.state,
+            "reason": (restore.reason or None) if may_know else None,
             "shards": [
                 {
                     **_relation(table.definition.name),

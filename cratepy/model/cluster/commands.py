@@ -427,6 +427,13 @@ class AbortSnapshot(msgspec.Struct, frozen=True, tag_field="$", tag="abort_snaps
     id: str
 
 
+class ReportRepositoryWait(msgspec.Struct, frozen=True, tag_field="$", tag="report_repository_wait"):
+    """Records why a running snapshot or restore waits for its repository, or with an empty reason that it continues."""
+
+    id: str
+    reason: str
+
+
 class EndSnapshot(msgspec.Struct, frozen=True, tag_field="$", tag="end_snapshot", kw_only=True):
     """Records that a snapshot is no longer running. No record is kept of one whose ``state`` is ABORTED."""
 
@@ -659,6 +666,7 @@ Command = (
     | DropRepository
     | BeginSnapshot
     | AbortSnapshot
+    | ReportRepositoryWait
     | EndSnapshot
     | BeginRestore
     | EndRestore

@@ -35,6 +35,7 @@ class RunningSnapshot(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     has_global_state: bool
     state: SnapshotState = "IN_PROGRESS"
     ended_ms: int | None = None
+    #: Why it failed, or why it waits while it is in progress.
     reason: str = ""
 
     @property
@@ -58,6 +59,7 @@ class RunningRestore(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     relations: tuple[str, ...]
     names: tuple[RelationName, ...]
     state: RestoreState = "STARTED"
+    #: Why it failed, or why it waits while it is running.
     reason: str = ""
 
     @property

@@ -85,7 +85,7 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             _require(access, "DDL", plan.target.name)
             _require(access, "DQL", plan.target.name)  # Its errors quote the values of rows.
             _authorize_changed_table(plan.target, state, access)
-        case plans.PutRepositoryPlan() | plans.DropSnapshotPlan():
+        case plans.PutRepositoryPlan() | plans.DropSnapshotPlan() | plans.VerifySnapshotPlan():
             access.require("DDL")
         case plans.CreateSnapshotPlan():
             access.require("DDL")
@@ -194,6 +194,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.PutRepository()
             | commands.BeginSnapshot()
             | commands.AbortSnapshot()
+            | commands.ReportRepositoryWait()
             | commands.EndSnapshot()
             | commands.EndRestore()
             | commands.BeginRefresh()

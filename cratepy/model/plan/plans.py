@@ -459,6 +459,11 @@ class DropSnapshotPlan(msgspec.Struct, frozen=True, tag_field="$", tag="drop_sna
     name: str
 
 
+class VerifySnapshotPlan(msgspec.Struct, frozen=True, tag_field="$", tag="verify_snapshot", kw_only=True):
+    repository: str
+    name: str
+
+
 class ChosenTable(msgspec.Struct, frozen=True):
     """A table to restore from a snapshot, or only its partition with these values."""
 
@@ -692,6 +697,7 @@ Plan = (
     | PutRepositoryPlan
     | CreateSnapshotPlan
     | DropSnapshotPlan
+    | VerifySnapshotPlan
     | RestoreSnapshotPlan
     | ClusterPlan
     | DeallocatePlan

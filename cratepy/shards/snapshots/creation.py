@@ -10,33 +10,45 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
 from cratepy import CRATEDB_VERSION, limits
 from cratepy.clock import Clock
-from cratepy.errors import CrateError, PeerUnavailable, RepositoryFailed, RequestTimeout
+from cratepy.errors import (
+    CrateError,
+    PeerUnavailable,
+    RepositoryFailed,
+    RequestTimeout,
+    SnapshotAlreadyExists,
+    StaleRouting,
+)
 from cratepy.model.cluster.commands import EndSnapshot
 from cratepy.model.cluster.snapshots import RunningSnapshot, SnapshotState
 from cratepy.model.cluster.state import ClusterState
 from cratepy.records import dataclass
+from cratepy.shards.snapshots.cleanups import RepositoryCleaner
 from cratepy.shards.snapshots.contents import SnapshotHistory, gather_contents
+from cratepy.shards.snapshots.outages import Outages
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.shards.snapshots.sending import SEND_ACTION, SendShard, ShardSent
 from cratepy.storage.manifest import Manifest
-from cratepy.storage.repository.cleaning import Claim, clean
+from cratepy.storage.repository.claims import Claim
 from cratepy.storage.repository.layout import (
     SnapshotHead,
     SnapshotLibrary,
     SnapshotPart,
     head_key,
 )
+from cratepy.storage.repository.object_store import ObjectMissing
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 logger = logging.getLogger(__name__)
+
+_R = TypeVar("_R")
 
 
 @dataclass(slots=True)
@@ -52,13 +64,25 @@ class _UploadResult:
 class SnapshotCreator:
     """The background task that creates running snapshots and cleans up aborted ones, while this node is the master."""
 
-    def __init__(self, *, cluster: ClusterService, repositories: Repositories, clock: Clock) -> None:
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        repositories: Repositories,
+        outages: Outages,
+        cleaner: RepositoryCleaner,
+        clock: Clock,
+    ) -> None:
+        self._outages = outages
+        self._cleaner = cleaner
         self._cluster = cluster
         self._repositories = repositories
         self._clock = clock
         #: The cancel scopes of the running tasks, by snapshot id and state. Aborting a snapshot starts a different
         #: task.
         self._tasks: dict[tuple[str, SnapshotState], trio.CancelScope] = {}
+        #: For each snapshot whose creating task has not returned yet, an event that is set when it has.
+        self._creating: dict[str, trio.Event] = {}
         #: The history of each snapshot in progress, by id.
         self._histories: dict[str, SnapshotHistory] = {}
         cluster.add_applier(self._on_state)
@@ -118,25 +142,25 @@ class SnapshotCreator:
             await trio.sleep(limits.SNAPSHOT_RETRY_S)
 
     async def _clean_up_aborted(self, snapshot: RunningSnapshot) -> None:
-        """Delete the uploaded files of an aborted snapshot, and record that it has ended."""
-        try:
-            library = await self._repositories.run_in_thread(self._repositories.get_library, snapshot.repository)
-            await self._repositories.run_in_thread(self._delete_files, library, snapshot)
-        except CrateError as error:
-            logger.warning(
-                "could not delete the files of snapshot [%s]; they remain until another snapshot is dropped: %s",
-                snapshot.name,
-                error.message,
-            )
-        await self._record_outcome(snapshot, "ABORTED")
+        """Delete the uploaded files of an aborted snapshot, and record that it has ended.
 
-    def _delete_files(self, library: SnapshotLibrary, snapshot: RunningSnapshot) -> None:
-        """Delete an aborted snapshot's head file, and clean up the repository's unreferenced files."""
-        # The snapshot may have been completed just before it was aborted.
-        library.store.delete([head_key(snapshot.name, snapshot.id)])
-        cleaned = clean(library, id=self._clock.new_id(), clock=self._clock)
-        if cleaned.skip_reason:
-            logger.info("the cleanup of repository [%s] is postponed: %s", snapshot.repository, cleaned.skip_reason)
+        If the repository is slow or unavailable, the end is recorded first and the files are deleted later.
+        """
+        is_cleaned = trio.Event()
+
+        async def clean() -> None:
+            with trio.CancelScope(shield=True):  # The end of the snapshot cancels this task.
+                if (has_returned := self._creating.get(snapshot.id)) is not None:
+                    await has_returned.wait()  # It may be writing the head.
+                self._cleaner.drop_aborted(snapshot.repository, head_key(snapshot.name, snapshot.id))
+            await self._cleaner.clean(snapshot.repository)
+            is_cleaned.set()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(clean)
+            with trio.move_on_after(limits.SNAPSHOT_WORD_S):
+                await is_cleaned.wait()
+            await self._record_outcome(snapshot, "ABORTED")
 
     # --- creating a snapshot ---
 
@@ -146,47 +170,62 @@ class SnapshotCreator:
         history = self._histories.get(snapshot.id)
         if history is None:
             return  # The snapshot ended before this task started.
+        has_returned = self._creating[snapshot.id] = trio.Event()
+        try:
+            await self._record_outcome(snapshot, *await self._create_with_retries(snapshot, history))
+        except StaleRouting:
+            pass  # The snapshot ended while it waited for the repository.
+        finally:
+            has_returned.set()
+            if self._creating.get(snapshot.id) is has_returned:
+                del self._creating[snapshot.id]
+
+    async def _create_with_retries(
+        self, snapshot: RunningSnapshot, history: SnapshotHistory
+    ) -> tuple[SnapshotState, str]:
+        """Return the snapshot's final state and a description of any failures.
+
+        A long outage makes the claim expire. The next attempt then checks that the uploaded files are still there.
+        """
         problem = ""
         for _ in range(limits.SNAPSHOT_SHARD_ATTEMPTS):
             try:
-                state, reason = await self._try_create(snapshot, history)
+                return await self._try_create(snapshot, history)
             except RepositoryFailed as error:
                 problem = error.message
                 logger.warning("snapshot [%s:%s]: %s", snapshot.repository, snapshot.name, problem)
                 await trio.sleep(limits.SNAPSHOT_RETRY_S)
             except CrateError as error:
-                problem = error.message
-                break
-            else:
-                await self._record_outcome(snapshot, state, reason)
-                return
-        await self._record_outcome(snapshot, "FAILED", problem)
+                return "FAILED", error.message
+        return "FAILED", problem
+
+    async def _ask(self, snapshot: RunningSnapshot, function: Callable[[], _R]) -> _R:
+        """Call a function that uses the snapshot's repository on a thread, and repeat it during an outage."""
+        return await self._outages.retries_of(snapshot.id).run(self._repositories.run_in_thread, function)
 
     async def _try_create(self, snapshot: RunningSnapshot, history: SnapshotHistory) -> tuple[SnapshotState, str]:
         """Make one attempt to create the snapshot. Return its final state and a description of any failures.
 
         Raises RepositoryFailed if the attempt may be retried, and another CrateError otherwise.
         """
-        ask = self._repositories.run_in_thread
-        library = await ask(self._repositories.get_library, snapshot.repository)
-        key = head_key(snapshot.name, snapshot.id)
-        if key in await ask(library.head_keys):
-            head = await ask(library.head, key)  # An earlier master finished it but could not record that.
+        library = await self._repositories.run_in_thread(self._repositories.get_library, snapshot.repository)
+        head = await self._ask(snapshot, lambda: _find_own_head(library, snapshot))
+        if head is not None:
             return ("PARTIAL" if head.failures else "SUCCESS"), "; ".join(head.failures)
         attempt = self._clock.new_id()
         claim = Claim(library.store, "snapshot", id=f"{snapshot.id}-{attempt}", clock=self._clock)
         try:
-            await self._wait_for_cleanup(claim)
+            await self._wait_for_cleanup(snapshot, claim)
             sent = await self._upload_shards(snapshot, attempt, claim)
             return await self._write_metadata(snapshot, history, library, attempt, claim, sent)
         finally:
             with trio.CancelScope(shield=True):
-                await ask(_release, claim)
+                await self._repositories.run_in_thread(_release, claim)
 
-    async def _wait_for_cleanup(self, claim: Claim) -> None:
+    async def _wait_for_cleanup(self, snapshot: RunningSnapshot, claim: Claim) -> None:
         """Wait until no cleanup is deleting files from the repository. Raises RepositoryFailed on timeout."""
         deadline = trio.current_time() + limits.REPOSITORY_CLEANING_WAIT_S
-        while others := await self._repositories.run_in_thread(claim.other_claims, "cleaning"):
+        while others := await self._ask(snapshot, lambda: claim.other_claims("cleaning")):
             if trio.current_time() > deadline:
                 raise RepositoryFailed(f"the repository is still being cleaned ({others[0]}); try again later")
             await trio.sleep(limits.REPOSITORY_CLAIM_LOOK_S)
@@ -324,11 +363,11 @@ class SnapshotCreator:
             )
 
         def write() -> None:
+            claim.renew()
             library.write(contents, snapshot_id=snapshot.id, attempt=attempt, describe=describe, check=claim.check)
-            library.write_index()
 
-        await self._repositories.run_in_thread(claim.renew)
-        await self._repositories.run_in_thread(write)
+        await self._ask(snapshot, write)
+        await self._ask(snapshot, lambda: library.write_index(added=[head_key(snapshot.name, snapshot.id)]))
         return ("PARTIAL" if failures else "SUCCESS"), reason
 
 
@@ -337,6 +376,31 @@ def other_than(state: ClusterState) -> Callable[[ClusterState], bool]:
     differs.
     """
     return lambda other: other is not state
+
+
+def _find_own_head(library: SnapshotLibrary, snapshot: RunningSnapshot) -> SnapshotHead | None:
+    """Return the snapshot's head if an earlier master or attempt wrote it but could not record that.
+
+    Raise SnapshotAlreadyExists if another snapshot has the name, which the statement cannot check during an outage.
+    """
+    key, keys = head_key(snapshot.name, snapshot.id), library.head_keys_named(snapshot.name)
+    if key not in keys:
+        if keys:
+            raise name_taken(snapshot.repository, snapshot.name)
+        return None
+    try:
+        head = library.head(key)
+    except ObjectMissing:
+        raise RepositoryFailed(f"{key} is listed in the repository, but cannot be read") from None
+    library.write_index(added=[key])
+    return head
+
+
+def name_taken(repository: str, name: str) -> SnapshotAlreadyExists:
+    """Return the error for a new snapshot whose name the repository already has."""
+    return SnapshotAlreadyExists(
+        f"[{repository}:{name}] Invalid snapshot name [{name}], snapshot with the same name already exists"
+    )
 
 
 def _shard_name(state: ClusterState, request: SendShard) -> str:

@@ -5,8 +5,9 @@ A slow repository server blocks only these threads. File transfers use one pool 
 
 from __future__ import annotations
 
+import logging
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Literal, TypeVar, TypeVarTuple
 
 import trio
@@ -14,19 +15,21 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.snapshots import get_repository
-from cratepy.errors import RepositoryFailed
+from cratepy.errors import CrateError, RepositoryFailed
 from cratepy.model.cluster.repositories import Repository
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.lifecycle.throttle import Throttle
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.storage.repository.directories import DirectoryStore
 from cratepy.storage.repository.layout import SnapshotLibrary
-from cratepy.storage.repository.object_store import ObjectStore
+from cratepy.storage.repository.object_store import ObjectStore, StoreUnavailable
 from cratepy.storage.repository.remote import RemoteStore
 from cratepy.storage.repository.transfer import Pace
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
+
+logger = logging.getLogger(__name__)
 
 _R = TypeVar("_R")
 _T = TypeVar("_T")
@@ -99,7 +102,9 @@ class Repositories:
             return RemoteStore(repository, proxy_url=f"{scheme}://{host}:{settings.get('proxy_port')}")
         proxy = StoreProxy(self._outside, named_by)
         try:
-            store = RemoteStore(repository, proxy_url=proxy.url, proxy_failure=proxy.last_failure)
+            store = RemoteStore(
+                repository, proxy_url=proxy.url, proxy_failure=proxy.last_failure, is_denied=proxy.is_denied
+            )
         except RepositoryFailed:
             proxy.close()
             raise
@@ -110,11 +115,15 @@ class Repositories:
         """Call a function that reads or writes repository metadata, on a thread of the metadata pool."""
         return await trio.to_thread.run_sync(function, *args, limiter=self._metadata_threads)
 
+    async def run_read(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+        """Like :meth:`run_in_thread` for a function that changes nothing. Cancelling does not wait for its request."""
+        return await trio.to_thread.run_sync(function, *args, limiter=self._metadata_threads, abandon_on_cancel=True)
+
     async def run_transfer(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
         """Call a function that uploads or downloads a file, on a thread of the transfer pool."""
         return await trio.to_thread.run_sync(function, *args, limiter=self._transfer_threads)
 
-    async def transfer_all(self, transfer_one: Callable[[_T], None], files: Sequence[_T]) -> None:
+    async def transfer_all(self, transfer_one: Callable[[_T], Awaitable[None]], files: Iterable[_T]) -> None:
         """Call ``transfer_one`` for each file, several at a time.
 
         The first error cancels the remaining transfers and is raised.
@@ -125,13 +134,13 @@ class Repositories:
         async def run(siblings: trio.CancelScope) -> None:
             try:
                 for file in waiting:
-                    await self.run_transfer(transfer_one, file)
+                    await transfer_one(file)
             except Exception as error:  # re-raised below, because the nursery would wrap it in a group
                 failures.append(error)
                 siblings.cancel()
 
         async with trio.open_nursery() as nursery:
-            for _ in range(min(limits.REPOSITORY_THREADS_MAX, len(files))):
+            for _ in range(limits.REPOSITORY_THREADS_MAX):
                 nursery.start_soon(run, nursery.cancel_scope)
         if failures:
             raise failures[0]
@@ -142,11 +151,29 @@ class Repositories:
 
         The callback also aborts the transfer when its task is cancelled.
         """
+        return lambda size: trio.from_thread.run(self.pace, name, direction, size)
+
+    async def pace(self, name: str, direction: Direction, size: int) -> None:
+        """Wait until the repository's rate limit allows this node to transfer ``size`` more bytes."""
         throttle = self._throttles.setdefault((name, direction), Throttle(burst_s=limits.REPOSITORY_BURST_S))
+        repository = self._cluster.state.repositories.get(name)
+        rate = None if repository is None else repository.settings.get(direction)
+        await throttle.pace(size, rate=limits.REPOSITORY_BYTES_PER_S if rate is None else int(rate))
 
-        async def wait(size: int) -> None:
-            repository = self._cluster.state.repositories.get(name)
-            rate = None if repository is None else repository.settings.get(direction)
-            await throttle.pace(size, rate=limits.REPOSITORY_BYTES_PER_S if rate is None else int(rate))
+    def mark_damaged(self, name: str, file: str) -> None:
+        """Keep later snapshots from reusing a data file that was found damaged in the named repository.
 
-        return lambda size: trio.from_thread.run(wait, size)
+        A read-only repository may be a second name for a writable one, so every writable one that has the file gets
+        the mark. Call on a worker thread. Raises StoreUnavailable; other failures are only logged.
+        """
+        known = self._cluster.state.repositories
+        writable = [one.name for one in known.values() if not one.is_read_only]
+        for target in [name] if name in writable else writable:
+            try:
+                library = self.get_library(target)
+                if target == name or any(one.name == file for one in library.store.names(file.rpartition("/")[0])):
+                    library.mark_damaged(file)
+            except CrateError as error:
+                if target == name and isinstance(error, StoreUnavailable):
+                    raise
+                logger.warning("cannot mark %s as damaged in repository [%s]: %s", file, target, error.message)

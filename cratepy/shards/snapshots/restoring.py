@@ -1,5 +1,7 @@
 """Restores shards: downloads the files of a restored table's initial primaries from the repository.
 
+A download waits for a repository that is unavailable, and then continues at the same offset.
+
 The resulting directory is then opened like that of any other copy. If a copy cannot be restored here, the master
 assigns it to another node as usual. If no node can restore it, :class:`RestoreWatcher` ends the restore and all of its
 tables are dropped.
@@ -24,11 +26,12 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.shards.lifecycle.early_copies import Assignment
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.creation import other_than
+from cratepy.shards.snapshots.outages import Outages
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.repository.layout import SnapshotContents, SnapshotLibrary
-from cratepy.storage.repository.object_store import ObjectMissing
-from cratepy.storage.repository.transfer import ShardFile, fetch_file, restored_manifest, shard_files
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
+from cratepy.storage.repository.transfer import FileReader, ShardFile, open_file, restored_manifest, shard_files
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -47,8 +50,10 @@ class ShardFetcher:
         store: ShardStore,
         workers: Workers,
         repositories: Repositories,
+        outages: Outages,
         clock: Clock,
     ) -> None:
+        self._outages = outages
         self._cluster = cluster
         self._store = store
         self._workers = workers
@@ -79,11 +84,12 @@ class ShardFetcher:
         self, library: SnapshotLibrary, restore: RunningRestore, table_uuid: str, shard: int
     ) -> Manifest:
         """Return a shard's manifest from the snapshot's cached contents. Raise RepositoryFailed if it is absent."""
+        retries = self._outages.retries_of(restore.id)
         async with self._reading:
             if self._contents is None or self._contents[0] != restore.snapshot_key:
                 self._contents = (
                     restore.snapshot_key,
-                    await self._repositories.run_in_thread(_read_contents, library, restore),
+                    await retries.run(self._repositories.run_read, _read_contents, library, restore),
                 )
             contents = self._contents[1]
         for manifest in contents.shards:
@@ -100,10 +106,24 @@ class ShardFetcher:
         incoming = self._store.receive_copy(*shard_key, assignment.allocation_id, restored)
         pace = self._repositories.make_rate_limiter(restore.repository, "max_restore_bytes_per_sec")
 
-        def fetch(file: ShardFile) -> None:
+        retries = self._outages.retries_of(restore.id)
+
+        def fetch_piece(file: ShardFile, reader: FileReader) -> None:
             if assignment.table_uuid not in self._cluster.state.tables:
                 raise StaleRouting("the table was dropped")
-            fetch_file(library.store, file, incoming, pace=pace)
+            piece = reader.read()
+            pace(len(piece))
+            incoming.add(file.name, piece)
+
+        async def fetch(file: ShardFile) -> None:
+            reader = open_file(library.store, file)
+            try:
+                while not reader.is_done:
+                    await retries.run(self._repositories.run_transfer, fetch_piece, file, reader)
+            except ObjectDamaged:
+                mark = self._repositories.mark_damaged
+                await retries.run(self._repositories.run_in_thread, mark, restore.repository, file.object)
+                raise
 
         try:
             wanted = set(await self._workers.run_file_io(incoming.missing_files))

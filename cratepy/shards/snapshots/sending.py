@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from dataclasses import field
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -20,6 +21,7 @@ from cratepy.errors import Condition, CrateError, RequestTimeout
 from cratepy.model.cluster.state import ClusterState
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.snapshots.outages import Outages
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.repository.transfer import ShardFile, missing_files, send_file
@@ -66,8 +68,15 @@ class ShardSender:
     """Handles the master's requests to upload shards."""
 
     def __init__(
-        self, *, cluster: ClusterService, store: ShardStore, workers: Workers, repositories: Repositories
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        workers: Workers,
+        repositories: Repositories,
+        outages: Outages,
     ) -> None:
+        self._outages = outages
         self._cluster = cluster
         self._store = store
         self._workers = workers
@@ -136,10 +145,11 @@ class ShardSender:
             raise CrateError("the primary is not on this node")
         name = self._cluster.state.snapshots[request.snapshot_id].repository
         library = await self._repositories.run_in_thread(self._repositories.get_library, name)
+        retries = self._outages.retries_of(request.snapshot_id)
         await self._workers.run_file_io(shard.flush)
         manifest = await self._workers.run_file_io(shard.replication.pin_files)
         try:
-            missing = await self._repositories.run_in_thread(missing_files, library.store, manifest)
+            missing = await retries.run(self._repositories.run_read, missing_files, library.store, manifest)
             size = sum(file.entry.size for file in missing)
             logger.info("sending %d files (%d bytes) of %s to repository [%s]", len(missing), size, shard, name)
             pace = self._repositories.make_rate_limiter(name, "max_snapshot_bytes_per_sec")
@@ -148,7 +158,7 @@ class ShardSender:
                 pieces = shard.replication.file_chunks(file.name, limits.REPOSITORY_PIECE_BYTES)
                 send_file(library.store, file, pieces, pace=pace)
 
-            await self._repositories.transfer_all(send, missing)
+            await self._repositories.transfer_all(partial(retries.run, self._repositories.run_transfer, send), missing)
         finally:
             with trio.CancelScope(shield=True):
                 await self._workers.run_file_io(_release, shard)

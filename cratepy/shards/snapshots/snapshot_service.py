@@ -4,6 +4,8 @@
 
     CREATE SNAPSHOT ─► cluster state ─► creation (master) ─► sending (nodes with the primaries) ─► repository
     RESTORE SNAPSHOT ─► cluster state ─► restoring (nodes that get the primaries) ◄─ repository
+    VERIFY SNAPSHOT ─► integrity (the handler node) ◄─ repository
+    DROP SNAPSHOT ─► cleanups (the handler node, later the master) ─► repository
 """
 
 from __future__ import annotations
@@ -16,8 +18,11 @@ import trio
 from cratepy.clock import Clock
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.snapshots.cleanups import RepositoryCleaner
 from cratepy.shards.snapshots.creation import SnapshotCreator
+from cratepy.shards.snapshots.integrity import SnapshotVerifier
 from cratepy.shards.snapshots.locations import RepositoryLocations
+from cratepy.shards.snapshots.outages import Outages
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.shards.snapshots.restoring import RestoreWatcher, ShardFetcher
 from cratepy.shards.snapshots.sending import ShardSender
@@ -45,20 +50,29 @@ class SnapshotService:
     ) -> None:
         self.repositories = Repositories(cluster=cluster, clock=clock, places=places, outside=outside)
         self.verifier = RepositoryVerifier(cluster=cluster, repositories=self.repositories, clock=clock)
-        self._sender = ShardSender(cluster=cluster, store=store, workers=workers, repositories=self.repositories)
-        self._creator = SnapshotCreator(cluster=cluster, repositories=self.repositories, clock=clock)
+        self.integrity = SnapshotVerifier(cluster=cluster, repositories=self.repositories, clock=clock)
+        self.cleaner = RepositoryCleaner(cluster=cluster, repositories=self.repositories, clock=clock)
+        outages = Outages(cluster)
+        self._sender = ShardSender(
+            cluster=cluster, store=store, workers=workers, repositories=self.repositories, outages=outages
+        )
+        self._creator = SnapshotCreator(
+            cluster=cluster, repositories=self.repositories, outages=outages, cleaner=self.cleaner, clock=clock
+        )
         self._watcher = RestoreWatcher(cluster=cluster)
         self.fetcher = ShardFetcher(
-            cluster=cluster, store=store, workers=workers, repositories=self.repositories, clock=clock
+            cluster=cluster, store=store, workers=workers, repositories=self.repositories, outages=outages, clock=clock
         )
 
     async def run(self) -> None:
         """Register the request handlers and run the background tasks until cancelled."""
         self.verifier.register()
+        self.integrity.register()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._sender.run)
             nursery.start_soon(self._creator.run)
             nursery.start_soon(self._watcher.run)
+            nursery.start_soon(self.cleaner.run)
 
     def list_snapshots(self, repository: str) -> Iterator[tuple[str, SnapshotHead | CrateError]]:
         """Return the snapshots of a repository for the system tables, each with its head or the error from reading it.

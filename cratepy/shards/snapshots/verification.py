@@ -1,7 +1,7 @@
 """Verifies that all nodes can use a repository before it is added to the cluster state.
 
-The handler node writes a test object and the other nodes look for it. A directory that is not shared between the nodes
-is thus detected immediately, and not after a snapshot has been scattered over three machines.
+The handler node writes a test object, and all nodes read it as a restore would. A directory that is not shared between
+the nodes, or a server that cannot send a part of an object, is thus detected now and not after a disaster.
 """
 
 from __future__ import annotations
@@ -13,16 +13,17 @@ import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.errors import CrateError, PeerUnavailable, RepositoryUnverified, RequestTimeout
+from cratepy.errors import CrateError, PeerUnavailable, RepositoryFailed, RepositoryUnverified, RequestTimeout
 from cratepy.model.cluster.repositories import Repository
 from cratepy.shards.snapshots.repositories import Repositories
-from cratepy.storage.repository.object_store import ObjectMissing
+from cratepy.storage.repository.claims import CLAIMS
+from cratepy.storage.repository.object_store import ObjectMissing, ObjectStore, StoreUnavailable
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 VERIFY_ACTION = "repository/verify"
-_FOLDER = "claims"
+_PROOF = b"proof"
 
 
 class VerifyRepository(msgspec.Struct, frozen=True):
@@ -51,25 +52,21 @@ class RepositoryVerifier:
         """Raise RepositoryFailed if this node cannot use the repository, or RepositoryUnverified if
         other nodes cannot.
         """
-        proof = "" if repository.is_read_only else f"{_FOLDER}/proof-{self._clock.new_id()}"
-        await self._repositories.run_in_thread(self._write_test_object, repository, proof)
+        proof = "" if repository.is_read_only else f"{CLAIMS}/proof-{self._clock.new_id()}"
+        request = VerifyRepository(repository, proof)
+        if proof:
+            await self._repositories.run_in_thread(self._write_test_object, repository, proof)
         try:
-            await self._verify_on_other_nodes(VerifyRepository(repository, proof))
+            await self._repositories.run_in_thread(self._check_access, request)
+            await self._verify_on_other_nodes(request)
         finally:
             if proof:
                 with trio.CancelScope(shield=True):
                     await self._repositories.run_in_thread(self._delete_test_object, repository, proof)
 
     def _write_test_object(self, repository: Repository, proof: str) -> None:
-        """Write a test object under the key ``proof``.
-
-        If ``proof`` is empty, as for a read-only repository, list the snapshots instead.
-        """
-        library = self._repositories.open(repository)
-        if proof:
-            library.store.put(proof, [b"proof"], len(b"proof"))
-        else:
-            library.head_keys()
+        """Write a test object under the key ``proof``."""
+        self._repositories.open(repository).store.put(proof, [_PROOF], len(_PROOF))
 
     def _delete_test_object(self, repository: Repository, proof: str) -> None:
         """Delete the test object named ``proof`` from the repository."""
@@ -102,15 +99,28 @@ class RepositoryVerifier:
         await self._repositories.run_in_thread(self._check_access, request)
 
     def _check_access(self, request: VerifyRepository) -> None:
-        """Raise a CrateError unless this node can read the test object, or can list a read-only repository."""
+        """Raise a CrateError unless this node can read the test object, or a head if the repository is read-only."""
         library = self._repositories.open(request.repository)
-        if not request.proof:
-            library.head_keys()
-            return
-        try:
-            library.store.get(request.proof, bytes_max=limits.KIB)
-        except ObjectMissing:
-            raise RepositoryUnverified(
-                "it does not see what another node has written there: the location has to be the same place on "
-                "all nodes"
-            ) from None
+        for name in [request.proof] if request.proof else library.head_keys()[:1]:
+            try:
+                _check_range_read(request.repository, library.store, name)
+            except ObjectMissing:
+                if request.proof:
+                    raise RepositoryUnverified(
+                        "it does not see what was just written there: the location has to be the same place on "
+                        "all nodes"
+                    ) from None
+
+
+def _check_range_read(repository: Repository, store: ObjectStore, name: str) -> None:
+    """Raise RepositoryFailed unless the store returns the right bytes for a part of an object."""
+    whole = store.get(name, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX)
+    problem = f"[{repository.name}] cannot be restored from, because it does not answer range requests"
+    try:
+        part = b"".join(store.pieces(name, len(whole), start=1))
+    except StoreUnavailable:
+        raise
+    except RepositoryFailed as error:
+        raise RepositoryFailed(f"{problem}: {error.message}") from error
+    if part != whole[1:]:
+        raise RepositoryFailed(f"{problem} with the right bytes")

@@ -150,6 +150,7 @@ def _analyze_statement(
             | statement_tree.DropRepositoryNode()
             | statement_tree.CreateSnapshotNode()
             | statement_tree.DropSnapshotNode()
+            | statement_tree.VerifySnapshotNode()
             | statement_tree.RestoreSnapshotNode()
         ):
             return snapshots.analyze_snapshot_statement(context, node)

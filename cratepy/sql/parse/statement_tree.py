@@ -472,6 +472,10 @@ class DropSnapshotNode(msgspec.Struct, frozen=True):
     name: tuple[str, ...]
 
 
+class VerifySnapshotNode(msgspec.Struct, frozen=True):
+    name: tuple[str, ...]
+
+
 class RestoreSnapshotNode(msgspec.Struct, frozen=True, kw_only=True):
     """A RESTORE SNAPSHOT statement.
 
@@ -714,6 +718,7 @@ Statement = (
     | DropRepositoryNode
     | CreateSnapshotNode
     | DropSnapshotNode
+    | VerifySnapshotNode
     | RestoreSnapshotNode
     | MergeNode
     | WithNode

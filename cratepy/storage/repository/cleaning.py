@@ -1,162 +1,231 @@
-"""Removes the repository objects that no snapshot needs, without endangering snapshots in progress.
+"""Removes the objects of a repository that are provably ours and that provably no snapshot needs.
 
-A snapshot relies on files already in the repository long before its head lists them. So both snapshots and cleanups
-first write a **claim** (a lease object) and then look for claims of the other kind. If two start at the same time, at
-least one sees the other: a cleanup gives up immediately, and a snapshot waits. The next cleanup removes whatever was
-skipped.
+**Ours.** The location may hold other files under any name. A data file is ours if the contents of a dropped snapshot
+list it, or else if its bytes have the size and checksum that its name states. A contents object is ours if it decodes.
+Nothing is deleted through a symbolic link.
 
-A claim is renewed every ``REPOSITORY_CLAIM_RENEWED_S`` and expires after ``REPOSITORY_CLAIM_S`` by the repository's
-clock, so there is no need to know whether its owner is dead or just slow. A slow owner knows from its own clock that
-the claim may have expired, and stops relying on it. This also works between clusters, and between a master and its
-successor.
+**Unused.** No snapshot is being made (``claims.py``), and the head and contents of every snapshot have been read. The
+snapshots are those of the listing and those of the index, so neither has to be complete. A head that cannot be read
+counts as dropped only if a mark in ``dropped`` says so. Any doubt postpones the whole cleanup.
+
+Those marks are deleted last, so they tell any node of any cluster that a cleanup is due.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator
-from typing import Final, Literal
+import re
+from collections.abc import Iterable, Iterator
+from typing import Final
 
 from cratepy import limits
-from cratepy.clock import Clock
-from cratepy.errors import RepositoryFailed
 from cratepy.records import dataclass
-from cratepy.storage.repository.layout import CONTENTS, DATA, HEADS, SnapshotLibrary, data_names
-from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore, StoredObject
+from cratepy.storage.repository.claims import CLAIMS, Claim
+from cratepy.storage.repository.layout import (
+    CONTENTS,
+    DAMAGED,
+    DATA,
+    DROPPED,
+    HEAD_KEY,
+    HEADS,
+    ID,
+    MARK,
+    VERIFIED,
+    SnapshotContents,
+    SnapshotLibrary,
+    data_names,
+    note_name,
+    snapshot_id_of,
+    snapshot_name_of,
+)
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, StoredObject
+from cratepy.storage.repository.transfer import FileReader
 
-CLAIMS: Final = "claims"
-ClaimKind = Literal["snapshot", "cleaning"]
-
-
-class Claim:
-    """A lease object in the repository that announces a running snapshot or cleanup. Use it on worker threads."""
-
-    def __init__(self, store: ObjectStore, kind: ClaimKind, *, id: str, clock: Clock) -> None:
-        self._store = store
-        self._clock = clock
-        self._key = f"{CLAIMS}/{kind}-{id}"
-        #: The time just before the claim was last written.
-        self._written_at: float | None = None
-        self._was_late = False
-
-    def renew(self) -> None:
-        """Write or renew the object in the repository that tells other nodes that this one is using it.
-
-        If the claim may have expired meanwhile it stays invalid, because a cleanup may have run.
-        """
-        begun_at = self._clock.monotonic()
-        self._was_late = self._was_late or self._is_late
-        self._store.put(self._key, [b"claimed"], len(b"claimed"))
-        self._written_at = begun_at
-
-    @property
-    def _is_late(self) -> bool:
-        """Return True if the claim could expire before a request that starts now has finished."""
-        # Allow for a request that starts now and is still in flight when it times out.
-        good_s = limits.REPOSITORY_CLAIM_S - limits.REPOSITORY_RETRY_S - limits.REPOSITORY_REQUEST_S
-        return self._written_at is not None and self._clock.monotonic() - self._written_at >= good_s
-
-    @property
-    def is_due(self) -> bool:
-        """Return True if it is time to renew the claim."""
-        written_at = self._written_at
-        return written_at is None or self._clock.monotonic() - written_at >= limits.REPOSITORY_CLAIM_RENEWED_S
-
-    def check(self) -> None:
-        """Raise RepositoryFailed if others may consider the claim expired."""
-        if self._was_late or self._is_late:
-            raise RepositoryFailed(
-                "this node was too slow to say that it uses the repository (every "
-                f"{limits.REPOSITORY_CLAIM_RENEWED_S:g} s)"
-            )
-
-    def other_claims(self, kind: ClaimKind) -> list[str]:
-        """Return the names of the other unexpired claims of this kind.
-
-        Renews this claim first, as its timestamp is the reference.
-        """
-        self.renew()
-        found = {one.name: one for one in self._store.names(CLAIMS)}
-        own = found.get(self._key)
-        if own is None:
-            raise RepositoryFailed("what was just written to the repository is not found in it")
-        oldest = own.modified_s - limits.REPOSITORY_CLAIM_S
-        start = f"{CLAIMS}/{kind}-"
-        return sorted(
-            one.name
-            for one in found.values()
-            if one.name.startswith(start) and one is not own and one.modified_s >= oldest and ".tmp-" not in one.name
-        )
-
-    def release(self) -> None:
-        """Delete the claim's object from the repository."""
-        self._store.delete([self._key])
+_CRC: Final = "[0-9a-f]{8}"
+_FILE: Final = rf"{ID}/\d+/(?:{_CRC}(?:-{_CRC})*|tombstones)/[^/]+-(?P<size>\d+)-(?P<checksum>{_CRC})"
+_DATA_NAME: Final = re.compile(f"{DATA}/{_FILE}")
+_DAMAGE_MARK: Final = re.compile(f"{DAMAGED}/{_FILE}")
+_CONTENTS_NAME: Final = re.compile(f"{CONTENTS}/(?P<id>{ID})-{ID}")
+_DROP_MARK: Final = re.compile(note_name(DROPPED, f"(?P<id>{ID})"))
+_CLAIM_NAME: Final = re.compile(f"{CLAIMS}/(?:snapshot-{ID}|cleaning|proof)-{ID}")
+#: What a directory adds to the name of an object while it is written.
+_UNFINISHED: Final = re.compile(rf"(?P<name>.+)\.tmp-{ID}(?:-\d+)?")
 
 
 @dataclass(frozen=True, slots=True)
 class CleanupResult:
-    """The result of a cleanup: the number and size of the removed objects, or the reason why it was skipped."""
+    """The result of a cleanup: the number and size of the removed objects, or the reason why it was postponed."""
 
     objects: int
     bytes: int
     skip_reason: str = ""
 
 
-def clean(library: SnapshotLibrary, *, id: str, clock: Clock) -> CleanupResult:
-    """Remove every object that no snapshot needs, and return their number and size.
+class _Doubt(Exception):
+    """The files that some snapshot needs are unknown."""
 
-    Nothing is removed if a snapshot is in progress or an existing one is damaged; the result then gives the reason.
-    Raises RepositoryFailed.
+
+def is_cleanup_due(library: SnapshotLibrary) -> bool:
+    """Return True if a snapshot was dropped and no cleanup has finished since. Raises RepositoryFailed."""
+    return bool(_list_drop_marks(library))
+
+
+def clean(library: SnapshotLibrary, claim: Claim) -> CleanupResult:
+    """Remove every object of ours that no snapshot needs, and return their number and size.
+
+    ``claim`` is a new claim of the kind ``cleaning``, which the caller releases. If there is any doubt, nothing is
+    removed and the result gives the reason. Raises RepositoryFailed.
     """
-    claim = Claim(library.store, "cleaning", id=id, clock=clock)
+    if at_work := claim.other_claims("snapshot"):
+        return CleanupResult(0, 0, f"a snapshot is being made ({at_work[0]})")
     try:
-        if at_work := claim.other_claims("snapshot"):
-            return CleanupResult(0, 0, f"a snapshot is being made ({at_work[0]})")
+        return _Cleanup(library, claim).run()
+    except _Doubt as doubt:
+        return CleanupResult(0, 0, str(doubt))
+
+
+class _Cleanup:
+    """One pass over a repository, under a claim that no snapshot contests."""
+
+    def __init__(self, library: SnapshotLibrary, claim: Claim) -> None:
+        self._library = library
+        self._store = library.store
+        self._claim = claim
+        #: The ids of the existing snapshots, and the names of all objects that they refer to.
+        self._live = set[str]()
+        self._needed = set[str]()
+        #: The data files that the contents of dropped snapshots list.
+        self._released = set[str]()
+        self._objects = self._bytes = 0
+
+    def run(self) -> CleanupResult:
+        """Find out what is needed, and then delete the rest. Raises _Doubt before anything is deleted."""
         try:
-            return _remove_unneeded(library, claim)
-        except ObjectDamaged as error:
-            return CleanupResult(0, 0, f"{error.message}, so the files that it needs are unknown. Drop that snapshot")
-    finally:
-        claim.release()
+            indexed = self._library.indexed_keys()
+        except ObjectDamaged:
+            indexed = None
+        listed = self._library.head_keys()
+        absent = [key for key in sorted({*listed, *(indexed or ())}) if not self._read_snapshot(key)]
+        marks = _list_drop_marks(self._library)
+        contents = list(self._store.names(CONTENTS))
+        with_contents = {match["id"] for found in contents if (match := _CONTENTS_NAME.fullmatch(found.name))}
+        for key in absent:
+            # A key of which nothing else is left was put back by a node that wrote the index at the same time.
+            if snapshot_id_of(key) not in marks and (key in listed or snapshot_id_of(key) in with_contents):
+                raise _Doubt(
+                    f"{key} is missing, but snapshot [{snapshot_name_of(key)}] was not dropped. "
+                    "Drop it if it is lost for good"
+                )
+        unused = [found for found in contents if self._read_unused_contents(found, marks, indexed is not None)]
 
+        self._delete(found for found in self._store.names(DATA) if self._is_unused_data(found))
+        self._delete(unused)
+        self._delete(self._list_leftovers())
+        self._library.write_index(removed=absent)
+        # The mark of an existing snapshot belongs to a drop that is under way, or that failed if the mark is old.
+        self._delete(mark for one, mark in marks.items() if one not in self._live or self._is_old(mark))
+        return CleanupResult(self._objects, self._bytes)
 
-def _remove_unneeded(library: SnapshotLibrary, claim: Claim) -> CleanupResult:
-    """Delete unreferenced objects and expired claims while renewing ``claim``. Return their count and bytes."""
-    needed = _referenced_objects(library, claim)
-    store = library.store
-    # Dropping a snapshot removes its head. Here, remove only the unfinished heads that a crash left.
-    unfinished = (found for found in store.names(HEADS) if ".tmp-" in found.name)
-    others = itertools.chain(store.names(DATA), store.names(CONTENTS), _expired_claims(store))
-    unneeded = itertools.chain(unfinished, (found for found in others if found.name not in needed))
-    objects = size = 0
-    while batch := list(itertools.islice(unneeded, limits.REPOSITORY_DELETED_AT_ONCE)):
-        if claim.is_due:
-            claim.renew()
-        claim.check()
-        store.delete([found.name for found in batch])
-        objects += len(batch)
-        size += sum(found.size for found in batch)
-    return CleanupResult(objects, size)
-
-
-def _referenced_objects(library: SnapshotLibrary, claim: Claim) -> set[str]:
-    """Return the names of all objects that existing snapshots refer to. Raises ObjectDamaged."""
-    needed = set[str]()
-    for key in library.head_keys():
-        if claim.is_due:
-            claim.renew()
+    def _read_snapshot(self, key: str) -> bool:
+        """Note the objects that a snapshot needs. Return False if its head is missing."""
+        self._keep_claim()
         try:
-            head = library.head(key)
+            head = self._library.head(key)
+            contents = self._library.contents(head)
         except ObjectMissing:
-            continue  # The snapshot was dropped meanwhile.
-        needed.add(head.contents)
-        for manifest in library.contents(head).shards:
-            needed.update(data_names(manifest).values())
-    return needed
+            return False
+        except ObjectDamaged as error:
+            raise _Doubt(f"{error.message}, so the files that it needs are unknown. Drop that snapshot") from error
+        self._live.update((head.id, snapshot_id_of(key)))
+        self._needed.update((head.contents, *_files_in(contents)))
+        return True
+
+    def _read_unused_contents(self, found: StoredObject, marks: dict[str, StoredObject], has_index: bool) -> bool:
+        """Return True if an object in ``contents`` is ours and unused, and note the data files that it lists."""
+        match = _CONTENTS_NAME.fullmatch(found.name)
+        if match is None or found.name in self._needed:
+            return _is_unfinished(found, _CONTENTS_NAME)
+        if found.size > limits.SNAPSHOT_CONTENTS_BYTES_MAX:
+            return False
+        self._keep_claim()
+        is_dropped = match["id"] in marks
+        try:
+            contents = self._library.read_contents(found.name, size=found.size)
+        except (ObjectMissing, ObjectDamaged):
+            return is_dropped
+        if is_dropped or has_index or match["id"] in self._live:
+            self._released.update(_files_in(contents))
+            return True
+        self._needed.update(_files_in(contents))  # Only one listing says that this snapshot has no head.
+        return False
+
+    def _is_unused_data(self, found: StoredObject) -> bool:
+        """Return True if an object in ``data`` is ours and unused. It is read if nothing else proves whose it is."""
+        self._keep_claim()
+        if found.name in self._needed or found.is_linked:
+            return False
+        if found.name in self._released or _is_unfinished(found, _DATA_NAME):
+            return True
+        match = _DATA_NAME.fullmatch(found.name)
+        if match is None or int(match["size"]) != found.size:
+            return False
+        reader = FileReader(self._store, found.name, size=found.size, checksum=int(match["checksum"], 16))
+        try:
+            while not reader.is_done:
+                self._keep_claim()
+                reader.read()
+        except ObjectDamaged:
+            return False
+        return True
+
+    def _list_leftovers(self) -> Iterator[StoredObject]:
+        """Yield unfinished heads, expired claims, and the notes about files and snapshots that no longer exist."""
+        yield from (found for found in self._store.names(HEADS) if _is_unfinished(found, HEAD_KEY))
+        for found in self._store.names(CLAIMS):
+            if self._is_old(found) and (_CLAIM_NAME.fullmatch(found.name) or _is_unfinished(found, _CLAIM_NAME)):
+                yield found
+        for found in self._store.names(DAMAGED):
+            is_mark = _DAMAGE_MARK.fullmatch(found.name) and found.size == len(MARK)
+            if is_mark and DATA + found.name.removeprefix(DAMAGED) not in self._needed:
+                yield found
+        gone = {note_name(VERIFIED, one): one for one in self._library.verified_ids() if one not in self._live}
+        for found in self._store.names(VERIFIED) if gone else ():
+            if found.name in gone and self._library.verification(gone[found.name]) is not None:
+                yield found
+
+    def _is_old(self, found: StoredObject) -> bool:
+        return found.modified_s < self._claim.store_time_s - 2 * limits.REPOSITORY_CLAIM_S
+
+    def _delete(self, objects: Iterable[StoredObject]) -> None:
+        """Delete the objects in batches, as long as the claim is valid."""
+        remaining = (found for found in objects if not found.is_linked)
+        while batch := list(itertools.islice(remaining, limits.REPOSITORY_DELETED_AT_ONCE)):
+            self._keep_claim()
+            self._claim.check()
+            self._store.delete([found.name for found in batch])
+            self._objects += len(batch)
+            self._bytes += sum(found.size for found in batch)
+
+    def _keep_claim(self) -> None:
+        if self._claim.is_due:
+            self._claim.renew()
 
 
-def _expired_claims(store: ObjectStore) -> Iterator[StoredObject]:
-    """Return the claims that are older than the newest claim by more than twice the claim lifetime."""
-    found = list(store.names(CLAIMS))
-    newest = max((one.modified_s for one in found), default=0.0)
-    return (one for one in found if one.modified_s < newest - 2 * limits.REPOSITORY_CLAIM_S)
+def _list_drop_marks(library: SnapshotLibrary) -> dict[str, StoredObject]:
+    """Return the marks of dropped snapshots by snapshot id."""
+    return {
+        match["id"]: found
+        for found in library.store.names(DROPPED)
+        if (match := _DROP_MARK.fullmatch(found.name)) and found.size == len(MARK)
+    }
+
+
+def _files_in(contents: SnapshotContents) -> Iterator[str]:
+    for manifest in contents.shards:
+        yield from data_names(manifest).values()
+
+
+def _is_unfinished(found: StoredObject, pattern: re.Pattern[str]) -> bool:
+    """Return True if the object is the temporary file of one whose name matches the pattern."""
+    match = _UNFINISHED.fullmatch(found.name)
+    return match is not None and pattern.fullmatch(match["name"]) is not None

@@ -6,8 +6,10 @@ Here, an object is written to a temporary name, synced and renamed, and then the
 
 from __future__ import annotations
 
+import errno
 import itertools
 import os
+import stat
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
@@ -15,10 +17,26 @@ from typing import Final
 from cratepy import limits
 from cratepy.errors import RepositoryFailed
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
-from cratepy.storage.repository.object_store import ObjectMissing, StoredObject
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, StoredObject, StoreUnavailable
 
 #: Separates an object's name from the writer id in a temporary file name. Cleanup removes such files after a crash.
 _UNFINISHED: Final = ".tmp-"
+#: The errors of a network file system whose server is away.
+_TEMPORARY: Final = frozenset(
+    {
+        errno.EAGAIN,
+        errno.ECONNABORTED,
+        errno.ECONNREFUSED,
+        errno.ECONNRESET,
+        errno.EHOSTDOWN,
+        errno.EHOSTUNREACH,
+        errno.ENETDOWN,
+        errno.ENETUNREACH,
+        errno.ENOTCONN,
+        errno.ESTALE,
+        errno.ETIMEDOUT,
+    }
+)
 
 
 class DirectoryStore:
@@ -56,47 +74,60 @@ class DirectoryStore:
             raise _repository_error(target, error) from error
 
     def get(self, name: str, *, bytes_max: int) -> bytes:
-        """Return a whole object. Raise ObjectMissing if absent, or RepositoryFailed if it exceeds ``bytes_max``."""
+        """Return a whole object. Raise ObjectMissing if absent, or ObjectDamaged if it exceeds ``bytes_max``."""
         path = self._path / name
         try:
             if self._files.size(path) > bytes_max:
-                raise RepositoryFailed(f"{path} is longer than {bytes_max} bytes")
+                raise ObjectDamaged(f"{path} is longer than {bytes_max} bytes")
             return self._files.read(path)
         except FileNotFoundError:
             raise ObjectMissing(str(path)) from None
         except OSError as error:
             raise _repository_error(path, error) from error
 
-    def pieces(self, name: str, size: int) -> Iterator[bytes]:
-        """Yield an object's whole content in chunks. Raise ObjectMissing if it does not exist.
+    def pieces(self, name: str, size: int, *, start: int = 0) -> Iterator[bytes]:
+        """Yield an object's content from ``start`` on, in chunks. Raise ObjectMissing if it does not exist.
 
         ``size`` is ignored; only remote stores need it.
         """
         path = self._path / name
         try:
-            yield from self._files.chunks(path, limits.REPOSITORY_PIECE_BYTES)
+            offset = 0
+            for piece in self._files.chunks(path, limits.REPOSITORY_PIECE_BYTES):
+                if offset + len(piece) > start:
+                    yield piece[max(start - offset, 0) :]
+                offset += len(piece)
         except FileNotFoundError:
             raise ObjectMissing(str(path)) from None
         except OSError as error:
             raise _repository_error(path, error) from error
 
     def names(self, folder: str) -> Iterator[StoredObject]:
-        """Yield the name, size and modification time of every object below a folder, recursively."""
+        """Yield the name, size and modification time of every object below a folder, recursively.
+
+        Symbolic links to directories below the folder are not followed. A broken link is listed, with the size -1.
+        """
 
         def fail(error: OSError) -> None:
             if not isinstance(error, FileNotFoundError):
                 raise _repository_error(self._path / folder, error) from error
 
-        for directory, _, names in os.walk(self._path / folder, onerror=fail):
+        top = self._path / folder
+        is_below_link = os.path.realpath(top) != os.path.join(os.path.realpath(self._path), folder)
+        for directory, _, names in os.walk(top, onerror=fail):
             for name in names:
                 path = Path(directory, name)
                 try:
-                    found = path.stat()
+                    found = path.lstat()
+                    is_link = stat.S_ISLNK(found.st_mode)
+                    size = found.st_size if not is_link else path.stat().st_size if path.exists() else -1
                 except FileNotFoundError:
                     continue  # The file was removed concurrently.
                 except OSError as error:
                     raise _repository_error(path, error) from error
-                yield StoredObject(path.relative_to(self._path).as_posix(), found.st_size, found.st_mtime)
+                yield StoredObject(
+                    path.relative_to(self._path).as_posix(), size, found.st_mtime, is_linked=is_link or is_below_link
+                )
 
     def delete(self, names: Sequence[str]) -> None:
         """Delete the objects, ignoring missing ones, and remove the folders that become empty."""
@@ -125,4 +156,5 @@ class DirectoryStore:
 
 
 def _repository_error(path: Path, error: OSError) -> RepositoryFailed:
-    return RepositoryFailed(f"{path}: {error.strerror or error}")
+    kind = StoreUnavailable if error.errno in _TEMPORARY else RepositoryFailed
+    return kind(f"{path}: {error.strerror or error}")

@@ -4,17 +4,20 @@
   contents/<id>-<attempt>  the table definitions and the file list of each shard
   data/<table uuid>/<shard>/<segment>/<file>-<size>-<checksum>
                            unchanged segment files, shared by all snapshots that contain them
-  claims/…                 running snapshots and cleanups; see ``cleaning.py``
-  index                    the names of all heads, for locations that cannot be listed (``url``)
+  claims/…                 running snapshots and cleanups; see ``claims.py``
+  dropped/snapshot-<id>    says that a snapshot was dropped on purpose, and that its cleanup has not finished
+  damaged/<table uuid>/…   says that the data file of the same path was found damaged, and must be uploaded again
+  verified/snapshot-<id>   the result of the snapshot's latest verification
+  index                    the names of all heads, for locations that cannot be listed (``url``) and to check listings
 
-Every object except ``index`` is written once and atomically, and ``index`` is used only where listing is impossible. A
-crash therefore leaves nothing half changed: a snapshot without a head does not exist, and cleanup removes its files.
+Every object is written atomically. A crash therefore leaves nothing half changed: a snapshot without a head does not
+exist, and cleanup removes its files. The location may also hold files of others, which are ignored.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -40,11 +43,21 @@ from cratepy.storage.segment.segment import segment_name
 HEADS: Final = "snapshots"
 CONTENTS: Final = "contents"
 DATA: Final = "data"
+DROPPED: Final = "dropped"
+DAMAGED: Final = "damaged"
+VERIFIED: Final = "verified"
 INDEX: Final = "index"
+#: The content of the objects in ``dropped`` and ``damaged``, whose names say everything.
+MARK: Final = b"CRPYMARK"
+
+#: The pattern of the ids of snapshots, attempts and tables, and that of a head's key.
+ID: Final = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
+HEAD_KEY: Final = re.compile(rf"{HEADS}/[a-z0-9_=-]+\.{ID}")
 
 _HEAD: Final = b"CRPYSNAP"
 _CONTENTS: Final = b"CRPYCONT"
 _INDEX: Final = b"CRPYINDX"
+_VERIFICATION: Final = b"CRPYVRFY"
 
 
 class SnapshotPart(msgspec.Struct, frozen=True):
@@ -93,9 +106,19 @@ class SnapshotContents(msgspec.Struct, frozen=True, kw_only=True):
     objects: tuple[CatalogObject, ...] = ()
 
 
+class Verification(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of reading every file of a snapshot. The snapshot is intact if there are no ``failures``."""
+
+    snapshot_id: str
+    ended_ms: int
+    #: What is wrong with each damaged or missing file. A long list ends with the number of the remaining files.
+    failures: tuple[str, ...]
+
+
 #: Created at import for thread safety; see :mod:`cratepy.storage.manifest`.
 _heads: Final = make_msgpack_decoder(SnapshotHead)
 _contents: Final = make_msgpack_decoder(SnapshotContents)
+_verifications: Final = make_msgpack_decoder(Verification)
 _names: Final = make_msgpack_decoder(tuple[str, ...])
 
 #: A segment's folder is named after the checksums of its first three files (columns, meta, ids), 96 bits in total.
@@ -112,6 +135,21 @@ def object_name(text: str) -> str:
 def head_key(name: str, snapshot_id: str) -> str:
     """Return the object name of a snapshot's head in the repository."""
     return f"{HEADS}/{object_name(name)}.{snapshot_id}"
+
+
+def snapshot_id_of(key: str) -> str:
+    """Return the id of the snapshot whose head has this key."""
+    return key.rpartition(".")[2]
+
+
+def note_name(folder: str, snapshot_id: str) -> str:
+    """Return the name of the object about a snapshot in the folder ``dropped`` or ``verified``."""
+    return f"{folder}/snapshot-{snapshot_id}"
+
+
+def damage_mark(name: str) -> str:
+    """Return the name in ``damaged`` that corresponds to an object or folder in ``data``."""
+    return DAMAGED + name.removeprefix(DATA)
 
 
 def snapshot_name_of(key: str) -> str:
@@ -138,13 +176,17 @@ class SnapshotLibrary:
 
         A repository that is read through its ``index`` object takes them from there, and has none if that is missing.
         """
-        if not self._is_indexed:
-            return sorted(found.name for found in self.store.names(HEADS) if ".tmp-" not in found.name)
+        if self._is_indexed:
+            return self.indexed_keys() or []
+        return sorted(found.name for found in self.store.names(HEADS) if HEAD_KEY.fullmatch(found.name))
+
+    def indexed_keys(self) -> list[str] | None:
+        """Return the head keys that the ``index`` object has, or None if it is missing. Raises ObjectDamaged."""
         try:
             data = self.store.get(INDEX, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX)
         except ObjectMissing:
-            return []
-        return list(decode_envelope(_INDEX, data, _names, name=INDEX, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX))
+            return None
+        return _decode_index(data)
 
     def head_keys_named(self, name: str) -> list[str]:
         """Return the head keys of the snapshots with this name.
@@ -171,11 +213,14 @@ class SnapshotLibrary:
 
     def contents(self, head: SnapshotHead) -> SnapshotContents:
         """Read the contents of a snapshot. Raises ObjectDamaged if they are corrupt or missing."""
-        name = head.contents
         try:
-            data = self.store.get(name, bytes_max=head.contents_bytes)
+            return self.read_contents(head.contents, size=head.contents_bytes)
         except ObjectMissing:
-            raise ObjectDamaged(f"{name}, which belongs to snapshot [{head.name}], is missing") from None
+            raise ObjectDamaged(f"{head.contents}, which belongs to snapshot [{head.name}], is missing") from None
+
+    def read_contents(self, name: str, *, size: int) -> SnapshotContents:
+        """Read the contents object with this name and size. Raises ObjectMissing and ObjectDamaged."""
+        data = self.store.get(name, bytes_max=size)
         return decode_envelope(_CONTENTS, data, _contents, name=name, bytes_max=limits.SNAPSHOT_CONTENTS_BYTES_MAX)
 
     def write(
@@ -210,13 +255,63 @@ class SnapshotLibrary:
             self.store.delete([key])
             raise
 
-    def write_index(self) -> None:
-        """Rewrite the ``index`` object, which lists the key of every snapshot's head.
+    def drop(self, keys: Collection[str]) -> None:
+        """Drop the snapshots with these head keys, which need not exist. Their files stay until the next cleanup."""
+        for key in keys:
+            self.store.put(note_name(DROPPED, snapshot_id_of(key)), [MARK], len(MARK))
+        self.store.delete(list(keys))
+        self.write_index(removed=keys)
 
-        Call it after every change, for readers that access the repository through a web server.
+    def write_index(self, *, added: Collection[str] = (), removed: Collection[str] = ()) -> None:
+        """Bring the ``index`` object up to date. Call it after every change.
+
+        A key leaves the index only through ``removed``, and not because a listing lacks it. Someone else's file of the
+        same name is left as it is.
         """
-        data = encode_envelope(_INDEX, self.head_keys(), is_compressed=False)
-        self.store.put(INDEX, [data], len(data))
+        known: list[str] | None = None
+        try:
+            data = self.store.get(INDEX, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX)
+            if not _INDEX.startswith(data[: len(_INDEX)]):
+                return
+            known = _decode_index(data)
+        except (ObjectMissing, ObjectDamaged):
+            pass  # It is rebuilt from the listing.
+        keys = sorted({*(known or ()), *self.head_keys(), *added}.difference(removed))
+        if keys != known:
+            data = encode_envelope(_INDEX, keys, is_compressed=False)
+            self.store.put(INDEX, [data], len(data))
+
+    def mark_damaged(self, name: str) -> None:
+        """Record that a data file is damaged or missing, so that the next snapshot that needs it uploads it again."""
+        self.store.put(damage_mark(name), [MARK], len(MARK))
+
+    def write_verification(self, verification: Verification) -> None:
+        """Store the result of a snapshot's verification in place of the previous one."""
+        data = encode_envelope(_VERIFICATION, verification, is_compressed=False)
+        self.store.put(note_name(VERIFIED, verification.snapshot_id), [data], len(data))
+
+    def verification(self, snapshot_id: str) -> Verification | None:
+        """Return the stored result of a snapshot's latest verification, or None if there is no readable one."""
+        name, bytes_max = note_name(VERIFIED, snapshot_id), limits.SNAPSHOT_HEAD_BYTES_MAX
+        try:
+            data = self.store.get(name, bytes_max=bytes_max)
+            return decode_envelope(_VERIFICATION, data, _verifications, name=name, bytes_max=bytes_max)
+        except (ObjectMissing, ObjectDamaged):
+            return None
+
+    def verified_ids(self) -> list[str]:
+        """Return the ids of the snapshots that may have a stored verification."""
+        if self._is_indexed:
+            return []  # A web server cannot list them, and many answer 403 for a file that they lack.
+        start = note_name(VERIFIED, "")
+        ids = (found.name.removeprefix(start) for found in self.store.names(VERIFIED))
+        return [one for one in ids if re.fullmatch(ID, one)]
+
+
+def _decode_index(data: bytes) -> list[str]:
+    """Return the head keys in an ``index`` object. Earlier versions put every file of the heads' folder there."""
+    keys = decode_envelope(_INDEX, data, _names, name=INDEX, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX)
+    return [key for key in keys if HEAD_KEY.fullmatch(key)]
 
 
 def shard_folder(manifest: Manifest) -> str:

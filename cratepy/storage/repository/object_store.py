@@ -21,6 +21,10 @@ class ObjectDamaged(RepositoryFailed):
     """An object exists, but its contents are corrupt."""
 
 
+class StoreUnavailable(RepositoryFailed):
+    """The store is unreachable, overloaded or has broken off its reply, so the same request may succeed later."""
+
+
 @dataclass(frozen=True, slots=True)
 class StoredObject:
     """An entry in an object listing.
@@ -31,12 +35,15 @@ class StoredObject:
     name: str
     size: int
     modified_s: float
+    #: True for a file that is reached through a symbolic link, and that another repository may therefore use too.
+    is_linked: bool = False
 
 
 class ObjectStore(Protocol):
     """The storage backend of a repository. Written objects must be immediately readable and listable by all clients.
 
-    All methods block, so use worker threads. They raise RepositoryFailed if the backend fails.
+    All methods block, so use worker threads. They raise RepositoryFailed if the backend fails, and its subclass
+    StoreUnavailable if waiting may help.
     """
 
     def put(self, name: str, pieces: Iterable[bytes], size: int) -> None:
@@ -46,10 +53,13 @@ class ObjectStore(Protocol):
         """
 
     def get(self, name: str, *, bytes_max: int) -> bytes:
-        """Return an object's contents. Raises ObjectMissing, or RepositoryFailed if it is larger than ``bytes_max``."""
+        """Return an object's contents. Raises ObjectMissing, or ObjectDamaged if it is larger than ``bytes_max``."""
 
-    def pieces(self, name: str, size: int) -> Iterator[bytes]:
-        """Yield an object of the given total size in chunks of bounded length. Raises ObjectMissing."""
+    def pieces(self, name: str, size: int, *, start: int = 0) -> Iterator[bytes]:
+        """Yield an object of the given total size in chunks of bounded length, from the offset ``start`` on.
+
+        An object that is too short ends early. Raises ObjectMissing.
+        """
 
     def names(self, folder: str) -> Iterator[StoredObject]:
         """Yield all objects below a folder in any order, or none if the folder does not exist."""

@@ -9,6 +9,7 @@ without the library's exception as their cause, since that may contain them.
 from __future__ import annotations
 
 import json
+import re
 import urllib.parse
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import timedelta
@@ -19,7 +20,7 @@ from cratepy import limits
 from cratepy.errors import RepositoryFailed
 from cratepy.model.cluster.repositories import MASKED, Repository
 from cratepy.storage.repository.environment import hide_cloud_variables
-from cratepy.storage.repository.object_store import ObjectMissing, StoredObject
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, StoredObject, StoreUnavailable
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore as Library
@@ -28,15 +29,30 @@ if TYPE_CHECKING:
 _PARTS_MAX: Final = 9_000
 _PART_BYTES_MIN: Final = 5 * limits.MIB
 _STORAGE_CLASS: Final = "Storage-Class"
+#: The library has one error class for nearly all failures, so they can be told apart only by their text.
+_STATUS: Final = re.compile(r"non-2xx status code: (\d{3})")
+_TEMPORARY_STATUSES: Final = frozenset({408, 429, 500, 502, 503, 504, 509, *range(520, 525)})
+#: The error codes that S3 sends with the status 200, 400 or 404. A server may forget its uploads when it restarts.
+_TEMPORARY_CODES: Final = re.compile(r"\b(SlowDown|InternalError|RequestTimeout|IncompleteBody|NoSuchUpload)\b")
+_BROKEN_REPLY: Final = re.compile(r"HTTP error: |Got invalid \w+ response|Requested \d+\.\.\d+, got ")
+_RANGE_NOT_SATISFIABLE: Final = 416
 
 
 class RemoteStore:
     """An object store accessed over HTTP through the proxy at ``proxy_url``.
 
-    ``proxy_failure`` returns why the proxy could not connect.
+    ``proxy_failure`` returns why the proxy could not connect, and ``is_denied`` whether it was not allowed to.
     """
 
-    def __init__(self, repository: Repository, *, proxy_url: str, proxy_failure: Callable[[], str] = str) -> None:
+    def __init__(
+        self,
+        repository: Repository,
+        *,
+        proxy_url: str,
+        proxy_failure: Callable[[], str] = str,
+        is_denied: Callable[[], bool] = bool,
+    ) -> None:
+        self._is_denied = is_denied
         self._proxy_failure = proxy_failure
         self._secrets = repository.secrets
         self._name = repository.name
@@ -80,7 +96,7 @@ class RemoteStore:
             raise self._repository_error(error) from None
 
     def get(self, name: str, *, bytes_max: int) -> bytes:
-        """Return a whole object. Raise ObjectMissing if absent, or RepositoryFailed if it exceeds ``bytes_max``."""
+        """Return a whole object. Raise ObjectMissing if absent, or ObjectDamaged if it exceeds ``bytes_max``."""
         import obstore
 
         try:
@@ -92,30 +108,38 @@ class RemoteStore:
             raise ObjectMissing(name) from None
         except Exception as error:
             raise self._repository_error(error) from None
-        raise RepositoryFailed(f"[{self._name}] {name} is longer than {bytes_max} bytes")
+        raise ObjectDamaged(f"[{self._name}] {name} is longer than {bytes_max} bytes")
 
-    def pieces(self, name: str, size: int) -> Iterator[bytes]:
+    def pieces(self, name: str, size: int, *, start: int = 0) -> Iterator[bytes]:
         """Yield an object of ``size`` bytes in chunks, using range requests. Raise ObjectMissing if it is absent."""
         import obstore
 
-        for start in range(0, size, limits.REPOSITORY_PIECE_BYTES):
+        while start < size:
             length = min(limits.REPOSITORY_PIECE_BYTES, size - start)
             try:
                 piece = bytes(obstore.get_range(self._library, name, start=start, length=length))
             except FileNotFoundError:
                 raise ObjectMissing(name) from None
             except Exception as error:
+                if _status_of(error) == _RANGE_NOT_SATISFIABLE:
+                    return
                 raise self._repository_error(error) from None
+            if not piece:
+                return
+            start += len(piece)
             yield piece
 
     def names(self, folder: str) -> Iterator[StoredObject]:
         """Yield the name, size and modification time of every object below a folder, recursively."""
+        has_begun = False
         try:
             for page in self._library.list(folder):
+                has_begun = True
                 for found in page:
                     yield StoredObject(found["path"], found["size"], found["last_modified"].timestamp())
         except FileNotFoundError:
-            return  # some servers report an empty bucket this way
+            if has_begun:  # Otherwise it is how some servers report an empty bucket.
+                raise StoreUnavailable(f"[{self._name}] the listing of {folder} broke off") from None
         except Exception as error:
             raise self._repository_error(error) from None
 
@@ -132,12 +156,29 @@ class RemoteStore:
             raise self._repository_error(error) from None
 
     def _repository_error(self, error: Exception) -> RepositoryFailed:
-        """Convert a library error to RepositoryFailed, masking the repository's secrets."""
+        """Convert a library error to RepositoryFailed or StoreUnavailable, masking the repository's secrets."""
         text = self._proxy_failure() or str(error).partition("\n\nDebug source:")[0]
         for secret in self._secrets:
             for written in {secret, secret.replace("\\n", "\n"), quote(secret, safe=""), quote(secret)}:
                 text = text.replace(written, MASKED)
-        return RepositoryFailed(f"[{self._name}] {text[: limits.REPOSITORY_ERROR_CHARACTERS]}")
+        kind = StoreUnavailable if _is_temporary(error) and not self._is_denied() else RepositoryFailed
+        return kind(f"[{self._name}] {text[: limits.REPOSITORY_ERROR_CHARACTERS]}")
+
+
+def _status_of(error: Exception) -> int | None:
+    """Return the HTTP status with which the server refused a request, or None if it failed in another way."""
+    found = _STATUS.search(str(error))
+    return None if found is None else int(found[1])
+
+
+def _is_temporary(error: Exception) -> bool:
+    """Return True if a request that failed with this error of the library may succeed later without a change."""
+    text = str(error)
+    if _TEMPORARY_CODES.search(text):
+        return True
+    if (status := _status_of(error)) is not None:
+        return status in _TEMPORARY_STATUSES
+    return _BROKEN_REPLY.search(text) is not None and "InvalidCertificate" not in text
 
 
 def _create_store(repository: Repository, proxy_url: str) -> Library:

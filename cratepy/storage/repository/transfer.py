@@ -11,12 +11,11 @@ from collections.abc import Callable, Iterable, Iterator
 import google_crc32c
 import msgspec
 
-from cratepy.errors import RepositoryFailed, ShardFailed
+from cratepy.errors import ShardFailed
 from cratepy.records import dataclass
 from cratepy.storage.manifest import FileEntry, Manifest
-from cratepy.storage.replica.incoming import IncomingCopy
-from cratepy.storage.repository.layout import data_names, shard_folder
-from cratepy.storage.repository.object_store import ObjectMissing, ObjectStore
+from cratepy.storage.repository.layout import damage_mark, data_names, shard_folder
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore
 from cratepy.storage.segment.segment import files_of
 
 Pace = Callable[[int], None]
@@ -29,6 +28,8 @@ class ShardFile:
     name: str
     object: str
     entry: FileEntry
+    #: True if the repository has a mark that says that its copy is damaged.
+    is_marked: bool = False
 
 
 def shard_files(manifest: Manifest) -> list[ShardFile]:
@@ -38,12 +39,17 @@ def shard_files(manifest: Manifest) -> list[ShardFile]:
 
 
 def missing_files(store: ObjectStore, manifest: Manifest) -> list[ShardFile]:
-    """Return the shard files that are absent from the repository or have another size there.
+    """Return the shard files that are absent from the repository, have another size there or are marked as damaged.
 
     The result is valid only while a claim is held, which keeps a cleanup from removing the other files.
     """
     sizes = {found.name: found.size for found in store.names(shard_folder(manifest))}
-    return [file for file in shard_files(manifest) if sizes.get(file.object) != file.entry.size]
+    marks = {found.name for found in store.names(damage_mark(shard_folder(manifest)))}
+    return [
+        ShardFile(file.name, file.object, file.entry, is_marked)
+        for file in shard_files(manifest)
+        if (is_marked := damage_mark(file.object) in marks) or sizes.get(file.object) != file.entry.size
+    ]
 
 
 def send_file(store: ObjectStore, file: ShardFile, pieces: Iterable[bytes], *, pace: Pace) -> None:
@@ -62,24 +68,51 @@ def send_file(store: ObjectStore, file: ShardFile, pieces: Iterable[bytes], *, p
             raise ShardFailed(f"{file.name} is damaged: its checksum does not match")
 
     store.put(file.object, checked(), file.entry.size)
+    if file.is_marked:
+        store.delete([damage_mark(file.object)])
 
 
-def fetch_file(store: ObjectStore, file: ShardFile, copy: IncomingCopy, *, pace: Pace) -> None:
-    """Download a shard file into an incoming copy. Raises RepositoryFailed if it is missing or corrupt."""
-    received = 0
-    try:
-        for piece in store.pieces(file.object, file.entry.size):
-            pace(len(piece))
-            received += len(piece)
-            copy.add(file.name, piece)
-        if not file.entry.size:
-            copy.add(file.name, b"")
-    except ObjectMissing:
-        raise RepositoryFailed(f"{file.object} is missing in the repository") from None
-    except ShardFailed as error:
-        raise RepositoryFailed(f"{file.object} is damaged: {error.message}") from error
-    if received != file.entry.size:
-        raise RepositoryFailed(f"{file.object} is damaged: it has {received} bytes instead of {file.entry.size}")
+class FileReader:
+    """Reads a data file from a repository chunk by chunk, and checks its size and checksum.
+
+    After a failure of the store, the next call continues at the same offset.
+    """
+
+    def __init__(self, store: ObjectStore, name: str, *, size: int, checksum: int) -> None:
+        self._store = store
+        self._name = name
+        self._expected = size, checksum
+        self._offset = self._checksum = 0
+        self._pieces: Iterator[bytes] | None = None
+        #: True once the last chunk has been returned, which happens only if the whole file is intact.
+        self.is_done = False
+
+    def read(self) -> bytes:
+        """Return the next chunk. Raises ObjectDamaged if the file is missing or corrupt, and RepositoryFailed."""
+        size, checksum = self._expected
+        # An iterator that has raised is exhausted, so it is kept only after a success.
+        pieces, self._pieces = self._pieces or self._store.pieces(self._name, size, start=self._offset), None
+        try:
+            piece = next(pieces, b"")
+        except ObjectMissing:
+            raise ObjectDamaged(f"{self._name} is missing in the repository") from None
+        self._offset += len(piece)
+        self._checksum = google_crc32c.extend(self._checksum, piece)
+        if piece and self._offset < size:
+            self._pieces = pieces
+        elif self._offset != size:
+            found = self._offset if self._offset < size else "more"
+            raise ObjectDamaged(f"{self._name} is damaged: it should have {size} bytes, but has {found}")
+        elif self._checksum != checksum:
+            raise ObjectDamaged(f"{self._name} is damaged: its checksum does not match")
+        else:
+            self.is_done = True
+        return piece
+
+
+def open_file(store: ObjectStore, file: ShardFile) -> FileReader:
+    """Return a reader for the repository's copy of a shard file."""
+    return FileReader(store, file.object, size=file.entry.size, checksum=file.entry.checksum)
 
 
 def restored_manifest(manifest: Manifest, *, table_uuid: str) -> Manifest:

@@ -60,6 +60,7 @@ def check_statement_privileges(context: Context, node: statement_tree.Statement)
             | statement_tree.DropRepositoryNode()
             | statement_tree.CreateSnapshotNode()
             | statement_tree.DropSnapshotNode()
+            | statement_tree.VerifySnapshotNode()
         ):
             access.require("DDL")
         case statement_tree.RestoreSnapshotNode():

@@ -1,4 +1,4 @@
-"""Analyzes CREATE, ALTER and DROP REPOSITORY, and CREATE, DROP and RESTORE SNAPSHOT.
+"""Analyzes CREATE, ALTER and DROP REPOSITORY, and CREATE, DROP, VERIFY and RESTORE SNAPSHOT.
 
 Names are resolved and options validated here. The contents of a repository are known only when the statement runs.
 Error messages follow CrateDB (``CreateRepositoryAnalyzer``, ``CreateSnapshotPlan``, ``RestoreSnapshotPlan``) and
@@ -41,6 +41,7 @@ from cratepy.model.plan.plans import (
     PutRepositoryPlan,
     Renaming,
     RestoreSnapshotPlan,
+    VerifySnapshotPlan,
 )
 from cratepy.sql.analyze.admin.settings import integer_value, size_bytes, time_ms
 from cratepy.sql.analyze.context import Context
@@ -58,6 +59,7 @@ _Node = (
     | statement_tree.DropRepositoryNode
     | statement_tree.CreateSnapshotNode
     | statement_tree.DropSnapshotNode
+    | statement_tree.VerifySnapshotNode
     | statement_tree.RestoreSnapshotNode
 )
 _CREATE_OPTIONS = frozenset({"wait_for_completion", "ignore_unavailable"})
@@ -86,6 +88,9 @@ def _build_plan(context: Context, node: _Node) -> tuple[Plan, str]:
         case statement_tree.DropSnapshotNode():
             repository, name = _snapshot_name(context, node.name)
             return DropSnapshotPlan(repository=repository, name=name), "DROP"
+        case statement_tree.VerifySnapshotNode():
+            repository, name = _snapshot_name(context, node.name)
+            return VerifySnapshotPlan(repository=repository, name=name), "VERIFY"
         case statement_tree.RestoreSnapshotNode():
             return _restore_snapshot(context, node), "RESTORE"
         case _:

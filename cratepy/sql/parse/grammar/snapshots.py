@@ -54,6 +54,13 @@ def parse_drop_snapshot(cursor: Cursor) -> statement_tree.DropSnapshotNode:
     return statement_tree.DropSnapshotNode(parse_qualified_name(cursor))
 
 
+def parse_verify_snapshot(cursor: Cursor) -> statement_tree.VerifySnapshotNode:
+    """Parse ``VERIFY SNAPSHOT repository.snapshot``, which CrateDB does not have."""
+    cursor.expect("verify")
+    cursor.expect("snapshot")
+    return statement_tree.VerifySnapshotNode(parse_qualified_name(cursor))
+
+
 def parse_restore_snapshot(cursor: Cursor) -> statement_tree.RestoreSnapshotNode:
     """Parse ``RESTORE SNAPSHOT repository.snapshot ALL | METADATA | TABLE … | section, … [WITH (…)]``."""
     cursor.expect("restore")

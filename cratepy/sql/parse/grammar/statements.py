@@ -69,6 +69,7 @@ from cratepy.sql.parse.grammar.snapshots import (
     parse_drop_repository,
     parse_drop_snapshot,
     parse_restore_snapshot,
+    parse_verify_snapshot,
 )
 from cratepy.sql.parse.grammar.table_elements import (
     open_hint,
@@ -393,6 +394,7 @@ _STATEMENTS: Final[dict[str, Callable[[Cursor], Statement]]] = {
     "kill": parse_kill,
     "read": parse_read_publication,
     "restore": parse_restore_snapshot,
+    "verify": parse_verify_snapshot,
     "grant": parse_privileges,
     "deny": parse_privileges,
     "revoke": parse_privileges,

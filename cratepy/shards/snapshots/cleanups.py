@@ -1,0 +1,181 @@
+"""Drops snapshots, and runs the cleanups of repositories until they succeed.
+
+The node that drops a snapshot cleans up at once. If that is postponed or fails, the node tries again at growing
+intervals, and whenever a snapshot ends. The repository itself records that a cleanup is due, in case that node stops.
+The master looks for this record when it is elected, when nodes, repositories or snapshots change, and regularly.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Collection
+from dataclasses import field
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from cratepy.clock import Clock
+from cratepy.errors import CrateError
+from cratepy.model.cluster.state import ClusterState
+from cratepy.records import dataclass
+from cratepy.shards.snapshots.repositories import Repositories
+from cratepy.storage.repository.claims import Claim
+from cratepy.storage.repository.cleaning import clean, is_cleanup_due
+
+if TYPE_CHECKING:
+    from cratepy.cluster.service import ClusterService
+
+logger = logging.getLogger(__name__)
+
+#: The shortest and the longest pause before a postponed cleanup is tried again. The master also looks for cleanups that
+#: are due after the longest pause.
+CLEANUP_PAUSE_MIN_S: Final = 1.0
+CLEANUP_PAUSE_MAX_S: Final = 600.0
+
+
+@dataclass(slots=True)
+class _Schedule:
+    """What this node still has to do for one repository."""
+
+    #: When to look next, and since when the cleanup has been postponed.
+    due_at: float = float("inf")
+    postponed_since: float | None = None
+    #: The reason that was logged last.
+    reason: str = ""
+    #: The head keys of aborted snapshots that still have to be dropped.
+    aborted: set[str] = field(default_factory=set)
+    #: A claim that could not be released. It would hold up snapshots until it expires.
+    claim: Claim | None = None
+    lock: trio.Lock = field(default_factory=trio.Lock)
+
+
+class RepositoryCleaner:
+    """Runs this node's cleanups, one at a time for each repository."""
+
+    def __init__(self, *, cluster: ClusterService, repositories: Repositories, clock: Clock) -> None:
+        self._cluster = cluster
+        self._repositories = repositories
+        self._clock = clock
+        self._schedules: dict[str, _Schedule] = {}
+        self._changed = trio.Event()
+        cluster.add_applier(self._on_state)
+
+    def _on_state(self, old: ClusterState, new: ClusterState) -> None:
+        """Look at the repositories again after a change that may have left a cleanup undone or made one possible."""
+        if not new.repositories and not self._schedules:
+            return
+        writable = [one.name for one in new.repositories.values() if not one.is_read_only]
+        self._schedules = {name: self._schedules.get(name) or _Schedule() for name in writable}
+        is_master = new.master_id == self._cluster.node_id
+        has_changed = (
+            old.master_id != new.master_id
+            or old.nodes.keys() != new.nodes.keys()
+            or old.repositories != new.repositories
+            or bool(_running_snapshots(old) - _running_snapshots(new))
+        )
+        for schedule in self._schedules.values():
+            if (has_changed and schedule.postponed_since is not None) or (
+                is_master and (has_changed or schedule.due_at == float("inf"))
+            ):
+                self._look_at(schedule, 0.0)
+
+    def _look_at(self, schedule: _Schedule, time: float) -> None:
+        schedule.due_at = min(schedule.due_at, time)
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Start each cleanup when it is due, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                self._changed = trio.Event()
+                idle = {name: schedule for name, schedule in self._schedules.items() if not schedule.lock.locked()}
+                for name, schedule in idle.items():
+                    if schedule.due_at <= trio.current_time():
+                        schedule.due_at = float("inf")
+                        nursery.start_soon(self.clean, name)
+                with trio.move_on_at(min((schedule.due_at for schedule in idle.values()), default=float("inf"))):
+                    await self._changed.wait()
+
+    async def drop(self, name: str, keys: Collection[str]) -> str:
+        """Drop the snapshots with these head keys and clean up. Return why the cleanup is postponed, or "".
+
+        Raises RepositoryFailed if they could not be dropped.
+        """
+        library = await self._repositories.run_in_thread(self._repositories.get_library, name)
+        try:
+            await self._repositories.run_in_thread(library.drop, keys)
+            return await self.clean(name)
+        except BaseException:
+            if (schedule := self._schedules.get(name)) is not None:
+                self._postpone(schedule)  # The snapshot may be gone all the same.
+            raise
+
+    def drop_aborted(self, name: str, key: str) -> None:
+        """Have the next cleanup drop an aborted snapshot, which may have been completed just before."""
+        if (schedule := self._schedules.get(name)) is not None:
+            schedule.aborted.add(key)
+            self._postpone(schedule)
+
+    async def clean(self, name: str) -> str:
+        """Clean up the repository if that is due. Return why it is postponed, or ""."""
+        schedule = self._schedules.get(name)
+        if schedule is None:
+            return ""
+        try:
+            async with schedule.lock:
+                try:
+                    reason = await self._try_clean(name, schedule)
+                except CrateError as error:
+                    reason = error.message
+        finally:
+            self._changed.set()
+        if reason:
+            if not schedule.reason:
+                logger.warning("the cleanup of repository [%s] is postponed: %s", name, reason)
+            self._postpone(schedule)
+        elif not schedule.aborted:
+            schedule.postponed_since = None
+            if self._cluster.is_master:
+                self._look_at(schedule, trio.current_time() + CLEANUP_PAUSE_MAX_S)
+        schedule.reason = reason
+        return reason
+
+    def _postpone(self, schedule: _Schedule) -> None:
+        """Schedule the next attempt after a quarter of the time for which the cleanup has been postponed."""
+        now = trio.current_time()
+        if schedule.postponed_since is None:
+            schedule.postponed_since = now
+        pause_s = min(max((now - schedule.postponed_since) / 4, CLEANUP_PAUSE_MIN_S), CLEANUP_PAUSE_MAX_S)
+        self._look_at(schedule, now + pause_s)
+
+    async def _try_clean(self, name: str, schedule: _Schedule) -> str:
+        """Make one attempt, and return why it is postponed, or "". Raises CrateError."""
+        ask, read = self._repositories.run_in_thread, self._repositories.run_read
+        library = await read(self._repositories.get_library, name)
+        if schedule.claim is not None:
+            await ask(schedule.claim.release)
+            schedule.claim = None
+        if aborted := sorted(schedule.aborted):
+            await ask(library.drop, aborted)
+            schedule.aborted.difference_update(aborted)
+        if not await read(is_cleanup_due, library):
+            return ""
+        for snapshot in self._cluster.state.snapshots.values():
+            # Its claim may have expired during an outage, but it will continue with the files that it has uploaded.
+            if (snapshot.repository, snapshot.state) == (name, "IN_PROGRESS"):
+                return f"snapshot [{snapshot.name}] is being made"
+        claim = schedule.claim = Claim(library.store, "cleaning", id=self._clock.new_id(), clock=self._clock)
+        try:
+            result = await ask(clean, library, claim)
+        finally:
+            with trio.CancelScope(shield=True), contextlib.suppress(CrateError):
+                await ask(claim.release)
+                schedule.claim = None
+        if result.objects:
+            logger.info("removed %d files (%d bytes) from repository [%s]", result.objects, result.bytes, name)
+        return result.skip_reason or ("" if schedule.claim is None else "its claim could not be released")
+
+
+def _running_snapshots(state: ClusterState) -> set[str]:
+    return {snapshot.id for snapshot in state.snapshots.values() if snapshot.is_running}
