@@ -61,13 +61,11 @@ from cratepy.cluster.packets import (
     decompress_publication,
 )
 from cratepy.cluster.state.diff import BaseMismatch, StateDiff, diff, patch
+from cratepy.cluster.state.features import find_unknown_feature
 from cratepy.cluster.state.state_log import StateLogFull
 from cratepy.cluster.state.state_saver import Done
 from cratepy.cluster.transport.transport import Transport
-from cratepy.model.catalog.roles import has_agent_credentials
-from cratepy.model.cluster.new_types import find_new_type
 from cratepy.model.cluster.state import ClusterState, NodeInfo, TableState
-from cratepy.model.cluster.view_dependencies import has_materialized_views
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 
@@ -216,37 +214,13 @@ class Driver:
     def _post_packet(self, arrived: QueuedPacket) -> None:
         """Post a packet of a connected node, unless it is the join of a node that would misread the cluster state."""
         packet = arrived.packet
-        if (
-            isinstance(packet, JoinRequest)
-            and self._transport.message_version(packet.node.id) < Capability.MICROSECONDS
-            and (found := find_new_type(self._core.coordination_state.accepted)) is not None
-        ):
-            logger.warning("node %s may not join: its version does not have the type %s", packet.node.name, found.name)
-            return
-        if (
-            isinstance(packet, JoinRequest)
-            and self._transport.message_version(packet.node.id) < Capability.MATERIALIZED_VIEWS
-            and has_materialized_views(self._core.coordination_state.accepted.tables)
-        ):
-            logger.warning("node %s may not join: its version does not have materialized views", packet.node.name)
-            return
-        if (
-            isinstance(packet, JoinRequest)
-            and self._transport.message_version(packet.node.id) < Capability.TABLE_REWRITES
-            and any(table.definition.rewrite for table in self._core.coordination_state.accepted.tables.values())
-        ):
-            logger.warning("node %s may not join yet: its version cannot take part in a rewrite", packet.node.name)
-            return
-        if (
-            isinstance(packet, JoinRequest)
-            and self._transport.message_version(packet.node.id) < Capability.AGENT_CREDENTIALS
-            and has_agent_credentials(self._core.coordination_state.accepted.roles.values())
-        ):
-            logger.warning(
-                "node %s may not join: its version does not have INSERT privileges, tokens or limits of users",
-                packet.node.name,
-            )
-            return
+        if isinstance(packet, JoinRequest):
+            level = self._transport.message_version(packet.node.id)
+            if (feature := find_unknown_feature(self._core.coordination_state.accepted, level)) is not None:
+                logger.warning(
+                    "node %s may not join: its version does not have %s", packet.node.name, feature.description
+                )
+                return
         self.post(arrived)
 
     def _is_duplicate_of_live_node(self, node: NodeInfo) -> bool:

@@ -34,6 +34,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.compile_budget import CompileBudget
 from cratepy.model.plan.plans import CompiledStatement, DeclarePlan, SessionCallsPlan, StatementContext
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.server.backups.schedule import BackupSchedule
 from cratepy.server.session.compiling import Compiler
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session, SessionServices
@@ -67,7 +68,7 @@ def engine_memory_bytes(memory: int) -> int:
 class StatementServices:
     """A node's statement services.
 
-    The caller must run ``execution``, ``row_counts`` and ``statistics``, and close ``store``.
+    The caller must run ``execution``, ``row_counts``, ``statistics`` and ``backups``, and close ``store``.
     """
 
     def __init__(
@@ -147,6 +148,7 @@ class StatementServices:
         self.execution.sessions = self.for_sessions.sessions.entries
         self.views = ViewRefresher(cluster, self.for_sessions)
         self.execution.use_views(self.views)
+        self.backups = BackupSchedule(cluster, self.for_sessions, self.shards.snapshots.repositories)
 
     def warm_up(self) -> None:
         """Compile a sample query, so that the first real statement does not pay for loading the compiler and the system

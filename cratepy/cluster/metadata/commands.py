@@ -13,7 +13,15 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy.cluster.allocation import allocation, full_disks, rerouting
-from cratepy.cluster.metadata import materialized_views, resizes, restores, roles, snapshots, table_commands
+from cratepy.cluster.metadata import (
+    materialized_views,
+    resizes,
+    restores,
+    roles,
+    snapshot_policies,
+    snapshots,
+    table_commands,
+)
 from cratepy.cluster.metadata.catalog_objects import drop_objects, put_objects
 from cratepy.cluster.metadata.publications import change_publications, publish_new_tables
 from cratepy.cluster.metadata.sequences import change_sequences
@@ -38,7 +46,9 @@ from cratepy.model.cluster.commands import (
     AllocateDelayed,
     AlterPublication,
     AlterRole,
+    AlterSnapshotPolicy,
     AlterTableSettings,
+    BeginPolicyRun,
     BeginRefresh,
     BeginResize,
     BeginRestore,
@@ -49,12 +59,14 @@ from cratepy.model.cluster.commands import (
     Command,
     CopiesFound,
     CopyStale,
+    CorrectLastGood,
     CreateAnalyzer,
     CreatePartitions,
     CreatePublication,
     CreateRole,
     CreateSchema,
     CreateSequence,
+    CreateSnapshotPolicy,
     CreateSubscription,
     CreateTable,
     CreateToken,
@@ -69,6 +81,7 @@ from cratepy.model.cluster.commands import (
     DropRole,
     DropSchema,
     DropSequences,
+    DropSnapshotPolicy,
     DropSubscription,
     DropTable,
     DropToken,
@@ -83,6 +96,8 @@ from cratepy.model.cluster.commands import (
     MoveCopies,
     PutObjects,
     PutRepository,
+    RecordRetention,
+    RecordUpkeep,
     RenameTable,
     ReportMirrors,
     ReportRepositoryWait,
@@ -185,15 +200,23 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
                 _check_owns_nothing(state, command.name)
             changed = roles.change_roles(state.roles, command)
             return state if changed is state.roles else replace(state, roles=changed)
-        case (
-            PutRepository()
-            | DropRepository()
-            | BeginSnapshot()
-            | AbortSnapshot()
-            | ReportRepositoryWait()
-            | EndSnapshot()
-        ):
+        case PutRepository() | BeginSnapshot() | AbortSnapshot() | ReportRepositoryWait():
             return snapshots.change_snapshots(state, command)
+        case DropRepository():
+            return snapshot_policies.drop_repository(state, command)
+        case EndSnapshot():
+            return snapshot_policies.end_snapshot(state, command)
+        case (
+            CreateSnapshotPolicy()
+            | AlterSnapshotPolicy()
+            | DropSnapshotPolicy()
+            | BeginPolicyRun()
+            | RecordUpkeep()
+            | CorrectLastGood()
+        ):
+            return snapshot_policies.change_policies(state, command)
+        case RecordRetention(progress):
+            return state if progress == state.retention else replace(state, retention=progress)
         case BeginRestore():
             return publish_new_tables(restores.begin_restore(state, command, avoided))
         case EndRestore(id=restore_id, reason=reason):
@@ -237,9 +260,10 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
 
 
 def _check_owns_nothing(state: ClusterState, user: str) -> None:
-    """Raise DependentObjects if the user owns a publication, a subscription, a user mapping or a materialized view."""
+    """Raise DependentObjects if the user owns an object that acts with the user's privileges."""
     owned = [f"Publication '{one.name}'" for one in state.publications.values() if one.owner == user]
     owned += [f"Subscription '{one.name}'" for one in state.subscriptions.values() if one.owner == user]
+    owned += [f"Snapshot policy '{one.name}'" for one in state.snapshot_policies.values() if one.owner == user]
     owned += [f"The {one.key}" for one in state.objects_of_kind(UserMapping) if one.name.name == user]
     owned += [f"Materialized view '{one.name}'" for one, view in list_materialized_views(state) if view.owner == user]
     if owned:

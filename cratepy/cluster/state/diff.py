@@ -21,6 +21,8 @@ from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefi
 from cratepy.model.catalog.sequences import Counter, SequenceDefinition
 from cratepy.model.cluster.publications import Publication, Subscription
 from cratepy.model.cluster.repositories import Repository
+from cratepy.model.cluster.retention_progress import RetentionProgress
+from cratepy.model.cluster.snapshot_policies import BackupOutcomes, SnapshotPolicy
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.cluster.state import AppliedChange, ClusterState, Coordination, NodeInfo, ShardRouting, TableState
 from cratepy.model.cluster.table_changes import compare_tables
@@ -72,6 +74,12 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     removed_snapshots: tuple[str, ...] = ()
     restores: dict[str, RunningRestore] = {}
     removed_restores: tuple[str, ...] = ()
+    snapshot_policies: dict[str, SnapshotPolicy] = {}
+    removed_snapshot_policies: tuple[str, ...] = ()
+    backups: dict[str, BackupOutcomes] = {}
+    removed_backups: tuple[str, ...] = ()
+    retention: dict[str, RetentionProgress] = {}
+    removed_retention: tuple[str, ...] = ()
     publications: dict[str, Publication] = {}
     removed_publications: tuple[str, ...] = ()
     subscriptions: dict[str, Subscription] = {}
@@ -132,6 +140,12 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
         removed_snapshots=_removed_keys(old.snapshots, new.snapshots),
         restores=_changed_entries(old.restores, new.restores),
         removed_restores=_removed_keys(old.restores, new.restores),
+        snapshot_policies=_changed_entries(old.snapshot_policies, new.snapshot_policies),
+        removed_snapshot_policies=_removed_keys(old.snapshot_policies, new.snapshot_policies),
+        backups=_changed_entries(old.backups, new.backups),
+        removed_backups=_removed_keys(old.backups, new.backups),
+        retention=_changed_entries(old.retention, new.retention),
+        removed_retention=_removed_keys(old.retention, new.retention),
         publications=_changed_entries(old.publications, new.publications),
         removed_publications=_removed_keys(old.publications, new.publications),
         subscriptions=_changed_entries(old.subscriptions, new.subscriptions),
@@ -174,6 +188,11 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
         repositories=_patch_dict(old.repositories, change.repositories, change.removed_repositories),
         snapshots=_patch_dict(old.snapshots, change.snapshots, change.removed_snapshots),
         restores=_patch_dict(old.restores, change.restores, change.removed_restores),
+        snapshot_policies=_patch_dict(
+            old.snapshot_policies, change.snapshot_policies, change.removed_snapshot_policies
+        ),
+        backups=_patch_dict(old.backups, change.backups, change.removed_backups),
+        retention=_patch_dict(old.retention, change.retention, change.removed_retention),
         publications=_patch_dict(old.publications, change.publications, change.removed_publications),
         subscriptions=_patch_dict(old.subscriptions, change.subscriptions, change.removed_subscriptions),
         objects=_patch_dict(old.objects, change.objects, change.removed_objects),

@@ -28,7 +28,6 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -37,10 +36,10 @@ import msgspec
 
 from cratepy import limits
 from cratepy.cluster.state.diff import BaseMismatch, StateDiff, diff, patch
+from cratepy.cluster.state.features import find_reader_level
 from cratepy.decoders import make_msgpack_decoder
-from cratepy.model.catalog.roles import has_agent_credentials
-from cratepy.model.cluster.state import ClusterState, TableState
-from cratepy.model.cluster.view_dependencies import has_materialized_views
+from cratepy.model.cluster.state import ClusterState
+from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
 from cratepy.storage.io.filesystem import DISK_FULL_ERRNOS, AppendFile, FileSystem, RealFileSystem, is_disk_full
 
 _MAGIC: Final = b"cpS1"
@@ -78,37 +77,41 @@ class DiffWithViews(DiffRecord, frozen=True, tag="change with materialized views
     """A diff that adds a materialized view, under a tag that earlier versions refuse."""
 
 
-class FullStateWithCredentials(FullStateRecord, frozen=True, tag="state with tokens or limits of users"):
-    """A full state whose users have tokens, limits or INSERT. Earlier versions refuse the tag, and so drop none."""
+class FullStateWithLevel(FullStateRecord, frozen=True, tag="state with tokens or limits of users"):
+    """A full state that only nodes of this protocol level may read. Versions below level 8 refuse the tag.
+
+    The tag is named after the first feature that needed it.
+    """
+
+    level: int = int(Capability.AGENT_CREDENTIALS)
 
 
-class DiffWithCredentials(DiffRecord, frozen=True, tag="change with tokens or limits of users"):
-    """A diff with such a user, under a tag that earlier versions refuse."""
+class DiffWithLevel(DiffRecord, frozen=True, tag="change with tokens or limits of users"):
+    """A diff that only nodes of this protocol level may read."""
 
-
-class FullStateWithReplacements(FullStateRecord, frozen=True, tag="state with a subscribed table that is replaced"):
-    """A full state in which a subscription fills a staging table, which earlier versions would take for a resize."""
-
-
-class DiffWithReplacements(DiffRecord, frozen=True, tag="change with a subscribed table that is replaced"):
-    """A diff that adds such a staging table, under a tag that earlier versions refuse."""
+    level: int = int(Capability.AGENT_CREDENTIALS)
 
 
 _encode = msgspec.msgpack.Encoder().encode
 _record_decoder = make_msgpack_decoder(
-    FullStateRecord
-    | DiffRecord
-    | FullStateWithViews
-    | DiffWithViews
-    | FullStateWithCredentials
-    | DiffWithCredentials
-    | FullStateWithReplacements
-    | DiffWithReplacements
+    FullStateRecord | DiffRecord | FullStateWithViews | DiffWithViews | FullStateWithLevel | DiffWithLevel
 )
 
 
-def _has_staged_mirrors(tables: Mapping[str, TableState]) -> bool:
-    return any(table.definition.is_staging and table.definition.subscription for table in tables.values())
+def _make_full_record(term: int, state: ClusterState) -> FullStateRecord:
+    """Return the record for a full state, of a kind that exactly the versions which understand the state can read."""
+    level = find_reader_level(state)
+    if level > Capability.MATERIALIZED_VIEWS:
+        return FullStateWithLevel(term, state, level)
+    return FullStateWithViews(term, state) if level else FullStateRecord(term, state)
+
+
+def _make_diff_record(term: int, change: StateDiff | None) -> DiffRecord:
+    """Return the record for a diff, of a kind that exactly the versions which understand the diff can read."""
+    level = 0 if change is None else find_reader_level(change)
+    if level > Capability.MATERIALIZED_VIEWS:
+        return DiffWithLevel(term, change, level)
+    return DiffWithViews(term, change) if level else DiffRecord(term, change)
 
 
 class StateLog:
@@ -159,6 +162,8 @@ class StateLog:
             raise StateDamaged(f"{path} is damaged at byte {end}: records after it are intact. Restore this node")
         if not records or not isinstance(records[0], FullStateRecord):
             raise StateDamaged(f"{path} is damaged: it does not begin with a state. Restore this node")
+        if any(isinstance(one, FullStateWithLevel | DiffWithLevel) and one.level > PROTOCOL_LEVEL for one in records):
+            raise StateDamaged(f"{path} uses features of a later version. Start this node with that version")
         self.term, self.state = records[0].term, records[0].state
         for record in records[1:]:
             if not isinstance(record, DiffRecord):
@@ -225,12 +230,7 @@ class StateLog:
             return
         self._is_usable = False
         if self._end <= self._renew_at or not self._try_begin_generation(term, state):
-            kind = DiffWithViews if change is not None and has_materialized_views(change.new_tables) else DiffRecord
-            if change is not None and _has_staged_mirrors(change.new_tables):
-                kind = DiffWithReplacements
-            if change is not None and has_agent_credentials(change.roles.values()):
-                kind = DiffWithCredentials
-            self._append(_frame_record(_encode(kind(term, change)), self._end))
+            self._append(_frame_record(_encode(_make_diff_record(term, change)), self._end))
         self.term, self.state = term, state
         self._is_usable = True
 
@@ -301,12 +301,7 @@ class StateLog:
         Raise _OutOfResources or OSError on failure.
         """
         old_file: AppendFile | None = getattr(self, "_file", None)
-        kind = FullStateWithViews if has_materialized_views(state.tables) else FullStateRecord
-        if _has_staged_mirrors(state.tables):
-            kind = FullStateWithReplacements
-        if has_agent_credentials(state.roles.values()):
-            kind = FullStateWithCredentials
-        record = _frame_record(_encode(kind(term, state)), 0)
+        record = _frame_record(_encode(_make_full_record(term, state)), 0)
         path = self._file_path(self._generation + 1)
         temporary = path.with_name(path.name + ".tmp")
         try:

@@ -44,7 +44,9 @@ from cratepy.model.cluster.commands import (
     AllocateDelayed,
     AlterPublication,
     AlterRole,
+    AlterSnapshotPolicy,
     AlterTableSettings,
+    BeginPolicyRun,
     BeginRefresh,
     BeginResize,
     BeginRestore,
@@ -55,12 +57,14 @@ from cratepy.model.cluster.commands import (
     Command,
     CopiesFound,
     CopyStale,
+    CorrectLastGood,
     CreateAnalyzer,
     CreatePartitions,
     CreatePublication,
     CreateRole,
     CreateSchema,
     CreateSequence,
+    CreateSnapshotPolicy,
     CreateSubscription,
     CreateTable,
     CreateToken,
@@ -75,6 +79,7 @@ from cratepy.model.cluster.commands import (
     DropRole,
     DropSchema,
     DropSequences,
+    DropSnapshotPolicy,
     DropSubscription,
     DropTable,
     DropToken,
@@ -89,6 +94,8 @@ from cratepy.model.cluster.commands import (
     MoveCopies,
     PutObjects,
     PutRepository,
+    RecordRetention,
+    RecordUpkeep,
     RenameTable,
     ReportMirrors,
     ReportRepositoryWait,
@@ -305,6 +312,10 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             return int(command.user in before.roles and command.name in before.roles[command.user].tokens)
         case DropRole():
             return int(command.name in before.roles)
+        case CreateSnapshotPolicy():
+            return int(command.policy.name not in before.snapshot_policies)
+        case DropSnapshotPolicy():
+            return int(command.name in before.snapshot_policies)
         case (
             CreateView()
             | CreateSchema()
@@ -313,6 +324,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | DropAnalyzer()
             | SetClusterSettings()
             | DropRepository()
+            | AlterSnapshotPolicy()
             | AlterPublication()
             | CreatePublication()
             | DropPublication()
@@ -344,6 +356,10 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | AbortSnapshot()
             | ReportRepositoryWait()
             | EndSnapshot()
+            | BeginPolicyRun()
+            | RecordUpkeep()
+            | CorrectLastGood()
+            | RecordRetention()
             | BeginRestore()
             | EndRestore()
             | BeginRefresh()

@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.system import (
+    backups,
     checks,
     foreign,
     information_schema,
@@ -64,6 +65,7 @@ PROVIDERS: Final[Mapping[RelationName, Provider]] = {
         ("sys", sys_node.PROVIDERS),
         ("sys", checks.PROVIDERS),
         ("sys", snapshots.PROVIDERS),
+        ("sys", backups.PROVIDERS),
         ("sys", object_conflicts.PROVIDERS),
         ("sys", ingest_counts.PROVIDERS),
         ("sys", summits.PROVIDERS),

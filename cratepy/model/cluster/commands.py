@@ -31,6 +31,8 @@ from cratepy.model.catalog.schema import (
 from cratepy.model.catalog.sequences import Counter
 from cratepy.model.cluster.publications import Publication, PublishedTables, Subscription
 from cratepy.model.cluster.repositories import Repository
+from cratepy.model.cluster.retention_progress import RetentionProgress
+from cratepy.model.cluster.snapshot_policies import GoodSnapshot, PolicyOptions, SnapshotPolicy, Upkeep
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot, SnapshotState
 from cratepy.types.data_types import DataType
 
@@ -443,6 +445,59 @@ class EndSnapshot(msgspec.Struct, frozen=True, tag_field="$", tag="end_snapshot"
     reason: str = ""
 
 
+class CreateSnapshotPolicy(msgspec.Struct, frozen=True, tag_field="$", tag="create_snapshot_policy", kw_only=True):
+    policy: SnapshotPolicy
+    if_not_exists: bool = False
+
+
+class AlterSnapshotPolicy(msgspec.Struct, frozen=True, tag_field="$", tag="alter_snapshot_policy", kw_only=True):
+    """Gives the options that are named in ``changed`` the values that they have in ``options``, or requests a run."""
+
+    name: str
+    options: PolicyOptions
+    changed: tuple[str, ...]
+    requests_run: bool
+
+
+class DropSnapshotPolicy(msgspec.Struct, frozen=True, tag_field="$", tag="drop_snapshot_policy", kw_only=True):
+    """Drops a policy. Its snapshots stay."""
+
+    name: str
+    if_exists: bool = False
+
+
+class BeginPolicyRun(msgspec.Struct, frozen=True, tag_field="$", tag="begin_policy_run", kw_only=True):
+    """Begins the snapshot of a policy, or records the error that prevents it, if the policy has had ``runs`` runs."""
+
+    policy_id: str
+    runs: int
+    now_ms: int
+    begin: BeginSnapshot | None = None
+    error: str = ""
+
+
+class RecordUpkeep(msgspec.Struct, frozen=True, tag_field="$", tag="record_upkeep", kw_only=True):
+    """Records the outcomes of verifying a policy's snapshots and of dropping old ones."""
+
+    policy_id: str
+    upkeep: Upkeep
+
+
+class CorrectLastGood(msgspec.Struct, frozen=True, tag_field="$", tag="correct_last_good", kw_only=True):
+    """Replaces the recorded last good snapshot of a repository, or of a policy, with the one that was found there."""
+
+    repository: str
+    policy_id: str | None = None
+    recorded: GoodSnapshot | None
+    found: GoodSnapshot | None
+
+
+class RecordRetention(msgspec.Struct, frozen=True, tag_field="$", tag="record_retention"):
+    """Replaces the progress of retention for all tables, which is keyed by their oids."""
+
+    progress: dict[str, RetentionProgress]
+
+
 class RestoredTable(msgspec.Struct, frozen=True, kw_only=True):
     """A table or partition to restore from a snapshot, with a new uuid.
 
@@ -668,6 +723,13 @@ Command = (
     | AbortSnapshot
     | ReportRepositoryWait
     | EndSnapshot
+    | CreateSnapshotPolicy
+    | AlterSnapshotPolicy
+    | DropSnapshotPolicy
+    | BeginPolicyRun
+    | RecordUpkeep
+    | CorrectLastGood
+    | RecordRetention
     | BeginRestore
     | EndRestore
     | BeginResize

@@ -25,6 +25,8 @@ from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefi
 from cratepy.model.catalog.sequences import Counter, SequenceDefinition, own_sequences
 from cratepy.model.cluster.publications import Publication, Subscription
 from cratepy.model.cluster.repositories import Repository
+from cratepy.model.cluster.retention_progress import RetentionProgress
+from cratepy.model.cluster.snapshot_policies import BackupOutcomes, SnapshotPolicy
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
 from cratepy.types.data_types import DataType
 from cratepy.types.registry import type_oid
@@ -163,6 +165,11 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     #: Running and recently ended snapshots by id, newest last.
     snapshots: dict[str, RunningSnapshot] = {}
     restores: dict[str, RunningRestore] = {}
+    snapshot_policies: dict[str, SnapshotPolicy] = {}
+    #: The outcomes of this cluster's snapshots, by the name of the repository.
+    backups: dict[str, BackupOutcomes] = {}
+    #: The progress of retention, by the oid of the table.
+    retention: dict[str, RetentionProgress] = {}
     #: Logical replication, by name.
     publications: dict[str, Publication] = {}
     subscriptions: dict[str, Subscription] = {}
@@ -238,6 +245,10 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     def is_being_saved(self, table_uuid: str) -> bool:
         """Return True if a running snapshot includes the table or one of its partitions."""
         return any(snapshot.is_running and table_uuid in snapshot.relations for snapshot in self.snapshots.values())
+
+    def find_policy(self, policy_id: str) -> SnapshotPolicy | None:
+        """Return the snapshot policy with this id, or None if it has been dropped."""
+        return next((policy for policy in self.snapshot_policies.values() if policy.id == policy_id), None)
 
     def find_rewritten(self, uuid: str) -> TableState | None:
         """Return the table that had this uuid before a rewrite changed its schema, or None. This takes linear time."""

@@ -163,6 +163,14 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             _authorize_drop_objects(command.objects, state, access)
         case commands.CreateAnalyzer() | commands.DropAnalyzer() | commands.DropRepository():
             access.require("DDL")
+        case commands.CreateSnapshotPolicy(policy=policy):
+            access.require("DDL")
+            permanent = (table.definition.name for table in state.tables.values() if table.definition.is_permanent)
+            _require_on_all(access, "DDL", permanent if policy.tables is None else (one.name for one in policy.tables))
+        case commands.AlterSnapshotPolicy() | commands.DropSnapshotPolicy():
+            access.require("DDL")
+            if (known := state.snapshot_policies.get(command.name)) is not None and known.owner != access.user:
+                access.require("AL")
         case commands.BeginRestore():
             _authorize_restore(command, state, access)
         case commands.SetClusterSettings() | commands.CreateRole() | commands.DropRole() | commands.GrantRoles():
@@ -196,6 +204,10 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.AbortSnapshot()
             | commands.ReportRepositoryWait()
             | commands.EndSnapshot()
+            | commands.BeginPolicyRun()
+            | commands.RecordUpkeep()
+            | commands.CorrectLastGood()
+            | commands.RecordRetention()
             | commands.EndRestore()
             | commands.BeginRefresh()
             | commands.EndRefresh()

@@ -18,6 +18,7 @@ from cratepy.sql.analyze.admin import sessions, snapshots
 from cratepy.sql.analyze.admin.privileges import check_statement_privileges
 from cratepy.sql.analyze.admin.publications import analyze_replication_statement
 from cratepy.sql.analyze.admin.roles import analyze_role_statement
+from cratepy.sql.analyze.admin.snapshot_policies import analyze_policy_statement
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Fold
 from cratepy.sql.analyze.ddl import dispatch
@@ -154,6 +155,12 @@ def _analyze_statement(
             | statement_tree.RestoreSnapshotNode()
         ):
             return snapshots.analyze_snapshot_statement(context, node)
+        case (
+            statement_tree.CreateSnapshotPolicyNode()
+            | statement_tree.AlterSnapshotPolicyNode()
+            | statement_tree.DropSnapshotPolicyNode()
+        ):
+            return analyze_policy_statement(context, node)
         case (
             statement_tree.PublicationNode()
             | statement_tree.CreateSubscriptionNode()

@@ -460,6 +460,30 @@ class DropRepositoryNode(msgspec.Struct, frozen=True):
     name: str
 
 
+class CreateSnapshotPolicyNode(msgspec.Struct, frozen=True, kw_only=True):
+    """A CREATE SNAPSHOT POLICY statement. ``tables`` is None for ALL."""
+
+    name: str
+    repository: str
+    tables: tuple[TableReference, ...] | None
+    options: tuple[tuple[str, Node], ...]
+    if_not_exists: bool
+
+
+class AlterSnapshotPolicyNode(msgspec.Struct, frozen=True, kw_only=True):
+    """An ALTER SNAPSHOT POLICY statement with SET, RESET or RUN."""
+
+    name: str
+    options: tuple[tuple[str, Node], ...] = ()
+    resets: tuple[str, ...] = ()
+    requests_run: bool = False
+
+
+class DropSnapshotPolicyNode(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    if_exists: bool
+
+
 class CreateSnapshotNode(msgspec.Struct, frozen=True, kw_only=True):
     """A CREATE SNAPSHOT statement. ``tables`` is None for ALL."""
 
@@ -715,6 +739,9 @@ Statement = (
     | SwapTablesNode
     | CreateRepositoryNode
     | AlterRepositoryNode
+    | CreateSnapshotPolicyNode
+    | AlterSnapshotPolicyNode
+    | DropSnapshotPolicyNode
     | DropRepositoryNode
     | CreateSnapshotNode
     | DropSnapshotNode

@@ -119,6 +119,7 @@ class Process:
                     await nursery.start(self.statements.execution.run)
                     nursery.start_soon(self.statements.row_counts.run)
                     nursery.start_soon(self.statements.statistics.run)
+                    nursery.start_soon(self.statements.backups.run)
                     await nursery.start(self.cluster.run)
                     await self.cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))
                     self.is_ready = True

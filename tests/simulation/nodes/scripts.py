@@ -80,6 +80,7 @@ def run_local_script(script: Callable[..., Awaitable[None]], *paths: Path) -> No
             async with trio.open_nursery() as nursery:
                 for node in nodes:
                     await nursery.start(node.statements.execution.run)
+                    nursery.start_soon(node.statements.backups.run)
                     await nursery.start(node.cluster.run)
                     await node.cluster.wait_for(lambda state: state.version > 0, timeout_s=_SCRIPT_TIMEOUT_S)
                 await script(*nodes)

@@ -62,6 +62,12 @@ from cratepy.sql.parse.grammar.session_statements import (
     parse_show,
     parse_transaction,
 )
+from cratepy.sql.parse.grammar.snapshot_policies import (
+    parse_alter_policy,
+    parse_create_policy,
+    parse_drop_policy,
+    take_snapshot_policy,
+)
 from cratepy.sql.parse.grammar.snapshots import (
     parse_alter_repository,
     parse_create_repository,
@@ -146,6 +152,8 @@ def _parse_create(cursor: Cursor) -> Statement:
         return parse_create_analyzer(cursor)
     if not or_replace and cursor.take("repository"):
         return parse_create_repository(cursor)
+    if not or_replace and take_snapshot_policy(cursor):
+        return parse_create_policy(cursor)
     if not or_replace and cursor.take("snapshot"):
         return parse_create_snapshot(cursor)
     if not or_replace and cursor.key in ("publication", "subscription"):
@@ -244,6 +252,8 @@ def _parse_drop(cursor: Cursor) -> Statement:
         return parse_drop_analyzer(cursor)
     if cursor.take("repository"):
         return parse_drop_repository(cursor)
+    if take_snapshot_policy(cursor):
+        return parse_drop_policy(cursor)
     if cursor.take("snapshot"):
         return parse_drop_snapshot(cursor)
     if cursor.key in ("publication", "subscription"):
@@ -290,6 +300,8 @@ def _parse_alter(cursor: Cursor) -> Statement:
         return parse_alter_role(cursor)
     if cursor.take("repository"):
         return parse_alter_repository(cursor)
+    if take_snapshot_policy(cursor):
+        return parse_alter_policy(cursor)
     if cursor.key in ("publication", "subscription"):
         return parse_alter_replication(cursor)
     if not (cursor.take("table") or cursor.take("view") or cursor.take_words("materialized", "view")):

@@ -1,0 +1,67 @@
+"""Lists the contents of a cluster state that nodes of earlier versions would drop or misread.
+
+While the state has such a feature, a node without its capability may not join, and the state log is written so that
+such a node refuses to open it. A new feature needs only an entry in :data:`FEATURES`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from cratepy.cluster.state.diff import StateDiff
+from cratepy.model.catalog.roles import has_agent_credentials
+from cratepy.model.cluster.new_types import find_new_type
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.view_dependencies import has_materialized_views
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.records import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class StateFeature:
+    """Something in a cluster state that only nodes with the capability understand."""
+
+    capability: Capability
+    #: Completes the sentence "This version does not have …".
+    description: str
+    is_in: Callable[[ClusterState], bool]
+    #: False if the feature only keeps nodes from joining, and leaves no mark in the state log.
+    marks_log: bool = True
+
+
+FEATURES: Final = (
+    StateFeature(
+        Capability.MICROSECONDS,
+        "timestamps with microseconds or columns of intervals",
+        lambda state: find_new_type(state) is not None,
+        marks_log=False,
+    ),
+    StateFeature(
+        Capability.MATERIALIZED_VIEWS, "materialized views", lambda state: has_materialized_views(state.tables)
+    ),
+    StateFeature(
+        Capability.TABLE_REWRITES,
+        "rewrites of tables, and one is under way",
+        lambda state: any(table.definition.rewrite for table in state.tables.values()),
+        marks_log=False,
+    ),
+    StateFeature(
+        Capability.AGENT_CREDENTIALS,
+        "INSERT privileges, tokens or limits of users",
+        lambda state: has_agent_credentials(state.roles.values()),
+    ),
+    StateFeature(Capability.SNAPSHOT_POLICIES, "snapshot policies", lambda state: bool(state.snapshot_policies)),
+)
+
+
+def find_unknown_feature(state: ClusterState, protocol_level: int) -> StateFeature | None:
+    """Return a feature of the state that a node of this protocol level lacks, or None."""
+    return next((one for one in FEATURES if protocol_level < one.capability and one.is_in(state)), None)
+
+
+def find_reader_level(record: ClusterState | StateDiff) -> int:
+    """Return the protocol level that a node needs to read a state or a diff from its log, or 0 if any node can."""
+    if isinstance(record, StateDiff):
+        record = ClusterState(tables=record.new_tables, roles=record.roles, snapshot_policies=record.snapshot_policies)
+    return max((int(one.capability) for one in FEATURES if one.marks_log and one.is_in(record)), default=0)

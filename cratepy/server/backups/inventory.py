@@ -1,0 +1,116 @@
+"""Finds out which good snapshots a repository really has, and corrects the cluster state's record of the last one.
+
+The end of a snapshot is recorded at once. Only the repository can tell that a snapshot has been dropped or damaged
+since, or that it was taken by an earlier version.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+from typing import Final
+
+import trio
+
+from cratepy.cluster.service import ClusterService, lowest_protocol_level
+from cratepy.errors import CrateError
+from cratepy.model.cluster.commands import CorrectLastGood
+from cratepy.model.cluster.snapshot_policies import (
+    BackupOutcomes,
+    GoodSnapshot,
+    OwnSnapshot,
+    SnapshotPolicy,
+    find_last_good,
+)
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.shards.snapshots.repositories import Repositories
+from cratepy.storage.repository.layout import SnapshotLibrary, head_key, snapshot_name_of
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
+
+logger = logging.getLogger(__name__)
+
+#: How often the master lists a repository's snapshots to keep the age of the last good one true.
+REPOSITORY_SURVEY_S: Final = 60.0
+
+
+class Inventory:
+    """Lists the snapshots that this cluster has taken in a repository. One task uses it at a time."""
+
+    def __init__(self, cluster: ClusterService, repositories: Repositories) -> None:
+        self._cluster, self._repositories = cluster, repositories
+        #: For the keys of the last listing, the start of this cluster's complete snapshots, and None for the others.
+        self._starts: dict[str, int | None] = {}
+
+    async def survey(self, repository: str) -> None:
+        """Correct the record of a repository's last good snapshot regularly, until cancelled."""
+        while True:
+            await trio.sleep(REPOSITORY_SURVEY_S)
+            if lowest_protocol_level(self._cluster) < Capability.SNAPSHOT_POLICIES:
+                continue
+            recorded = self._cluster.state.backups.get(repository, BackupOutcomes()).last_good
+            try:
+                found = await self._repositories.run_in_thread(self._find_last_good, repository)
+                if found != recorded:
+                    await self._cluster.submit(CorrectLastGood(repository=repository, recorded=recorded, found=found))
+            except CrateError as error:
+                logger.info("could not list the snapshots of repository [%s]: %s", repository, error.message)
+
+    async def list_own(self, policy: SnapshotPolicy) -> list[OwnSnapshot]:
+        """Return the snapshots that provably are the policy's, and correct its record of the last good one.
+
+        Raises CrateError if the repository cannot be read.
+        """
+        snapshots = await self._repositories.run_in_thread(self._read_own, policy)
+        last = find_last_good(snapshots)
+        recorded, found = policy.outcomes.last_good, None if last is None else GoodSnapshot(last.name, last.started_ms)
+        if found != recorded:
+            await self._cluster.submit(
+                CorrectLastGood(repository=policy.repository, policy_id=policy.id, recorded=recorded, found=found)
+            )
+        return snapshots
+
+    def _find_last_good(self, repository: str) -> GoodSnapshot | None:
+        library = self._repositories.get_library(repository)
+        self._starts = {
+            key: self._starts[key] if key in self._starts else self._read_start(library, key)
+            for key in library.head_keys()
+        }
+        policies = self._cluster.state.snapshot_policies.values()
+        damaged = {name for policy in policies for name in policy.upkeep.damaged}
+        for started_ms, key in sorted(((ms, key) for key, ms in self._starts.items() if ms is not None), reverse=True):
+            if self._is_intact(library, key, damaged):
+                return GoodSnapshot(snapshot_name_of(key), started_ms)
+        return None
+
+    def _read_start(self, library: SnapshotLibrary, key: str) -> int | None:
+        """Return when a snapshot started, or None unless it is a complete one of this cluster."""
+        try:
+            head = library.head(key)
+        except ObjectDamaged:
+            return None
+        is_ours = head.cluster_uuid == self._cluster.state.coordination.cluster_uuid
+        return head.started_ms if is_ours and head.state == "SUCCESS" else None
+
+    def _read_own(self, policy: SnapshotPolicy) -> list[OwnSnapshot]:
+        """Read the policy's snapshots, except the one being taken, and those that cannot be read or named uniquely."""
+        library = self._repositories.get_library(policy.repository)
+        cluster_uuid = self._cluster.state.coordination.cluster_uuid
+        keys_by_name: dict[str, list[str]] = {}
+        for key in library.head_keys():
+            keys_by_name.setdefault(snapshot_name_of(key), []).append(key)
+        snapshots = []
+        for name, keys in keys_by_name.items():
+            snapshot_id = policy.derive_snapshot_id(name, cluster_uuid=cluster_uuid)
+            running = self._cluster.state.snapshots.get(snapshot_id)
+            if keys != [head_key(name, snapshot_id)] or (running is not None and running.is_running):
+                continue
+            try:
+                head = library.head(keys[0])
+            except (ObjectDamaged, ObjectMissing):
+                continue
+            is_good = head.state == "SUCCESS" and self._is_intact(library, keys[0], policy.upkeep.damaged)
+            snapshots.append(OwnSnapshot(name=name, started_ms=head.started_ms, is_good=is_good))
+        return snapshots
+
+    def _is_intact(self, library: SnapshotLibrary, key: str, damaged: Collection[str]) -> bool:
+        return snapshot_name_of(key) not in damaged

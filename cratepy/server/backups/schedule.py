@@ -1,0 +1,173 @@
+"""Runs the background work for backups while this node is the master, and begins the snapshots of policies when due.
+
+Each policy has two tasks, so that a long verification delays no snapshot. All progress is in the cluster state
+(:mod:`cratepy.cluster.metadata.snapshot_policies`), so a new master simply continues.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+import trio
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError, RelationUnknown
+from cratepy.model.catalog.roles import Access
+from cratepy.model.cluster.commands import BeginPolicyRun, BeginSnapshot
+from cratepy.model.cluster.partitions import partitions_of, unknown_partition_error
+from cratepy.model.cluster.snapshot_policies import SnapshotPolicy
+from cratepy.model.cluster.snapshots import RunningSnapshot
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.authorization import authorize_plan
+from cratepy.model.plan.plans import CreateSnapshotPlan
+from cratepy.server.backups.inventory import Inventory
+from cratepy.server.backups.upkeep import PolicyUpkeep
+from cratepy.server.session.session import SessionServices
+from cratepy.shards.snapshots.repositories import Repositories
+
+logger = logging.getLogger(__name__)
+
+#: The longest time for which a policy sleeps without looking at the wall clock, which may be set meanwhile.
+SNAPSHOT_POLICY_SLEEP_MAX_S: Final = 10.0
+#: If a run is scheduled this much later than the schedule allows, a wrong clock has scheduled it, and it is due.
+SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS: Final = 2 * 3_600_000
+
+
+class BackupSchedule:
+    """The background task that runs the snapshot policies and surveys the repositories."""
+
+    def __init__(self, cluster: ClusterService, services: SessionServices, repositories: Repositories) -> None:
+        self._cluster, self._services, self._repositories = cluster, services, repositories
+        self._clock = services.clock
+
+    async def run(self) -> None:
+        """Start and stop the tasks for the policies and repositories as the cluster state requires, until cancelled."""
+        scopes: dict[tuple[str, str], trio.CancelScope] = {}
+        async with trio.open_nursery() as nursery:
+            while True:
+                wanted = self._list_work(self._cluster.state)
+                for key in [key for key in scopes if key not in wanted]:
+                    scopes.pop(key).cancel()
+                for key in wanted:
+                    if key not in scopes:
+                        scopes[key] = trio.CancelScope()
+                        nursery.start_soon(_run_in_scope, scopes[key], partial(self._work, *key))
+                await self._cluster.wait_for(lambda new: self._list_work(new) != scopes.keys(), timeout_s=math.inf)
+
+    def _list_work(self, state: ClusterState) -> set[tuple[str, str]]:
+        """Return the kind and the subject of each task that should be running."""
+        if state.master_id != self._cluster.node_id:
+            return set()
+        policies = state.snapshot_policies.values()
+        return {
+            *(("snapshots", policy.id) for policy in policies),
+            *(("upkeep", policy.id) for policy in policies if policy.options.enabled),
+            *(("survey", name) for name, repository in state.repositories.items() if not repository.is_read_only),
+        }
+
+    async def _work(self, kind: str, subject: str) -> None:
+        inventory = Inventory(self._cluster, self._repositories)
+        if kind == "survey":
+            await inventory.survey(subject)
+        elif kind == "upkeep":
+            await PolicyUpkeep(self._cluster, self._services, inventory, subject).run()
+        else:
+            await self._take_snapshots(subject)
+
+    async def _take_snapshots(self, policy_id: str) -> None:
+        """Begin each run of a policy when it is due, until the policy is dropped."""
+        while (policy := self._cluster.state.find_policy(policy_id)) is not None:
+            try:
+                wait_s = self._compute_wait_s(policy)
+                if wait_s <= 0:
+                    await self._begin_run(policy)
+                    continue
+            except CrateError as error:
+                logger.warning("snapshot policy [%s] cannot begin a run, will retry: %s", policy.name, error.message)
+                wait_s = limits.SNAPSHOT_RETRY_S
+            with trio.move_on_after(min(wait_s, SNAPSHOT_POLICY_SLEEP_MAX_S)):
+                await self._cluster.wait_for(partial(_has_changed, policy), timeout_s=math.inf)
+
+    def _compute_wait_s(self, policy: SnapshotPolicy) -> float:
+        now_ms = self._clock.wall_ms()
+        due_ms = policy.find_next_run(now_ms)
+        if due_ms is None or policy.running_id is not None:
+            return math.inf
+        if due_ms > policy.options.find_next_slot(now_ms) + SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS:
+            return 0
+        return (due_ms - now_ms) / 1000
+
+    async def _begin_run(self, policy: SnapshotPolicy) -> None:
+        """Begin the policy's next snapshot, or record why that is impossible."""
+        run = BeginPolicyRun(policy_id=policy.id, runs=policy.runs, now_ms=self._clock.wall_ms())
+        try:
+            await self._cluster.submit(replace(run, begin=plan_snapshot(self._cluster.state, policy, run.now_ms)))
+        except CrateError as error:
+            logger.warning("snapshot policy [%s] has failed: %s", policy.name, error.message)
+            # If the snapshot has begun after all, the number of runs has changed and this has no effect.
+            await self._cluster.submit(replace(run, error=error.message))
+
+
+def plan_snapshot(state: ClusterState, policy: SnapshotPolicy, now_ms: int) -> BeginSnapshot:
+    """Return the command that begins the policy's next snapshot, of the tables that have its names now.
+
+    Raises a CrateError if a table is missing, or if the owner could not run the same CREATE SNAPSHOT.
+    """
+    relations: dict[str, None] = {}
+    partitions, whole_tables = [], []
+    if policy.tables is None:
+        relations = {uuid: None for uuid, table in state.tables.items() if table.definition.is_permanent}
+    for chosen in policy.tables or ():
+        table = state.table(chosen.name)
+        if table is None:
+            if not policy.options.ignore_unavailable:
+                raise RelationUnknown(f"Relation '{chosen.name}' unknown")
+            continue
+        uuid = table.definition.uuid
+        if chosen.partition is None:
+            whole_tables.append(uuid)
+        elif (partition := partitions_of(state, uuid).by_values.get(chosen.partition)) is not None:
+            partitions.append(partition)
+        elif policy.options.ignore_unavailable:
+            continue
+        else:
+            raise unknown_partition_error(chosen.name, chosen.partition)
+        relations[uuid] = None
+    if policy.tables is not None and not relations:
+        # Empty snapshots would displace those that still have the rows.
+        raise RelationUnknown("None of the policy's tables and partitions exists")
+    name = policy.name_next_snapshot(now_ms)
+    plan = CreateSnapshotPlan(
+        repository=policy.repository,
+        name=name,
+        entries=tuple(partitions),
+        relations=tuple(relations),
+        has_global_state=policy.tables is None,
+        waits=False,
+    )
+    authorize_plan(plan, state, Access(state.roles, policy.owner))
+    snapshot = RunningSnapshot(
+        id=policy.derive_snapshot_id(name, cluster_uuid=state.coordination.cluster_uuid),
+        name=name,
+        repository=policy.repository,
+        started_ms=now_ms,
+        entries=plan.entries,
+        relations=plan.relations,
+        has_global_state=plan.has_global_state,
+    )
+    return BeginSnapshot(snapshot, tuple(whole_tables))
+
+
+def _has_changed(policy: SnapshotPolicy, state: ClusterState) -> bool:
+    return state.snapshot_policies.get(policy.name) != policy
+
+
+async def _run_in_scope(scope: trio.CancelScope, work: Callable[[], Awaitable[None]]) -> None:
+    with scope:
+        await work()

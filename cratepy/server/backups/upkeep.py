@@ -1,0 +1,155 @@
+"""Verifies the snapshots of a policy and drops the expired ones, by running statements as the policy's owner.
+
+Snapshots share files, so damage to one casts doubt on the others. After a failed verification, nothing is dropped until
+a snapshot has passed one.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from contextlib import aclosing
+from functools import partial
+from typing import Final
+
+import trio
+from msgspec.structs import replace
+
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError
+from cratepy.model.catalog.names import quoted_name
+from cratepy.model.cluster.commands import RecordUpkeep
+from cratepy.model.cluster.snapshot_policies import (
+    RECORDED_ERROR_CHARS_MAX,
+    OwnSnapshot,
+    SnapshotPolicy,
+    Upkeep,
+    compute_retry_delay_ms,
+    find_last_good,
+    select_expired,
+)
+from cratepy.model.cluster.state import ClusterState
+from cratepy.server.backups.inventory import Inventory
+from cratepy.server.session.nested_statements import run_text
+from cratepy.server.session.session import Session, SessionServices
+from cratepy.storage.repository.object_store import ObjectDamaged
+
+logger = logging.getLogger(__name__)
+
+#: The longest time between two looks at a policy's snapshots.
+SNAPSHOT_POLICY_UPKEEP_MAX_MS: Final = 15 * 60_000
+
+
+class PolicyUpkeep:
+    """The task that looks after the existing snapshots of one enabled policy."""
+
+    def __init__(
+        self, cluster: ClusterService, services: SessionServices, inventory: Inventory, policy_id: str
+    ) -> None:
+        self._cluster, self._services, self._inventory, self._policy_id = cluster, services, inventory, policy_id
+        self._clock = services.clock
+
+    async def run(self) -> None:
+        """Look at the snapshots after every run of the policy, and whenever one expires or a verification is due."""
+        failures = 0
+        while (policy := self._cluster.state.find_policy(self._policy_id)) is not None:
+            try:
+                wait_ms = await self._look_after(policy)
+                failures = 0
+            except CrateError as error:
+                logger.warning("the upkeep of snapshot policy [%s] has failed: %s", policy.name, error.message)
+                failures += 1
+                wait_ms = compute_retry_delay_ms(failures)
+            with trio.move_on_after(max(0, min(wait_ms, SNAPSHOT_POLICY_UPKEEP_MAX_MS)) / 1000):
+                await self._cluster.wait_for(partial(_needs_another_look, policy), timeout_s=math.inf)
+
+    async def _look_after(self, policy: SnapshotPolicy) -> float:
+        """Verify a snapshot if that is due, and drop the expired ones.
+
+        Return the milliseconds until there is more to do. An error is recorded in the policy and raised.
+        """
+        try:
+            snapshots = await self._inventory.list_own(policy)
+        except CrateError as error:
+            await self._record(replace(policy.upkeep, cleanup_error=_describe(error)))
+            raise
+        names = {snapshot.name for snapshot in snapshots}
+        upkeep = replace(policy.upkeep, damaged=tuple(name for name in policy.upkeep.damaged if name in names))
+        if policy.options.verify_interval is None:
+            upkeep = replace(upkeep, verification_error="")
+        last_good = find_last_good(snapshots)
+        if last_good is not None and self._find_next_verification(policy, upkeep) <= self._clock.wall_ms():
+            upkeep = await self._verify(policy, upkeep, last_good)
+            if upkeep.verification_error:
+                return 0
+        try:
+            wait_ms = math.inf if upkeep.verification_error else await self._drop_expired(policy, snapshots)
+        except CrateError as error:
+            await self._record(replace(upkeep, cleanup_error=_describe(error)))
+            raise
+        await self._record(replace(upkeep, cleanup_error=""))
+        if last_good is None:
+            return wait_ms
+        return min(wait_ms, self._find_next_verification(policy, upkeep) - self._clock.wall_ms())
+
+    def _find_next_verification(self, policy: SnapshotPolicy, upkeep: Upkeep) -> float:
+        interval_ms = policy.options.verify_interval_ms
+        if interval_ms is None:
+            return math.inf
+        return 0 if upkeep.verified_ms is None or upkeep.verification_error else upkeep.verified_ms + interval_ms
+
+    async def _verify(self, policy: SnapshotPolicy, upkeep: Upkeep, snapshot: OwnSnapshot) -> Upkeep:
+        """Verify a snapshot, and record and return the outcome. Raises CrateError if there is no verdict."""
+        try:
+            await self._execute(policy, "VERIFY", snapshot)
+            upkeep = replace(upkeep, verification_error="")
+        except ObjectDamaged as error:
+            logger.error("snapshot [%s:%s] is damaged: %s", policy.repository, snapshot.name, error.message)
+            upkeep = replace(upkeep, verification_error=_describe(error), damaged=(*upkeep.damaged, snapshot.name))
+        except CrateError as error:
+            await self._record(replace(upkeep, verification_error=_describe(error)))
+            raise
+        upkeep = replace(upkeep, verified_ms=self._clock.wall_ms(), verified_name=snapshot.name)
+        await self._record(upkeep)
+        return upkeep
+
+    async def _drop_expired(self, policy: SnapshotPolicy, snapshots: list[OwnSnapshot]) -> float:
+        """Drop the expired snapshots that are not being restored. Return the milliseconds until the next expires."""
+        now_ms = self._clock.wall_ms()
+        for snapshot in select_expired(snapshots, policy.options, now_ms):
+            current = self._cluster.state.find_policy(policy.id)
+            if current is None or current.options != policy.options:
+                return 0
+            if snapshot.name not in _list_restored(self._cluster.state, policy):
+                await self._execute(policy, "DROP", snapshot)
+                logger.info("snapshot policy [%s] has dropped snapshot [%s]", policy.name, snapshot.name)
+        keep_for_ms = policy.options.keep_for_ms
+        expiries = () if keep_for_ms is None else (one.started_ms + keep_for_ms + 1 for one in snapshots)
+        wait_ms = min((ms for ms in expiries if ms > now_ms), default=math.inf) - self._clock.wall_ms()
+        return min(wait_ms, compute_retry_delay_ms(1)) if _list_restored(self._cluster.state, policy) else wait_ms
+
+    async def _execute(self, policy: SnapshotPolicy, verb: str, snapshot: OwnSnapshot) -> None:
+        session = Session(self._services, user=policy.owner, aborts_transactions=False, protocol="snapshot policy")
+        async with aclosing(session):
+            await run_text(session, f"{verb} SNAPSHOT {quoted_name(policy.repository, snapshot.name)}")
+
+    async def _record(self, upkeep: Upkeep) -> None:
+        policy = self._cluster.state.find_policy(self._policy_id)
+        if policy is not None and policy.upkeep != upkeep:
+            await self._cluster.submit(RecordUpkeep(policy_id=policy.id, upkeep=upkeep))
+
+
+def _needs_another_look(seen: SnapshotPolicy, state: ClusterState) -> bool:
+    """Return True if the policy's options have changed, or if one of its runs has ended."""
+    policy = state.find_policy(seen.id)
+    return policy is None or (policy.options, policy.ended_runs) != (seen.options, seen.ended_runs)
+
+
+def _list_restored(state: ClusterState, policy: SnapshotPolicy) -> set[str]:
+    """Return the names of the policy's snapshots that are being restored, under any name of the repository."""
+    restores = state.restores.values()
+    return {one.snapshot for one in restores if one.is_running and one.snapshot.startswith(f"{policy.name}-")}
+
+
+def _describe(error: CrateError) -> str:
+    return error.message[:RECORDED_ERROR_CHARS_MAX]
