@@ -148,7 +148,7 @@ class StatementServices:
         self.execution.sessions = self.for_sessions.sessions.entries
         self.views = ViewRefresher(cluster, self.for_sessions)
         self.execution.use_views(self.views)
-        self.backups = BackupSchedule(cluster, self.for_sessions, self.shards.snapshots.repositories)
+        self.backups = BackupSchedule(cluster, self.for_sessions, self.shards.snapshots)
 
     def warm_up(self) -> None:
         """Compile a sample query, so that the first real statement does not pay for loading the compiler and the system

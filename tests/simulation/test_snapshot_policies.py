@@ -10,11 +10,11 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy.errors import DependentObjects
-from cratepy.model.cluster.snapshot_policies import SnapshotPolicy
+from cratepy.errors import DependentObjects, RepositoryFailed
+from cratepy.model.cluster.snapshot_policies import GoodSnapshot, SnapshotPolicy
 from cratepy.server.backups.inventory import REPOSITORY_SURVEY_S
 from cratepy.shards.snapshots.restoring import ShardFetcher
-from cratepy.storage.repository.layout import SnapshotHead
+from cratepy.storage.repository.layout import SnapshotHead, data_names
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scripts import run_script
 
@@ -150,6 +150,56 @@ def test_a_snapshot_stays_while_it_is_restored() -> None:
 
     with mock.patch.object(ShardFetcher, "fetch", fetch_later):
         run_script(script)
+
+
+def test_a_damaged_snapshot_is_replaced_and_never_counts_as_the_last_good_one() -> None:
+    async def script(node: Process) -> None:
+        await _prepare(node)
+        await node.sql("CREATE SNAPSHOT POLICY p REPOSITORY r ALL WITH (schedule = '1 day')")
+        await _run_now(node)
+        intact, damaged = await _heads(node)
+
+        def damage() -> None:
+            library = node.statements.shards.snapshots.repositories.get_library("r")
+            library.store.put(damaged.contents, [b"x"], 1)
+
+        await trio.to_thread.run_sync(damage)
+        await node.sql("ALTER SNAPSHOT POLICY p SET (verify_interval = '1 day', keep_count = 1)")
+        await _wait(node, lambda policy: policy.upkeep.verification_error)
+        assert _policy(node).upkeep.verified_name == damaged.name
+        assert await _names(node) == [intact.name, damaged.name]
+        await _wait(node, lambda policy: policy.ended_runs == 3 and not policy.upkeep.verification_error)
+        await trio.sleep(2)
+        (last,) = await _names(node)
+        assert last not in (intact.name, damaged.name)
+
+    run_script(script)
+
+
+def test_damage_that_a_user_has_found_protects_the_snapshot_before() -> None:
+    async def script(node: Process) -> None:
+        await _prepare(node)
+        await node.sql("CREATE SNAPSHOT POLICY p REPOSITORY r ALL WITH (schedule = '1 day')")
+        await _run_now(node)
+        await node.sql("INSERT INTO t VALUES (2)")
+        await _run_now(node)
+        await _run_now(node)
+        _, intact, _shares_the_file, verified = await _heads(node)
+
+        def damage() -> None:
+            library = node.statements.shards.snapshots.repositories.get_library("r")
+            old, new = ({*data_names(library.contents(head).shards[0]).values()} for head in (intact, verified))
+            library.store.put(min(new - old), [b"x"], 1)
+
+        await trio.to_thread.run_sync(damage)
+        with pytest.raises(RepositoryFailed, match="is damaged"):
+            await node.sql(f'VERIFY SNAPSHOT r."{verified.name}"')
+        await node.sql("ALTER SNAPSHOT POLICY p SET (keep_count = 2, keep_for = '1 second')")
+        await trio.sleep(5)
+        assert await _names(node) == [intact.name, verified.name]
+        assert _policy(node).outcomes.last_good == GoodSnapshot(intact.name, intact.started_ms)
+
+    run_script(script)
 
 
 def test_a_schedule_survives_the_loss_of_masters_without_a_burst() -> None:

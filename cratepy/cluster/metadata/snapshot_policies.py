@@ -152,7 +152,8 @@ def _record_upkeep(state: ClusterState, command: RecordUpkeep) -> ClusterState:
     if policy is None:
         return state
     # Only the first finding requests a run, so that a repository that damages every file is not written without pause.
-    is_replaced = not policy.upkeep.verification_error and bool({*command.upkeep.damaged} - {*policy.upkeep.damaged})
+    old, new = policy.upkeep, command.upkeep
+    is_replaced = bool(new.verification_error) and not old.verification_error and new.verified_ms != old.verified_ms
     is_requested = policy.is_run_requested or (is_replaced and policy.options.enabled)
     return _with_policy(state, replace(policy, upkeep=command.upkeep, is_run_requested=is_requested))
 

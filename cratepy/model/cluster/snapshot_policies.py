@@ -94,12 +94,10 @@ class BackupOutcomes(msgspec.Struct, frozen=True, kw_only=True):
 class Upkeep(msgspec.Struct, frozen=True, kw_only=True):
     """The outcomes of verifying a policy's snapshots and of dropping old ones."""
 
-    #: The last verification that came to a result.
+    #: The last verification that came to a verdict. The error is also set if a later one could not be completed.
     verified_ms: int | None = None
     verified_name: str | None = None
     verification_error: str = ""
-    #: The names of the snapshots that a verification has found damaged, as long as they exist.
-    damaged: tuple[str, ...] = ()
     cleanup_error: str = ""
 
 

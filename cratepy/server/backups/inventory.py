@@ -7,13 +7,13 @@ since, or that it was taken by an earlier version.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
+from collections.abc import Callable
 from typing import Final
 
 import trio
 
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, RepositoryFailed
 from cratepy.model.cluster.commands import CorrectLastGood
 from cratepy.model.cluster.snapshot_policies import (
     BackupOutcomes,
@@ -23,8 +23,16 @@ from cratepy.model.cluster.snapshot_policies import (
     find_last_good,
 )
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.shards.snapshots.repositories import Repositories
-from cratepy.storage.repository.layout import SnapshotLibrary, head_key, snapshot_name_of
+from cratepy.shards.snapshots.snapshot_service import SnapshotService
+from cratepy.storage.repository.layout import (
+    DAMAGED,
+    SnapshotLibrary,
+    damage_mark,
+    data_names,
+    head_key,
+    snapshot_id_of,
+    snapshot_name_of,
+)
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
 
 logger = logging.getLogger(__name__)
@@ -36,8 +44,8 @@ REPOSITORY_SURVEY_S: Final = 60.0
 class Inventory:
     """Lists the snapshots that this cluster has taken in a repository. One task uses it at a time."""
 
-    def __init__(self, cluster: ClusterService, repositories: Repositories) -> None:
-        self._cluster, self._repositories = cluster, repositories
+    def __init__(self, cluster: ClusterService, snapshots: SnapshotService) -> None:
+        self._cluster, self._repositories, self._integrity = cluster, snapshots.repositories, snapshots.integrity
         #: For the keys of the last listing, the start of this cluster's complete snapshots, and None for the others.
         self._starts: dict[str, int | None] = {}
 
@@ -49,7 +57,7 @@ class Inventory:
                 continue
             recorded = self._cluster.state.backups.get(repository, BackupOutcomes()).last_good
             try:
-                found = await self._repositories.run_in_thread(self._find_last_good, repository)
+                found = await self._repositories.run_read(self._find_last_good, repository)
                 if found != recorded:
                     await self._cluster.submit(CorrectLastGood(repository=repository, recorded=recorded, found=found))
             except CrateError as error:
@@ -60,7 +68,7 @@ class Inventory:
 
         Raises CrateError if the repository cannot be read.
         """
-        snapshots = await self._repositories.run_in_thread(self._read_own, policy)
+        snapshots = await self._repositories.run_read(self._read_own, policy)
         last = find_last_good(snapshots)
         recorded, found = policy.outcomes.last_good, None if last is None else GoodSnapshot(last.name, last.started_ms)
         if found != recorded:
@@ -69,16 +77,27 @@ class Inventory:
             )
         return snapshots
 
+    async def is_damaged(self, repository: str, name: str) -> bool:
+        """Return True if the snapshot is known to be damaged, and False if it is not or the repository cannot tell."""
+
+        def find_out() -> bool:
+            library = self._repositories.get_library(repository)
+            return not all(map(self._make_damage_test(repository, library), library.head_keys_named(name)))
+
+        try:
+            return await self._repositories.run_read(find_out)
+        except CrateError:
+            return False
+
     def _find_last_good(self, repository: str) -> GoodSnapshot | None:
         library = self._repositories.get_library(repository)
         self._starts = {
             key: self._starts[key] if key in self._starts else self._read_start(library, key)
             for key in library.head_keys()
         }
-        policies = self._cluster.state.snapshot_policies.values()
-        damaged = {name for policy in policies for name in policy.upkeep.damaged}
+        is_intact = self._make_damage_test(repository, library)
         for started_ms, key in sorted(((ms, key) for key, ms in self._starts.items() if ms is not None), reverse=True):
-            if self._is_intact(library, key, damaged):
+            if is_intact(key):
                 return GoodSnapshot(snapshot_name_of(key), started_ms)
         return None
 
@@ -88,6 +107,8 @@ class Inventory:
             head = library.head(key)
         except ObjectDamaged:
             return None
+        except ObjectMissing:
+            raise RepositoryFailed(f"{key} was dropped while the snapshots were being listed") from None
         is_ours = head.cluster_uuid == self._cluster.state.coordination.cluster_uuid
         return head.started_ms if is_ours and head.state == "SUCCESS" else None
 
@@ -98,6 +119,7 @@ class Inventory:
         keys_by_name: dict[str, list[str]] = {}
         for key in library.head_keys():
             keys_by_name.setdefault(snapshot_name_of(key), []).append(key)
+        is_intact = self._make_damage_test(policy.repository, library)
         snapshots = []
         for name, keys in keys_by_name.items():
             snapshot_id = policy.derive_snapshot_id(name, cluster_uuid=cluster_uuid)
@@ -108,9 +130,25 @@ class Inventory:
                 head = library.head(keys[0])
             except (ObjectDamaged, ObjectMissing):
                 continue
-            is_good = head.state == "SUCCESS" and self._is_intact(library, keys[0], policy.upkeep.damaged)
+            is_good = head.state == "SUCCESS" and is_intact(keys[0])
             snapshots.append(OwnSnapshot(name=name, started_ms=head.started_ms, is_good=is_good))
         return snapshots
 
-    def _is_intact(self, library: SnapshotLibrary, key: str, damaged: Collection[str]) -> bool:
-        return snapshot_name_of(key) not in damaged
+    def _make_damage_test(self, repository: str, library: SnapshotLibrary) -> Callable[[str], bool]:
+        """Return a function that is true for the key of a snapshot that is not known to be damaged.
+
+        A snapshot is damaged if its last verification failed, or if any verification or restore has marked a file of it.
+        """
+        failed = {one.snapshot_id for one in self._integrity.results(repository).values() if one.failures}
+        marks = {found.name for found in library.store.names(DAMAGED)}
+
+        def is_intact(key: str) -> bool:
+            if snapshot_id_of(key) in failed:
+                return False
+            try:
+                shards = library.contents(library.head(key)).shards if marks else ()
+            except (ObjectDamaged, ObjectMissing):
+                return False
+            return not any(damage_mark(name) in marks for shard in shards for name in data_names(shard).values())
+
+        return is_intact

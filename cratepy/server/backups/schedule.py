@@ -29,7 +29,7 @@ from cratepy.model.plan.plans import CreateSnapshotPlan
 from cratepy.server.backups.inventory import Inventory
 from cratepy.server.backups.upkeep import PolicyUpkeep
 from cratepy.server.session.session import SessionServices
-from cratepy.shards.snapshots.repositories import Repositories
+from cratepy.shards.snapshots.snapshot_service import SnapshotService
 
 logger = logging.getLogger(__name__)
 
@@ -42,8 +42,8 @@ SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS: Final = 2 * 3_600_000
 class BackupSchedule:
     """The background task that runs the snapshot policies and surveys the repositories."""
 
-    def __init__(self, cluster: ClusterService, services: SessionServices, repositories: Repositories) -> None:
-        self._cluster, self._services, self._repositories = cluster, services, repositories
+    def __init__(self, cluster: ClusterService, services: SessionServices, snapshots: SnapshotService) -> None:
+        self._cluster, self._services, self._snapshots = cluster, services, snapshots
         self._clock = services.clock
 
     async def run(self) -> None:
@@ -72,7 +72,7 @@ class BackupSchedule:
         }
 
     async def _work(self, kind: str, subject: str) -> None:
-        inventory = Inventory(self._cluster, self._repositories)
+        inventory = Inventory(self._cluster, self._snapshots)
         if kind == "survey":
             await inventory.survey(subject)
         elif kind == "upkeep":

@@ -32,7 +32,6 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.server.backups.inventory import Inventory
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session, SessionServices
-from cratepy.storage.repository.object_store import ObjectDamaged
 
 logger = logging.getLogger(__name__)
 
@@ -73,8 +72,7 @@ class PolicyUpkeep:
         except CrateError as error:
             await self._record(replace(policy.upkeep, cleanup_error=_describe(error)))
             raise
-        names = {snapshot.name for snapshot in snapshots}
-        upkeep = replace(policy.upkeep, damaged=tuple(name for name in policy.upkeep.damaged if name in names))
+        upkeep = policy.upkeep
         if policy.options.verify_interval is None:
             upkeep = replace(upkeep, verification_error="")
         last_good = find_last_good(snapshots)
@@ -103,12 +101,12 @@ class PolicyUpkeep:
         try:
             await self._execute(policy, "VERIFY", snapshot)
             upkeep = replace(upkeep, verification_error="")
-        except ObjectDamaged as error:
-            logger.error("snapshot [%s:%s] is damaged: %s", policy.repository, snapshot.name, error.message)
-            upkeep = replace(upkeep, verification_error=_describe(error), damaged=(*upkeep.damaged, snapshot.name))
         except CrateError as error:
-            await self._record(replace(upkeep, verification_error=_describe(error)))
-            raise
+            upkeep = replace(upkeep, verification_error=_describe(error))
+            if not await self._inventory.is_damaged(policy.repository, snapshot.name):
+                await self._record(upkeep)
+                raise
+            logger.error("snapshot policy [%s]: %s", policy.name, error.message)
         upkeep = replace(upkeep, verified_ms=self._clock.wall_ms(), verified_name=snapshot.name)
         await self._record(upkeep)
         return upkeep
