@@ -51,6 +51,11 @@ FEATURES: Final = (
         "INSERT privileges, tokens or limits of users",
         lambda state: has_agent_credentials(state.roles.values()),
     ),
+    StateFeature(
+        Capability.STAGED_SUBSCRIPTIONS,
+        "subscribed tables that are being replaced",
+        lambda state: any(one.definition.is_staging and one.definition.subscription for one in state.tables.values()),
+    ),
     StateFeature(Capability.SNAPSHOT_POLICIES, "snapshot policies", lambda state: bool(state.snapshot_policies)),
 )
 

@@ -76,6 +76,8 @@ class MirrorCheckpoint(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit
     #: The :attr:`Resize.step` (0 for a subscription) in which the shard last had all rows of the source, or -1.
     caught_up: int = -1
     percent: float = 0.0
+    #: While a subscribed shard lags, the time at which it last had all rows of the source.
+    behind_since_ms: int | None = None
     #: The reason why copying makes no progress. ``lacks_space`` is set if it is a full disk.
     problem: str = ""
     lacks_space: bool = False

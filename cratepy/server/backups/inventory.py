@@ -137,7 +137,7 @@ class Inventory:
     def _make_damage_test(self, repository: str, library: SnapshotLibrary) -> Callable[[str], bool]:
         """Return a function that is true for the key of a snapshot that is not known to be damaged.
 
-        A snapshot is damaged if its last verification failed, or if any verification or restore has marked a file of it.
+        A snapshot is damaged if its last verification failed, or if a verification or restore has marked a file of it.
         """
         failed = {one.snapshot_id for one in self._integrity.results(repository).values() if one.failures}
         marks = {found.name for found in library.store.names(DAMAGED)}

@@ -14,6 +14,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.service import lowest_protocol_level
+from cratepy.clock import Clock
 from cratepy.errors import CrateError
 from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.model.cluster.commands import MirrorReport, ReportMirrors
@@ -41,12 +42,14 @@ class LocalMirrors:
         *,
         cluster: ClusterService,
         store: ShardStore,
+        clock: Clock,
         durability: Durability,
         fetch: Callable[[MirrorSource, ReadChanges], Awaitable[ShardChanges]],
         wait_visible_on_replicas: Callable[[Shard], Awaitable[bool]],
     ) -> None:
         self._cluster = cluster
         self._store = store
+        self._clock = clock
         self._running: dict[Shard, ShardMirror] = {}
         #: Limits the pages in flight per subscription, so that a hanging publisher does not block other mirrors.
         self._page_limiters: WeakValueDictionary[str, trio.CapacityLimiter] = WeakValueDictionary()
@@ -129,6 +132,8 @@ class LocalMirrors:
             with trio.move_on_after(limits.MIRROR_CHECKPOINT_S):
                 await self._report_requested.wait()
             self._report_requested = trio.Event()
+            for mirror in self._running.values():
+                mirror.record_lag(self._clock.wall_ms())
             tables = self._cluster.state.tables
             reports = tuple(
                 MirrorReport(copy.table_uuid, copy.shard, mirror.primary_term, mirror.checkpoint)

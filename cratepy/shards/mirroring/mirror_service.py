@@ -49,6 +49,7 @@ class MirrorService:
         self._mirrors = LocalMirrors(
             cluster=cluster,
             store=store,
+            clock=clock,
             durability=durability,
             fetch=self._fetch,
             wait_visible_on_replicas=wait_visible_on_replicas,

@@ -98,6 +98,9 @@ class ShardMirror:
         self._page_limiter = pages
         self._services = services
         self._woken = trio.Event()
+        #: When the last pull began that left nothing to copy, or else when this task was created.
+        self._complete_at = trio.current_time()
+        self._has_been_complete = False
         own = copy.definition
         self._range = HashRange.of_shard(copy.shard, shards=own.shards, routing_shards=own.routing_shards)
         self._is_rewrite = own.rewrite is not None
@@ -140,6 +143,18 @@ class ShardMirror:
         end = self.copy.changes.end
         return MirrorCheckpoint(source_uuid=self.source.uuid, written=end, stale_until=end.seq_no)
 
+    def record_lag(self, now_ms: int) -> None:
+        """Note in the checkpoint since when a subscribed shard lags, or that it has stopped lagging.
+
+        A lag of a few seconds is normal, and is left out so that the checkpoint of an idle shard does not change.
+        """
+        lag_s, since_ms = trio.current_time() - self._complete_at, self.checkpoint.behind_since_ms
+        if lag_s <= limits.MIRROR_CHECKPOINT_S + self._services.poll_s():
+            since_ms = None if self._has_been_complete else since_ms
+        elif since_ms is None and self.source.subscription:
+            since_ms = now_ms - round(lag_s * 1000)
+        self.checkpoint = replace(self.checkpoint, behind_since_ms=since_ms)
+
     def set_resize_step(self, step: int) -> None:
         """Record the resize's current step and wake the mirror if it changed, because clients may be waiting for it to
         catch up.
@@ -158,7 +173,9 @@ class ShardMirror:
             while True:
                 self._woken = trio.Event()
                 try:
-                    has_more = await self._pull()
+                    started = trio.current_time()
+                    if not (has_more := await self._pull()):
+                        self._complete_at, self._has_been_complete = started, True
                 except _RewriteFailed as failed:
                     self.checkpoint = replace(self.checkpoint, error=failed.error)
                     self._services.request_report()
