@@ -2,29 +2,34 @@
 makes old partitions read-only.
 
 If the partition values determine the time, a whole partition is dropped once its newest possible row is too old.
-Otherwise a DELETE is run, which appears in ``sys.jobs`` like any other. No state is kept between rounds, so a new
-master simply continues. Rollups keep the buckets of dropped partitions (:mod:`cratepy.server.views.downsampling`).
+Otherwise a DELETE is run, which appears in ``sys.jobs`` like any other. No round depends on an earlier one, so a
+new master simply continues. Rollups keep the buckets of dropped partitions (:mod:`cratepy.server.views.downsampling`).
+What was removed and what has to wait is recorded in the cluster state, for ``sys.retention``.
 """
 
 from __future__ import annotations
 
 import logging
 from contextlib import aclosing
+from typing import Final
 
-import msgspec
 import trio
+from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService
+from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError
 from cratepy.execution.engine.constants import fold
 from cratepy.functions.partition_pruning import partitions_before
 from cratepy.model.catalog.names import SUPERUSER, quoted_name
 from cratepy.model.catalog.retention import RetentionPolicy, retention_policy
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.commands import AlterTableSettings
+from cratepy.model.cluster.commands import AlterTableSettings, RecordRetention
 from cratepy.model.cluster.partitions import typed_values
+from cratepy.model.cluster.retention_progress import RetentionCause, RetentionDelay, RetentionProgress
+from cratepy.model.cluster.snapshot_policies import RECORDED_ERROR_CHARS_MAX
 from cratepy.model.plan.plans import DeletePlan
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.session.session import Session, SessionServices
 from cratepy.server.views.downsampling import WRITE_BLOCK, Downsampler
 from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
@@ -32,6 +37,14 @@ from cratepy.server.views.refresh import ViewRefresher
 from cratepy.sql.compiler import compile_partition_columns
 
 logger = logging.getLogger(__name__)
+
+#: How long retention works on one table before it is shown as running.
+RETENTION_SLOW_S: Final = 10.0
+_EXEMPTIONS: Final[dict[RetentionCause, str]] = {
+    "read_only": "has blocks.read_only",
+    "closed": "is closed",
+    "restoring": "is being restored",
+}
 
 
 class RetentionSchedule:
@@ -42,6 +55,8 @@ class RetentionSchedule:
         self._services = services
         self._clock = services.clock
         self._downsampler = Downsampler(cluster, services, refresher)
+        #: The progress in the current round by table oid, which is ahead of the cluster state.
+        self._progress: dict[str, RetentionProgress] = {}
 
     async def run(self) -> None:
         """Apply the retention policy of every table once per ``cluster.retention.interval``, until cancelled.
@@ -54,62 +69,125 @@ class RetentionSchedule:
             given = self._cluster.state.setting("cluster.retention.interval")
             interval_s = float(limits.RETENTION_INTERVAL_MS if given is None else given) / 1000
             if self._cluster.is_master and 0 < interval_s <= self._clock.monotonic() - last:
-                for uuid in [
-                    uuid for uuid, table in self._cluster.state.tables.items() if table.definition.is_relation
-                ]:
-                    await self._apply_policy(uuid)
+                await self._run_round()
                 last = self._clock.monotonic()
+
+    async def _run_round(self) -> None:
+        """Apply the retention policy of every table, and record the progress."""
+        state = self._cluster.state
+        tables = [table.definition for table in state.tables.values() if table.definition.is_relation]
+        oids = {str(table.oid) for table in tables}
+        self._progress = {oid: progress for oid, progress in state.retention.items() if oid in oids}
+        for table in tables:
+            await self._apply_policy(table.uuid)
+        await self._record_progress()
 
     async def _apply_policy(self, uuid: str) -> None:
         """Remove a table's expired rows and make its old partitions read-only, as its retention policy specifies.
 
-        A table that is read-only, closed or being restored is skipped. A CrateError is only logged.
+        A table that is read-only, closed or being restored is skipped. A CrateError is only logged and recorded.
         """
         entry = self._cluster.state.tables.get(uuid)
-        policy = None if entry is None else retention_policy(entry.definition)
-        if entry is None or policy is None or _is_exempt(entry.definition):
+        if entry is None:
             return
+        table = entry.definition
+        if (policy := retention_policy(table)) is None:
+            self._progress.pop(str(table.oid), None)
+        elif (cause := _find_exemption(table)) is not None:
+            self._set_delay(table, (cause, f"The table {_EXEMPTIONS[cause]}"))
+        else:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._report_if_slow, table)
+                delay = await self._enforce(table, policy)
+                nursery.cancel_scope.cancel()
+            self._set_delay(table, delay)
+
+    async def _enforce(self, table: TableDefinition, policy: RetentionPolicy) -> tuple[RetentionCause, str] | None:
+        """Apply a table's policy. Return the cause and the description of what is left to do, if anything is."""
+        delay = None
         try:
             if policy.period_ms is not None:
-                await self._remove_old_rows(entry.definition, policy, self._clock.wall_ms() - policy.period_ms)
-            if policy.read_only_after_ms is not None and entry.definition.rollup is None:
-                await self._block_old_partitions(
-                    entry.definition, policy, self._clock.wall_ms() - policy.read_only_after_ms
-                )
+                delay = await self._remove_old_rows(table, policy, self._clock.wall_ms() - policy.period_ms)
+            if policy.read_only_after_ms is not None and table.rollup is None:
+                await self._block_old_partitions(table, policy, self._clock.wall_ms() - policy.read_only_after_ms)
         except CrateError as error:
-            logger.warning("retention of %s failed, will retry: %s", entry.definition.name, error.message)
+            logger.warning("retention of %s failed, will retry: %s", table.name, error.message)
+            return "error", error.message[:RECORDED_ERROR_CHARS_MAX]
+        return delay
+
+    async def _report_if_slow(self, table: TableDefinition) -> None:
+        """Show the table as being worked on after a while, unless it has an earlier error or wait to show."""
+        await trio.sleep(RETENTION_SLOW_S)
+        if self._progress.get(str(table.oid), RetentionProgress()).delay is None:
+            is_rewritten = table.resize is not None and not table.resize.failure
+            reason = "Old rows are being removed" + (" while the table is rewritten or resized" if is_rewritten else "")
+            self._set_delay(table, ("working", reason))
+        await self._record_progress()
+
+    def _set_delay(self, table: TableDefinition, found: tuple[RetentionCause, str] | None) -> None:
+        """Note what the table waits for. The start of the wait stays as long as its cause does."""
+        progress = self._progress.get(str(table.oid), RetentionProgress())
+        delay, known = None, progress.delay
+        if found is not None:
+            cause, reason = found
+            since_ms = known.since_ms if known is not None and known.cause == cause else self._clock.wall_ms()
+            delay = RetentionDelay(cause=cause, reason=reason, since_ms=since_ms)
+        if delay != known:
+            self._progress[str(table.oid)] = replace(progress, delay=delay)
+
+    def _count_removal(self, table: TableDefinition, *, rows: int = 0, partitions: int = 0) -> None:
+        progress = self._progress.get(str(table.oid), RetentionProgress())
+        self._progress[str(table.oid)] = replace(
+            progress,
+            removed_ms=self._clock.wall_ms(),
+            rows_deleted=progress.rows_deleted + rows,
+            partitions_dropped=progress.partitions_dropped + partitions,
+        )
+
+    async def _record_progress(self) -> None:
+        """Write the progress to the cluster state if it has changed, and if all nodes can keep it."""
+        is_known = lowest_protocol_level(self._cluster) >= Capability.SNAPSHOT_POLICIES
+        if is_known and self._cluster.is_master and self._progress != self._cluster.state.retention:
+            try:
+                await self._cluster.submit(RecordRetention(dict(self._progress)))
+            except CrateError as error:
+                logger.info("could not record the progress of retention: %s", error.message)
 
     def _find_old_partitions(
         self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int
     ) -> list[TableDefinition] | None:
         """Return the partitions whose rows are all older than ``bound_ms``, in milliseconds since 1970.
 
-        Those that are read-only, closed or being restored are left out. Return None if the partitioning does not
-        determine the time.
+        Return None if the partitioning does not determine the time.
         """
         state = self._cluster.state
         columns = compile_partition_columns(table, state=state, fold=fold, new_id=self._clock.new_id)
         uuids = partitions_before(state, table.uuid, columns, policy.column, bound_ms)
-        if uuids is None:
-            return None
-        return [partition for uuid in uuids if not _is_exempt(partition := state.tables[uuid].definition)]
+        return None if uuids is None else [state.tables[uuid].definition for uuid in uuids]
 
-    async def _remove_old_rows(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
+    async def _remove_old_rows(
+        self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int
+    ) -> tuple[RetentionCause, str] | None:
         """Remove the rows older than ``bound_ms``, by dropping partitions if possible and with a DELETE otherwise.
 
         If the partitioning determines the time, only whole partitions are dropped, so old rows remain in a partition
-        that may also hold newer ones.
+        that may also hold newer ones. If an expired partition has to stay, return the cause and a description.
         """
         if table.rollup is not None:
             await self._downsampler.drop_buckets(table, bound_ms)
-        elif (partitions := self._find_old_partitions(table, policy, bound_ms)) is None:
+            return None
+        if (expired := self._find_old_partitions(table, policy, bound_ms)) is None:
             await self._delete_rows(table, policy, bound_ms)
-        elif partitions:
+            return None
+        if partitions := [partition for partition in expired if _find_exemption(partition) is None]:
             await self._downsampler.drop_partitions(table, partitions)
+            self._count_removal(table, partitions=len(partitions))
             for partition in partitions:
                 logger.info(
                     "retention has dropped partition %s of %s", dict(typed_values(table, partition)), table.name
                 )
+        cause = next(filter(None, map(_find_exemption, expired)), None)
+        return None if cause is None else (cause, f"An expired partition {_EXEMPTIONS[cause]}")
 
     async def _delete_rows(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
         """Delete the rows whose retention column is before ``bound_ms``, in milliseconds since 1970."""
@@ -125,8 +203,9 @@ class RetentionSchedule:
             compiled = await session.compile(f"DELETE /* retention */ FROM {schema}.{name} WHERE {column} < {bound_ms}")
             if isinstance(compiled.plan, DeletePlan) and compiled.plan.table_uuid == table.uuid:
                 # Never recompile it from its text: after a swap, the name belongs to another table.
-                result = await session.execute(msgspec.structs.replace(compiled, may_recompile=False))
+                result = await session.execute(replace(compiled, may_recompile=False))
                 if result.rowcount:
+                    self._count_removal(table, rows=result.rowcount)
                     logger.info("retention has deleted %d rows of %s", result.rowcount, table.name)
         finally:
             await session.aclose()
@@ -144,14 +223,17 @@ class RetentionSchedule:
                 policy.column.name,
             )
         for partition in partitions or ():
-            if WRITE_BLOCK not in partition.settings:
+            if WRITE_BLOCK not in partition.settings and _find_exemption(partition) is None:
                 await self._cluster.submit(
                     AlterTableSettings(name=table.name, settings={WRITE_BLOCK: True}, partition=partition.uuid)
                 )
                 logger.info("partition %s of %s is read-only now", dict(typed_values(table, partition)), table.name)
 
 
-def _is_exempt(definition: TableDefinition) -> bool:
-    """Return True if retention must skip the table or partition because it is read-only, closed or being restored."""
-    is_read_only = definition.settings.get("blocks.read_only") is True
-    return is_read_only or definition.is_closed or definition.restored_from is not None
+def _find_exemption(definition: TableDefinition) -> RetentionCause | None:
+    """Return why retention must skip the table or partition, or None if it need not."""
+    if definition.settings.get("blocks.read_only") is True:
+        return "read_only"
+    if definition.is_closed:
+        return "closed"
+    return None if definition.restored_from is None else "restoring"

@@ -9,6 +9,7 @@ from __future__ import annotations
 _ONE_SHARD = "CLUSTERED INTO 1 SHARDS"
 _BODY = "RETURNS text LANGUAGE javascript AS"
 WAIT = "wait_for_completion = true"
+_DORMANT = "schedule = '1 day', enabled = false"
 _PEER = "'crate://127.0.0.1:$PORT?user=u'"
 SETUP = (
     "CREATE SCHEMA vault",
@@ -49,6 +50,8 @@ SETUP = (
     f"CREATE SUBSCRIPTION subscribed CONNECTION {_PEER} PUBLICATION p WITH (enabled = false)",
     "SET GLOBAL PERSISTENT stats.jobs_log_size = 500",
     "CREATE REPOSITORY store TYPE fs WITH (location = 'store')",
+    "CREATE REPOSITORY spare TYPE fs WITH (location = 'spare')",
+    f"CREATE SNAPSHOT POLICY routine REPOSITORY spare TABLE vault.wages WITH ({_DORMANT})",
     # These two exist only in the snapshot, so that a restore has something to create.
     "CREATE VIEW vault.former AS SELECT 1 AS former_column",
     "CREATE TYPE vault.bygone AS ENUM ('bygone_label')",
@@ -147,6 +150,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "ALTER SEQUENCE [IF EXISTS] vault.wages_id_seq RESTART WITH 5",
         "COMMENT ON [TABLE vault.wages|COLUMN vault.wages.id] IS 'changed'",
         "OPTIMIZE TABLE [own.decoy,] vault.wages",
+        f"CREATE SNAPSHOT POLICY [IF NOT EXISTS] made REPOSITORY store [ALL|TABLE vault.wages] WITH ({_DORMANT})",
         f"CREATE SNAPSHOT store.made [ALL|TABLE own.decoy, vault.wages] WITH ({WAIT})",
         f"{_RESTORE} TABLE vault.wages WITH ({WAIT}, table_rename_replacement = 'planted')",
         f"{_RESTORE} TABLES WITH ({WAIT}, schema_rename_replacement = 'own', table_rename_replacement = 'old_$1')",
@@ -212,6 +216,8 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
     ),
     "AL": (
         "CREATE [USER|ROLE] made",
+        "ALTER SNAPSHOT POLICY routine [SET (keep_count = 1)|SET (schedule = '2 days')]",
+        "DROP SNAPSHOT POLICY [IF EXISTS] routine",
         "ALTER USER victim SET (password = 'stolen')",
         "ALTER USER victim [NOLOGIN|CONNECTION LIMIT 0|VALID UNTIL '2000-01-01'|SET (max_statement_time = 1)]",
         "CREATE TOKEN made FOR victim",

@@ -87,12 +87,15 @@ def test_metrics_agree_with_the_system_tables(node):
         assert [[found[f"cratepy_{name}"]]] == node.sql(f"SELECT {query}")["rows"], name
 
 
-def test_the_dashboard_and_the_manual_name_metrics_that_exist(node):
-    # These have samples only if there is a materialized view, or if an agent has sent data.
+def test_the_dashboard_the_alert_rules_and_the_manual_name_metrics_that_exist(node):
+    # These have samples only if the cluster has what they describe.
     without_samples = set(
-        re.findall(r"# TYPE (cratepy_(?:view|ingest)_\w+)", request(node, "GET", "/metrics")[1].decode())
+        re.findall(
+            r"# TYPE (cratepy_(?:view|ingest|backup|snapshot|subscription|retention|rewrite)_\w+)",
+            request(node, "GET", "/metrics")[1].decode(),
+        )
     )
-    for file in ("deploy/grafana.json", "docs/operations/monitoring.md"):
+    for file in ("deploy/grafana.json", "deploy/alerts.yml", "docs/operations/monitoring.md"):
         named = set(re.findall(r"\b(?:cratepy|process)_\w+", (Path(__file__).parents[2] / file).read_text()))
         named.discard("cratepy_missing_processes")  # Only a machine with several processes has it: test_supervisor.
         assert set() < named <= {name.split()[0] for name in metrics(node)} | without_samples

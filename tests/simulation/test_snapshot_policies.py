@@ -11,8 +11,11 @@ import pytest
 import trio
 
 from cratepy.errors import DependentObjects, RepositoryFailed
+from cratepy.execution.system.checks import background_checks
 from cratepy.model.cluster.snapshot_policies import GoodSnapshot, SnapshotPolicy
 from cratepy.server.backups.inventory import REPOSITORY_SURVEY_S
+from cratepy.server.monitoring.background_metrics import collect_background_metrics
+from cratepy.shards.snapshots.creation import SnapshotCreator
 from cratepy.shards.snapshots.restoring import ShardFetcher
 from cratepy.storage.repository.layout import SnapshotHead, data_names
 from tests.simulation.nodes.node import Process
@@ -244,3 +247,28 @@ def test_the_record_of_snapshots_taken_by_hand_follows_the_repository() -> None:
         assert node.cluster.state.backups["r"].last_good is None
 
     run_script(script)
+
+
+def test_a_resize_that_waits_for_a_slow_policy_is_reported_and_so_is_the_policy() -> None:
+    async def never_end(*_arguments: Any) -> None:
+        await trio.sleep_forever()
+
+    async def script(node: Process) -> None:
+        await _prepare(node)
+        await node.sql("CREATE SNAPSHOT POLICY p REPOSITORY r ALL WITH (schedule = '5 seconds')")
+        await _wait(node, lambda policy: policy.running_id)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(node.sql, "ALTER TABLE t SET (number_of_shards = 2)")
+            await trio.sleep(30)
+            state, now_ms = node.cluster.state, node.statements.for_sessions.clock.wall_ms()
+            nursery.cancel_scope.cancel()
+        checks = {check.id: check for check in background_checks(state, state, now_ms)}
+        assert [number for number, check in checks.items() if not check.passed] == [110]
+        assert "doc.t (100 % copied, snapshot)" in checks[115].description
+        samples = {one.name: one for family in collect_background_metrics(state, now_ms) for one in family.samples}
+        assert samples["cratepy_rewrite_seconds"].labels["reason"] == "snapshot"
+        assert samples["cratepy_snapshot_policy_overdue"].value == 1
+        assert state.snapshot_policies["p"].runs == 1
+
+    with mock.patch.object(SnapshotCreator, "_create", never_end):
+        run_script(script)

@@ -30,6 +30,7 @@ def _policies(view: SystemView) -> Iterator[Row]:
             "tables": None if policy.tables is None else [_format_table(one, access) for one in tables],
             **{name: getattr(options, name) for name in options.__struct_fields__},
             "running_snapshot": None if running is None else running.name,
+            "wait_reason": None if running is None else _show_error(running.reason, is_shown=is_shown),
             "next_run": None if next_run_ms is None else max(next_run_ms, now_ms),
             "is_overdue": policy.is_overdue(now_ms),
             **_describe_outcomes(policy.outcomes, is_shown=is_shown),

@@ -17,10 +17,12 @@ import psutil
 
 from cratepy import limits
 from cratepy.cluster.missing_nodes import MissingNode
+from cratepy.execution.system.background_work import list_resizes, list_retention, list_subscriptions
 from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.machines import count_data_machines, count_machines
+from cratepy.model.cluster.snapshot_policies import BackupOutcomes
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.cluster.table_health import table_health, tolerated_node_failures, wanted_replicas
 from cratepy.model.cluster.watermarks import levels_reached
@@ -35,6 +37,10 @@ PARTITIONS_RECOMMENDED_MAX: Final = 1_000
 ZONE: Final = "zone"
 #: The fraction of ``cluster.max_shards_per_node`` at which a node is reported as nearly full.
 SHARDS_WARNING_FRACTION: Final = 0.9
+#: A subscription that lags by more than this is reported.
+SUBSCRIPTION_LAG_WARNING_MS: Final = 60_000
+#: How long a failed snapshot is reported if no other follows it.
+SNAPSHOT_FAILURE_WARNING_MS: Final = 24 * 3_600_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,6 +201,91 @@ def _check_tables(check_id: int, rule: str, failing: Sequence[TableDefinition]) 
     return Check(check_id, MEDIUM, f"{rule} Affected tables: {_list_names(names)}." if names else rule, not names)
 
 
+def background_checks(state: ClusterState, visible: ClusterState, now_ms: int) -> Iterator[Check]:
+    """Yield the checks of backups, subscriptions, retention and rewrites, each only if the cluster has any.
+
+    The checks of tables cover only those in ``visible``. Errors may name other tables, so no check quotes one.
+    """
+    if state.snapshot_policies:
+        yield from _check_policies(state, now_ms)
+    if state.repositories:
+        yield _check_repositories(state, now_ms)
+    if state.subscriptions:
+        yield _check_subscriptions(state, now_ms)
+    if retained := list(list_retention(visible)):
+        delayed = [
+            f"{table.name} ({delay.cause} for {_format_duration(now_ms - delay.since_ms)})"
+            for table, progress in retained
+            if (delay := progress.delay) is not None and delay.cause != "working"
+        ]
+        yield _report(114, MEDIUM, "Retention should be able to remove old rows; see sys.retention.", delayed)
+    if resizes := [one for one in list_resizes(state, visible) if one.percent is not None]:
+        listed = [f"{one.definition.name} ({one.percent:.0f} % copied, {one.cause})" for one in resizes]
+        text = f"Rewrites and resizes should make progress; see sys.resizes. Under way: {_list_names(listed)}."
+        yield Check(115, MEDIUM, text, not any(one.is_stuck for one in resizes))
+
+
+def _check_policies(state: ClusterState, now_ms: int) -> Iterator[Check]:
+    """Yield the checks that no snapshot policy is overdue, and that no enabled one has an error."""
+    policies = state.snapshot_policies.values()
+    overdue = [_describe_backup(one.name, one.outcomes, now_ms) for one in policies if one.is_overdue(now_ms)]
+    yield _report(110, HIGH, "Every snapshot policy should have a recent good snapshot.", overdue)
+    failing = [
+        f"{policy.name} ({work})"
+        for policy in policies
+        for work, has_failed in (
+            ("snapshot", policy.outcomes.failures),
+            ("verification", policy.upkeep.verification_error),
+            ("cleanup", policy.upkeep.cleanup_error),
+        )
+        if has_failed and policy.options.enabled
+    ]
+    yield _report(111, HIGH, "The work of every snapshot policy should succeed; see sys.snapshot_policies.", failing)
+
+
+def _check_repositories(state: ClusterState, now_ms: int) -> Check:
+    """Check that no repository's latest snapshot has failed recently, and state the age of the last good ones."""
+    backups = {name: state.backups.get(name, BackupOutcomes()) for name in state.repositories}
+    ages = _list_names([_describe_backup(name, outcomes, now_ms) for name, outcomes in backups.items()])
+    failed = [
+        name
+        for name, outcomes in backups.items()
+        if outcomes.failures and now_ms - (outcomes.failed_ms or 0) < SNAPSHOT_FAILURE_WARNING_MS
+    ]
+    rule = f"The latest snapshot in every repository should succeed; see sys.backups. Repositories: {ages}."
+    return _report(112, MEDIUM, rule, failed)
+
+
+def _check_subscriptions(state: ClusterState, now_ms: int) -> Check:
+    behind = [
+        f"{one.subscription.name} ({one.state.lower()}"
+        + (")" if one.lag_ms is None else f", {_format_duration(one.lag_ms)} behind)")
+        for one in list_subscriptions(state, now_ms)
+        if one.state == "FAILING" or (one.lag_ms or 0) > SUBSCRIPTION_LAG_WARNING_MS
+    ]
+    return _report(113, MEDIUM, "Every subscription should keep up with its publisher; see sys.subscriptions.", behind)
+
+
+def _report(check_id: int, severity: int, rule: str, failing: Sequence[str]) -> Check:
+    """Build a check with the description ``rule`` that fails, and lists what is in ``failing``, if that has any."""
+    return Check(check_id, severity, f"{rule} Affected: {_list_names(failing)}." if failing else rule, not failing)
+
+
+def _describe_backup(name: str, outcomes: BackupOutcomes, now_ms: int) -> str:
+    if outcomes.last_good is None:
+        return f"{name} (no good snapshot)"
+    return f"{name} (last good snapshot {_format_duration(now_ms - outcomes.last_good.started_ms)} ago)"
+
+
+def _format_duration(duration_ms: int) -> str:
+    """Format a duration in the largest unit of which it has at least two."""
+    seconds = max(0, duration_ms) // 1000
+    for unit, size in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds // size} {unit}"
+    return f"{seconds} s"
+
+
 def _list_names(names: Sequence[str]) -> str:
     """Join names with commas, abbreviating a long list with "and N more"."""
     omitted = len(names) - limits.CHECK_NAMES_MAX
@@ -204,7 +295,8 @@ def _list_names(names: Sequence[str]) -> str:
 def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     """Yield the rows of ``sys.checks``."""
     redundancy = redundancy_checks(view.whole_state, view.state, view.local.missing_nodes())
-    for check in (*cluster_checks(view.state), *redundancy):
+    background = background_checks(view.whole_state, view.state, view.context.now_ms)
+    for check in (*cluster_checks(view.state), *redundancy, *background):
         yield {
             "id": check.id,
             "severity": check.severity,

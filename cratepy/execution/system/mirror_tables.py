@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from cratepy.cluster.metadata.resizes import describe_resize_wait
-from cratepy.execution.system.information_schema import entries_with_shards, user_tables
+from cratepy.execution.system.background_work import list_resizes, list_subscriptions
+from cratepy.execution.system.information_schema import user_tables
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.oids import constraint_oid, replication_oid, role_oid
@@ -17,27 +17,32 @@ from cratepy.model.cluster.publications import Publication, Subscription
 
 def _resizes(view: SystemView) -> Iterator[Row]:
     """Yield a row for each running or failed resize, with its state and progress."""
-    for definition in entries_with_shards(view.state):
-        resize = definition.resize
-        if resize is None:
-            continue
-        row = {
+    for status in list_resizes(view.whole_state, view.state):
+        definition, resize = status.definition, status.definition.resize
+        assert resize is not None
+        yield {
             "table_schema": definition.name.schema,
             "table_name": definition.name.name,
             "partition_ident": ident_of(definition) or "",
+            "kind": status.kind,
             "number_of_shards": definition.shards,
             "target_shards": resize.shards,
             "started": resize.started_ms,
+            "state": "FAILED" if resize.failure else "SWITCHING" if resize.is_sealed else "COPYING",
+            "percent": status.percent,
+            "reason": status.reason or None,
         }
-        if resize.failure:
-            yield {**row, "state": "FAILED", "reason": resize.failure}
-            continue
-        checkpoints = [routing.mirrored for routing in view.whole_state.tables[resize.mirror_uuid].routing]
+
+
+def _subscription_lags(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``sys.subscriptions``. An error may name tables and hosts, so only the owner sees its text."""
+    for status in list_subscriptions(view.whole_state, view.context.now_ms):
+        is_hidden = status.state == "FAILING" and view.context.user not in (SUPERUSER, status.subscription.owner)
         yield {
-            **row,
-            "state": "SWITCHING" if resize.is_sealed else "COPYING",
-            "percent": round(sum(one.percent for one in checkpoints if one is not None) / resize.shards, 1),
-            "reason": describe_resize_wait(view.whole_state, definition) or None,
+            "name": status.subscription.name,
+            "state": status.state,
+            "lag_ms": status.lag_ms,
+            "reason": "The subscription's owner can see the error" if is_hidden else status.reason or None,
         }
 
 
@@ -138,7 +143,7 @@ def _subscription_state(view: SystemView, table: TableDefinition) -> tuple[str, 
     return ("d", f"{sum(one.percent for one in begun) / len(shards):.0f} % copied") if begun else ("i", None)
 
 
-SYS: Final[Mapping[str, Provider]] = {"resizes": _resizes}
+SYS: Final[Mapping[str, Provider]] = {"resizes": _resizes, "subscriptions": _subscription_lags}
 PG_CATALOG: Final[Mapping[str, Provider]] = {
     "pg_publication": _publications,
     "pg_publication_rel": _publication_relations,

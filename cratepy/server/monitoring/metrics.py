@@ -26,6 +26,7 @@ from cratepy.execution.job_metrics import DURATION_BOUNDS, DurationHistogram
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.table_health import table_health
 from cratepy.model.cluster.view_dependencies import list_materialized_views
+from cratepy.server.monitoring.background_metrics import collect_background_metrics
 from cratepy.server.statement_services import StatementServices, engine_memory_bytes
 from cratepy.storage.shard_stats import SHARD_METRICS
 
@@ -116,6 +117,7 @@ class Metrics:
         ):
             yield GaugeMetricFamily(f"cratepy_{name}", text, value)
         yield from self._collect_view_gauges()
+        yield from collect_background_metrics(self._cluster.state, self._services.for_sessions.clock.wall_ms())
         yield from self._collect_ingest_counters(user)
 
     def _collect_ingest_counters(self, user: str) -> Iterator[Any]:
@@ -217,7 +219,9 @@ class Metrics:
             "Bytes that running recoveries still have to receive",
             sum(one.bytes - one.bytes_reused - one.bytes_recovered for one in running),
         )
-        yield "disk_free_bytes", "Free space on the data disk", shutil.disk_usage(self._services.store.path.parent).free
+        disk = shutil.disk_usage(self._services.store.path.parent)
+        yield "disk_free_bytes", "Free space on the data disk", disk.free
+        yield "disk_total_bytes", "Used and free space on the data disk", disk.used + disk.free
 
 
 def _render(families: Iterator[Any]) -> bytes:

@@ -7,6 +7,7 @@ import { Agents } from "./views/agents.jsx";
 import { Checks } from "./views/checks.jsx";
 import { Editor } from "./views/editor.jsx";
 import { Import } from "./views/import.jsx";
+import { Maintenance } from "./views/maintenance.jsx";
 import { Overview } from "./views/overview.jsx";
 import { Shards } from "./views/shards.jsx";
 import { Statements } from "./views/statements.jsx";
@@ -25,6 +26,7 @@ const VIEWS = [
   ["Checks", Checks, ["checks", "cluster_health", "node_checks", "nodes"]],
   ["Import", Import, []],
   ["Agents", Agents, ["ingest_counts"]],
+  ["Maintenance", Maintenance, ["snapshot_policies", "backups", "subscriptions", "retention", "resizes"]],
 ];
 
 async function fetchUser() {
@@ -73,7 +75,7 @@ function Console({ user, onLogout }) {
   useEffect(() => {
     window.onhashchange = () => setHash(location.hash);
     window.onkeydown = (event) => {
-      const view = event.altKey && event.shiftKey && views[event.code.replace("Digit", "") - 1];
+      const view = event.altKey && event.shiftKey && views["1234567890".indexOf(event.code.replace("Digit", ""))];
       if (view) {
         event.preventDefault();
         location.hash = view[0].toLowerCase();
@@ -90,7 +92,7 @@ function Console({ user, onLogout }) {
           {views.map(([name], number) => (
             <a
               href={`#${name.toLowerCase()}`}
-              title={`Alt+Shift+${number + 1}`}
+              title={`Alt+Shift+${(number + 1) % 10}`}
               aria-current={name == title ? "page" : null}
             >
               {name}

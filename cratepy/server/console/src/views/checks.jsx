@@ -17,6 +17,12 @@ const ADVICE = {
     107: "Keep at least three master-eligible nodes running, and give every table a replica.",
     108: "Restart the missing nodes, or wait for recovery. The Shards view shows the progress.",
     109: "Add data nodes, or lower number_of_replicas. A range such as '0-2' adapts to the cluster.",
+    110: "See the policy's error in the Maintenance view, or give it a schedule that leaves time for a snapshot.",
+    111: "See the errors in the Maintenance view, and check the repository's space and credentials.",
+    112: "See the error in the Maintenance view, and take another snapshot.",
+    113: "See the reason in the Maintenance view, and check the publisher and the network.",
+    114: "See the reason in the Maintenance view. Open the table or lift its block.",
+    115: "See the reason in the Maintenance view. Free disk space, or end the statement with KILL.",
   },
   node: {
     5: DISK,

@@ -1,0 +1,114 @@
+"""Derives from the cluster state how subscriptions, retention and rewrites are getting on.
+
+The system tables, ``sys.checks`` and ``/metrics`` all show what these functions return, so they agree.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Literal
+
+from cratepy.cluster.metadata.resizes import describe_resize_wait
+from cratepy.execution.system.information_schema import entries_with_shards
+from cratepy.model.catalog.retention import PERIOD, READ_ONLY_AFTER
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.publications import Subscription
+from cratepy.model.cluster.retention_progress import RetentionProgress
+from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.records import dataclass
+
+ResizeCause = Literal["failed", "no_primary", "disk_full", "error", "copying", "snapshot", "replicas", "switching"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SubscriptionStatus:
+    """The state of a subscription. ``lag_ms`` is that of its slowest shard, and None if it is unknown."""
+
+    subscription: Subscription
+    state: Literal["DISABLED", "FAILING", "COPYING", "RUNNING"]
+    lag_ms: int | None
+    reason: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ResizeStatus:
+    """The state of the resize or rewrite of a table or partition. ``percent`` is None after a failure."""
+
+    definition: TableDefinition
+    kind: Literal["resize", "rewrite"]
+    percent: float | None
+    cause: ResizeCause
+    reason: str
+
+    @property
+    def is_stuck(self) -> bool:
+        """True if it cannot go on until something is repaired."""
+        return self.cause in ("disk_full", "error")
+
+
+def list_subscriptions(state: ClusterState, now_ms: int) -> Iterator[SubscriptionStatus]:
+    """Yield the status of each subscription."""
+    shards: dict[str, list[ShardRouting]] = {name: [] for name in state.subscriptions}
+    for table in state.tables.values() if shards else ():
+        if (source := table.definition.mirror_of) is not None and source.subscription in shards:
+            shards[source.subscription] += table.routing
+    for name, subscription in state.subscriptions.items():
+        yield _describe_subscription(subscription, shards[name], now_ms)
+
+
+def _describe_subscription(subscription: Subscription, shards: list[ShardRouting], now_ms: int) -> SubscriptionStatus:
+    if not subscription.is_enabled:
+        return SubscriptionStatus(subscription=subscription, state="DISABLED", lag_ms=None, reason="")
+    begun = [routing.mirrored for routing in shards if routing.mirrored is not None]
+    lags = [max(0, now_ms - one.behind_since_ms) for one in begun if one.behind_since_ms is not None]
+    problems = [subscription.problem, *(one.problem for one in begun)]
+    problems += ["a shard has no started primary" for one in shards if one.primary is None and one.mirrored is not None]
+    if problem := next(filter(None, problems), ""):
+        return SubscriptionStatus(
+            subscription=subscription, state="FAILING", lag_ms=max(lags, default=None), reason=problem
+        )
+    if sum(one.caught_up >= 0 for one in begun) < len(shards):
+        reason = f"{sum(one.percent for one in begun) / len(shards):.0f} % copied"
+        return SubscriptionStatus(
+            subscription=subscription, state="COPYING", lag_ms=max(lags, default=None), reason=reason
+        )
+    reason = "changes have not arrived or have not been applied yet" if lags else ""
+    return SubscriptionStatus(subscription=subscription, state="RUNNING", lag_ms=max(lags, default=0), reason=reason)
+
+
+def list_retention(state: ClusterState) -> Iterator[tuple[TableDefinition, RetentionProgress]]:
+    """Yield each table that has retention settings, with its progress."""
+    for table in state.tables.values():
+        definition = table.definition
+        if definition.is_relation and any(definition.settings.get(name) for name in (PERIOD, READ_ONLY_AFTER)):
+            yield definition, state.retention.get(str(definition.oid), RetentionProgress())
+
+
+def list_resizes(state: ClusterState, visible: ClusterState) -> Iterator[ResizeStatus]:
+    """Yield the status of each running or failed resize or rewrite of a table or partition in ``visible``."""
+    for definition in entries_with_shards(visible):
+        resize = definition.resize
+        if resize is None:
+            continue
+        table = definition if definition.partition is None else state.tables[definition.partition.table_uuid].definition
+        kind: Literal["resize", "rewrite"] = "resize" if (definition.rewrite or table.rewrite) is None else "rewrite"
+        if resize.failure:
+            yield ResizeStatus(definition=definition, kind=kind, percent=None, cause="failed", reason=resize.failure)
+            continue
+        shards = state.tables[resize.mirror_uuid].routing
+        percent = round(sum(one.mirrored.percent for one in shards if one.mirrored is not None) / resize.shards, 1)
+        reason = describe_resize_wait(state, definition)
+        cause = _find_copying_cause(shards, resize.step) or (
+            "snapshot" if state.is_being_saved(table.uuid) else "replicas" if reason else "switching"
+        )
+        yield ResizeStatus(definition=definition, kind=kind, percent=percent, cause=cause, reason=reason)
+
+
+def _find_copying_cause(shards: tuple[ShardRouting, ...], step: int) -> ResizeCause | None:
+    """Return why the new shards do not have all rows yet, or None if they have."""
+    begun = [routing.mirrored for routing in shards if routing.mirrored is not None]
+    if any(one.problem for one in begun):
+        return "disk_full" if any(one.lacks_space for one in begun) else "error"
+    if any(routing.primary is None for routing in shards):
+        return "no_primary"
+    return "copying" if sum(one.caught_up == step for one in begun) < len(shards) else None

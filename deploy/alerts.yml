@@ -1,0 +1,182 @@
+# Prometheus alert rules for cratepy. List this file under rule_files, and scrape each cluster as its own job.
+# docs/operations/monitoring.md explains the metrics. Adjust the thresholds to your needs.
+groups:
+  - name: cratepy-cluster
+    rules:
+      - alert: CratepyMissingPrimaries
+        expr: max by (job) (cratepy_missing_primaries) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Some rows cannot be read."
+      - alert: CratepyNoMaster
+        expr: cratepy_has_master == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} knows no master, and refuses writes."
+      - alert: CratepyMissingReplicas
+        expr: max by (job) (cratepy_missing_replicas) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The loss of another node may lose rows."
+      - alert: CratepyMissingProcesses
+        expr: cratepy_missing_processes > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A process of {{ $labels.instance }} is down or does not answer."
+      - alert: CratepyDiskFilling
+        expr: min by (job, instance) (cratepy_disk_free_bytes / cratepy_disk_total_bytes) < 0.15
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is 85 % full. Tables become read-only at 95 %."
+      - alert: CratepyQueriesWaitForMemory
+        expr: cratepy_fragments_waiting > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Large queries on {{ $labels.instance }} are waiting for memory."
+      - alert: CratepyEventLoopLate
+        expr: rate(cratepy_event_loop_delay_seconds_sum[5m]) > 0.2
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} needs more processor time."
+  - name: cratepy-ingest
+    rules:
+      - alert: CratepyIngestRefused
+        expr: >-
+          sum by (job, reason) (increase(cratepy_ingest_refused_requests_total[10m])) > 0
+          or sum by (job, reason) (
+            cratepy_ingest_refused_requests_total unless cratepy_ingest_refused_requests_total offset 10m
+          ) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Data of agents is being lost: {{ $labels.reason }}."
+      - alert: CratepyIngestDeferred
+        expr: sum by (job, reason) (rate(cratepy_ingest_deferred_requests_total[2m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Agents are holding their data back: {{ $labels.reason }}."
+  - name: cratepy-backups
+    rules:
+      - alert: CratepySnapshotPolicyOverdue
+        expr: max by (job, policy) (cratepy_snapshot_policy_overdue) == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Snapshot policy {{ $labels.policy }} has missed two runs."
+      - alert: CratepySnapshotPolicyFailing
+        expr: >-
+          max by (job, policy) (cratepy_snapshot_policy_failures) > 0
+          and max by (job, policy) (cratepy_snapshot_policy_enabled) == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The runs of snapshot policy {{ $labels.policy }} fail. See sys.snapshot_policies."
+      - alert: CratepySnapshotVerificationFailed
+        expr: >-
+          max by (job, policy) (cratepy_snapshot_policy_verification_failed) == 1
+          and max by (job, policy) (cratepy_snapshot_policy_enabled) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "A snapshot of policy {{ $labels.policy }} is damaged or cannot be verified."
+      - alert: CratepySnapshotCleanupFailing
+        expr: >-
+          max by (job, policy) (cratepy_snapshot_policy_cleanup_failed) == 1
+          and max by (job, policy) (cratepy_snapshot_policy_enabled) == 1
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "Snapshot policy {{ $labels.policy }} cannot drop its old snapshots."
+      - alert: CratepyBackupOld
+        expr: >-
+          min by (job, repository) (cratepy_backup_age_seconds) > 2 * 86400
+          unless on (job, repository) cratepy_snapshot_policy_enabled == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last good snapshot in {{ $labels.repository }} is older than two days."
+      - alert: CratepyBackupFailed
+        expr: max by (job, repository) (cratepy_backup_failures) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The latest snapshot in {{ $labels.repository }} has failed. See sys.backups."
+  - name: cratepy-background
+    rules:
+      - alert: CratepySubscriptionLags
+        expr: max by (job, subscription) (cratepy_subscription_lag_seconds) > 300
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Subscription {{ $labels.subscription }} is more than five minutes behind."
+      - alert: CratepySubscriptionFailing
+        expr: max by (job, subscription) (cratepy_subscription_failing) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Subscription {{ $labels.subscription }} cannot copy. See sys.subscriptions."
+      - alert: CratepyRetentionDelayed
+        expr: max by (job, oid, reason) (cratepy_retention_delay_seconds) > 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "Old rows stay in table {{ $labels.oid }}: {{ $labels.reason }}. See sys.retention."
+      - alert: CratepyRewriteWaits
+        expr: max by (job, oid, reason) (cratepy_rewrite_seconds{reason!~"copying|failed"})
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The rewrite or resize of {{ $labels.oid }} waits: {{ $labels.reason }}. See sys.resizes."
+      - alert: CratepyRewriteStalled
+        expr: >-
+          max by (job, oid) (changes(cratepy_rewrite_progress_ratio[1h])) == 0
+          and max by (job, oid) (cratepy_rewrite_seconds{reason="copying"}) > 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "The rewrite or resize of {{ $labels.oid }} has made no progress for an hour."
+      - alert: CratepyRewriteFailed
+        expr: max by (job, oid) (cratepy_rewrite_seconds{reason="failed"})
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The rewrite or resize of {{ $labels.oid }} has failed. See sys.resizes."
+      - alert: CratepyViewRefreshFailed
+        expr: max by (job, oid) (cratepy_view_refresh_failed) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Materialized view {{ $labels.oid }} cannot be refreshed."
+      - alert: CratepyViewLags
+        expr: max by (job, oid) (cratepy_view_lag_seconds) > 2 * 86400
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Materialized view {{ $labels.oid }} has not been refreshed for two days."
