@@ -193,9 +193,11 @@ class RetentionSchedule:
         """Delete the rows whose retention column is before ``bound_ms``, in milliseconds since 1970."""
         if table.materialized is not None:
             async with aclosing(MaintenanceSession(self._services, table, table.uuid)) as view_session:
-                await view_session.run(
+                result = await view_session.run(
                     f"DELETE FROM {MAINTAINED_SQL} WHERE {quoted_name(policy.column.name)} < {bound_ms}"
                 )
+            if result.rowcount > 0:
+                self._count_removal(table, rows=result.rowcount)
             return
         schema, name, column = map(quoted_name, (table.name.schema, table.name.name, policy.column.name))
         session = Session(self._services, user=SUPERUSER, aborts_transactions=False, protocol="retention")

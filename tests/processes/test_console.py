@@ -375,3 +375,13 @@ def test_refused_and_deferred_rows_of_agents_are_shown(page, node):
     sees(page, 'door state="<b>open</b>"', "agents")
     sees(page, "remove the block of the table")
     expect(page.get_by_role("group", name="Accepted")).to_contain_text("line_protocolshown.door11")
+
+
+def test_the_reason_why_retention_waits_is_shown(page, node):
+    node.sql("""CREATE TABLE aging (ts timestamptz) WITH ("retention.column" = 'ts', "retention.period" = '1 day')""")
+    node.sql("SET GLOBAL cluster.retention.interval = 0")
+    page.goto(f"{node.url}/#maintenance")
+    expect(page.get_by_role("group", name="Retention")).to_contain_text("cluster.retention.interval is 0")
+    expect(page.get_by_role("alert")).to_have_count(0)
+    node.sql("RESET GLOBAL cluster.retention.interval")
+    node.sql("DROP TABLE aging")
