@@ -49,14 +49,19 @@ class ResizeStatus:
 def list_subscriptions(state: ClusterState, now_ms: int) -> Iterator[SubscriptionStatus]:
     """Yield the status of each subscription."""
     shards: dict[str, list[ShardRouting]] = {name: [] for name in state.subscriptions}
+    outdated = dict.fromkeys(shards, 0)
     for table in state.tables.values() if shards else ():
         if (source := table.definition.mirror_of) is not None and source.subscription in shards:
             shards[source.subscription] += table.routing
+            outdated[source.subscription] += len(table.routing) if source.is_outdated else 0
     for name, subscription in state.subscriptions.items():
-        yield _describe_subscription(subscription, shards[name], now_ms)
+        yield _describe_subscription(subscription, shards[name], outdated=outdated[name], now_ms=now_ms)
 
 
-def _describe_subscription(subscription: Subscription, shards: list[ShardRouting], now_ms: int) -> SubscriptionStatus:
+def _describe_subscription(
+    subscription: Subscription, shards: list[ShardRouting], *, outdated: int, now_ms: int
+) -> SubscriptionStatus:
+    """Return a subscription's status. ``outdated`` counts its shards that only wait to be replaced."""
     if not subscription.is_enabled:
         return SubscriptionStatus(subscription=subscription, state="DISABLED", lag_ms=None, reason="")
     begun = [routing.mirrored for routing in shards if routing.mirrored is not None]
@@ -68,7 +73,7 @@ def _describe_subscription(subscription: Subscription, shards: list[ShardRouting
             subscription=subscription, state="FAILING", lag_ms=max(lags, default=None), reason=problem
         )
     if sum(one.caught_up >= 0 for one in begun) < len(shards):
-        reason = f"{sum(one.percent for one in begun) / len(shards):.0f} % copied"
+        reason = f"{sum(one.percent for one in begun) / max(len(shards) - outdated, 1):.0f} % copied"
         return SubscriptionStatus(
             subscription=subscription, state="COPYING", lag_ms=max(lags, default=None), reason=reason
         )

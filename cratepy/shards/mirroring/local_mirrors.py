@@ -13,8 +13,8 @@ from weakref import WeakValueDictionary
 import trio
 
 from cratepy import limits
-from cratepy.cluster.service import lowest_protocol_level
 from cratepy.clock import Clock
+from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CrateError
 from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.model.cluster.commands import MirrorReport, ReportMirrors
