@@ -26,6 +26,7 @@ def test_each_procedure_of_the_guide_does_what_it_says(tmp_path: Path) -> None:
     (directory,) = re.findall(r"^path.repo: (.*)$", GUIDE.read_text(), re.MULTILINE)
     settings = (f"path.repo={tmp_path}{directory}",)
     statements = [statement for block in sql_blocks("operations/backups.md") for statement in block]
+    drill = next(place for place, text in enumerate(statements) if text.startswith("CREATE REPOSITORY drill"))
     there = next(place for place, text in enumerate(statements) if "readonly = true" in text)
     with Cluster(tmp_path / "old", size=1, settings=settings) as old, S3Server() as server:
         node = old.nodes[0]
@@ -44,7 +45,12 @@ def test_each_procedure_of_the_guide_does_what_it_says(tmp_path: Path) -> None:
             for statement in statements[there : there + 2]:
                 new.nodes[0].sql(statement)
             _check(new.nodes[0])
-        for statement in statements[there + 2 :]:
+        with Cluster(tmp_path / "spare", size=1, settings=settings) as spare:
+            results = [spare.nodes[0].sql(statement) for statement in statements[drill:]]
+            answers = [[row[:2] for row in result["rows"]] for result in results if result["cols"]]
+            assert answers == [[["monday", "SUCCESS"]], [["monday", "SUCCESS"]], [[3, 3]]]
+            _check(spare.nodes[0])
+        for statement in statements[there + 2 : drill]:
             node.sql(statement.replace("http://10.0.0.9:9000", server.endpoint).replace("…", SECRET_KEY))
         assert node.sql("SELECT count(*) FROM sys.snapshots")["rows"] == [[0]]
         assert any(request.startswith("PUT cluster-1/") for request in server.requests)

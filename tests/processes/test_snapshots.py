@@ -264,6 +264,63 @@ def test_an_s3_repository_survives_server_errors_and_its_secrets_stay_hidden(nod
         assert all(secret not in told for secret in (ACCESS_KEY, SECRET_KEY, "another-secret"))
 
 
+def test_a_verification_names_the_bad_files_and_its_result_is_listed(node: Node) -> None:
+    _repository(node)
+    _repository(node, "alias", settings=", readonly = true")
+    node.sql("CREATE TABLE t (a INTEGER) CLUSTERED INTO 1 SHARDS")
+    node.sql("INSERT INTO t SELECT * FROM generate_series(1, 1000)")
+    node.sql(f"CREATE SNAPSHOT r.s ALL {WAIT}")
+    results = "SELECT verified >= finished, verification, verification_failures FROM sys.snapshots ORDER BY repository"
+    assert _rows(node, results) == [[None, None, None]] * 2
+    node.sql("VERIFY SNAPSHOT r.s")
+    assert _rows(node, results) == [[True, "SUCCESS", []]] * 2
+    root = _repository_root(node) / "backups"
+    columns, ids, meta = (next(root.rglob(f"{name}-*")) for name in ("columns", "ids", "meta"))
+    columns.write_bytes(bytes(columns.stat().st_size))
+    ids.unlink()
+    meta.write_bytes(b"x")
+    message = _refusal(node, "VERIFY SNAPSHOT alias.s")
+    failures = [
+        f"{columns.relative_to(root)} is damaged: its checksum does not match",
+        f"{ids.relative_to(root)} is missing in the repository",
+        f"{meta.relative_to(root)} is damaged: it should have {meta.name.split('-')[1]} bytes, but has 1",
+    ]
+    assert f"[alias:s] is damaged: {'; '.join(failures)}" in message
+    assert _rows(node, results) == [[True, "FAILED", failures], [True, "SUCCESS", []]]
+    next((root / "contents").iterdir()).unlink()
+    assert "which belongs to snapshot [s], is missing" in _refusal(node, "VERIFY SNAPSHOT r.s")
+    assert "[r:other] is missing" in _refusal(node, "VERIFY SNAPSHOT r.other")
+
+
+def test_a_server_without_range_requests_is_refused_and_a_wait_for_a_server_is_listed(node: Node) -> None:
+    with S3Server(has_ranges=False) as server:
+        options = (
+            f"TYPE s3 WITH (bucket = '{BUCKET}', access_key = '{ACCESS_KEY}', secret_key = '{SECRET_KEY}', "
+            f"endpoint = '{server.endpoint}', max_retries = 1"
+        )
+        assert "range requests" in _refusal(node, f"CREATE REPOSITORY r {options})")
+        assert server.objects == {}
+        server.has_ranges = True
+        node.sql(f"CREATE REPOSITORY r {options})")
+        node.sql(f"CREATE SNAPSHOT r.s ALL {WAIT}")
+        server.troubles.extend(["slow down"] * 10_000)
+        node.sql("CREATE SNAPSHOT r.s ALL")
+        for _ in polls(60):
+            ((state, reason),) = _rows(node, "SELECT state, reason FROM sys.snapshots")
+            if reason:
+                break
+        assert (state, "waiting for the repository" in str(reason), "503" in str(reason)) == ("IN_PROGRESS", True, True)
+        server.troubles.clear()
+        for _ in polls(60):
+            if failed := _rows(node, "SELECT reason FROM sys.snapshots WHERE state = 'FAILED'"):
+                break
+        assert "same name already exists" in str(failed)
+        server.has_ranges = False
+        assert "range requests" in _refusal(node, f"CREATE REPOSITORY other {options}, readonly = true)")
+        server.has_ranges = True
+        node.sql("DROP SNAPSHOT r.s")
+
+
 def test_a_running_snapshot_is_stopped_and_leaves_nothing(node: Node) -> None:
     node.sql("CREATE REPOSITORY slow TYPE fs WITH (location = 'slow', max_snapshot_bytes_per_sec = 1000)")
     node.sql("CREATE TABLE t (a TEXT) CLUSTERED INTO 1 SHARDS")

@@ -7,8 +7,8 @@ The master looks for this record when it is elected, when nodes, repositories or
 
 from __future__ import annotations
 
-import contextlib
 import logging
+from collections import deque
 from collections.abc import Collection
 from dataclasses import field
 from typing import TYPE_CHECKING, Final
@@ -32,6 +32,8 @@ logger = logging.getLogger(__name__)
 #: are due after the longest pause.
 CLEANUP_PAUSE_MIN_S: Final = 1.0
 CLEANUP_PAUSE_MAX_S: Final = 600.0
+#: The claims on one repository that a node still tries to release. Older ones are left to expire.
+UNRELEASED_CLAIMS_MAX: Final = 16
 
 
 @dataclass(slots=True)
@@ -45,8 +47,8 @@ class _Schedule:
     reason: str = ""
     #: The head keys of aborted snapshots that still have to be dropped.
     aborted: set[str] = field(default_factory=set)
-    #: A claim that could not be released. It would hold up snapshots until it expires.
-    claim: Claim | None = None
+    #: The claims that could not be released. They would hold up snapshots or cleanups until they expire.
+    claims: deque[Claim] = field(default_factory=lambda: deque(maxlen=UNRELEASED_CLAIMS_MAX))
     lock: trio.Lock = field(default_factory=trio.Lock)
 
 
@@ -117,6 +119,16 @@ class RepositoryCleaner:
             schedule.aborted.add(key)
             self._postpone(schedule)
 
+    async def release(self, name: str, claim: Claim) -> None:
+        """Release a claim on the named repository, even if the task is cancelled. If that fails, try again later."""
+        try:
+            with trio.CancelScope(shield=True):
+                await self._repositories.run_in_thread(claim.release)
+        except CrateError:
+            if (schedule := self._schedules.get(name)) is not None:
+                schedule.claims.append(claim)
+                self._postpone(schedule)
+
     async def clean(self, name: str) -> str:
         """Clean up the repository if that is due. Return why it is postponed, or ""."""
         schedule = self._schedules.get(name)
@@ -134,7 +146,7 @@ class RepositoryCleaner:
             if not schedule.reason:
                 logger.warning("the cleanup of repository [%s] is postponed: %s", name, reason)
             self._postpone(schedule)
-        elif not schedule.aborted:
+        elif not schedule.aborted and not schedule.claims:
             schedule.postponed_since = None
             if self._cluster.is_master:
                 self._look_at(schedule, trio.current_time() + CLEANUP_PAUSE_MAX_S)
@@ -153,9 +165,11 @@ class RepositoryCleaner:
         """Make one attempt, and return why it is postponed, or "". Raises CrateError."""
         ask, read = self._repositories.run_in_thread, self._repositories.run_read
         library = await read(self._repositories.get_library, name)
-        if schedule.claim is not None:
-            await ask(schedule.claim.release)
-            schedule.claim = None
+        while schedule.claims:
+            claim = schedule.claims[0]
+            await ask(claim.release)
+            if claim in schedule.claims:
+                schedule.claims.remove(claim)
         if aborted := sorted(schedule.aborted):
             await ask(library.drop, aborted)
             schedule.aborted.difference_update(aborted)
@@ -165,16 +179,14 @@ class RepositoryCleaner:
             # Its claim may have expired during an outage, but it will continue with the files that it has uploaded.
             if (snapshot.repository, snapshot.state) == (name, "IN_PROGRESS"):
                 return f"snapshot [{snapshot.name}] is being made"
-        claim = schedule.claim = Claim(library.store, "cleaning", id=self._clock.new_id(), clock=self._clock)
+        claim = Claim(library.store, "cleaning", id=self._clock.new_id(), clock=self._clock)
         try:
             result = await ask(clean, library, claim)
         finally:
-            with trio.CancelScope(shield=True), contextlib.suppress(CrateError):
-                await ask(claim.release)
-                schedule.claim = None
+            await self.release(name, claim)
         if result.objects:
             logger.info("removed %d files (%d bytes) from repository [%s]", result.objects, result.bytes, name)
-        return result.skip_reason or ("" if schedule.claim is None else "its claim could not be released")
+        return result.skip_reason
 
 
 def _running_snapshots(state: ClusterState) -> set[str]:

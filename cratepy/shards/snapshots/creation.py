@@ -8,6 +8,7 @@ all makes the snapshot PARTIAL, with the reason.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, TypeVar
@@ -219,8 +220,7 @@ class SnapshotCreator:
             sent = await self._upload_shards(snapshot, attempt, claim)
             return await self._write_metadata(snapshot, history, library, attempt, claim, sent)
         finally:
-            with trio.CancelScope(shield=True):
-                await self._repositories.run_in_thread(_release, claim)
+            await self._cleaner.release(snapshot.repository, claim)
 
     async def _wait_for_cleanup(self, snapshot: RunningSnapshot, claim: Claim) -> None:
         """Wait until no cleanup is deleting files from the repository. Raises RepositoryFailed on timeout."""
@@ -255,10 +255,8 @@ class SnapshotCreator:
             while True:
                 await trio.sleep(limits.REPOSITORY_CLAIM_LOOK_S)
                 if claim.is_due:
-                    try:
+                    with contextlib.suppress(RepositoryFailed):  # ``check`` detects a claim that was renewed too late.
                         await self._repositories.run_in_thread(claim.renew)
-                    except RepositoryFailed as error:
-                        logger.warning("%s", error.message)  # ``check`` detects a claim that was not renewed in time.
 
         async with trio.open_nursery() as keepers:
             keepers.start_soon(keep_claim)
@@ -405,11 +403,3 @@ def name_taken(repository: str, name: str) -> SnapshotAlreadyExists:
 
 def _shard_name(state: ClusterState, request: SendShard) -> str:
     return f"[{state.tables[request.table_uuid].definition.name}][{request.shard}]"
-
-
-def _release(claim: Claim) -> None:
-    """Release a claim on a repository. A failure is only logged, because the claim expires."""
-    try:
-        claim.release()
-    except RepositoryFailed as error:
-        logger.info("could not release a claim on a repository; it will expire: %s", error.message)

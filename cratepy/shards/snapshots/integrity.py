@@ -11,6 +11,8 @@ import contextlib
 import logging
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.snapshots import get_repository
@@ -34,8 +36,13 @@ VERIFICATION_FAILURES_MAX: Final = 100
 VERIFICATIONS_REMEMBERED: Final = 1_000
 
 VERIFIED_ACTION = "snapshot/verified"
-#: A repository's name and a result that could not be stored there.
-_Unstored = tuple[str, Verification]
+
+
+class SnapshotVerified(msgspec.Struct, frozen=True):
+    """Tells a node the result of a verification that could not be stored in its repository."""
+
+    repository: str
+    result: Verification
 
 
 class SnapshotVerifier:
@@ -50,7 +57,7 @@ class SnapshotVerifier:
 
     def register(self) -> None:
         """Register the transport handler for the results of other nodes."""
-        self._cluster.transport.register(VERIFIED_ACTION, _Unstored, self._on_verified)
+        self._cluster.transport.register(VERIFIED_ACTION, SnapshotVerified, self._on_verified)
 
     def results(self, repository: str) -> dict[str, Verification]:
         """Return the latest result of each verified snapshot by id. Call on a worker thread."""
@@ -129,17 +136,18 @@ class SnapshotVerifier:
                 return
             except RepositoryFailed as error:
                 logger.warning("cannot store the result of a verification: %s", error.message)
-        await self._on_verified(self._cluster.node_id, (repository, result))
+        message = SnapshotVerified(repository, result)
+        await self._on_verified(self._cluster.node_id, message)
         if lowest_protocol_level(self._cluster) >= Capability.REPOSITORY_WAITS:
             for node_id in sorted(self._cluster.state.nodes.keys() - {self._cluster.node_id}):
                 with contextlib.suppress(CrateError, PeerUnavailable, RequestTimeout):
                     await self._cluster.transport.request(
-                        node_id, VERIFIED_ACTION, (repository, result), timeout_s=limits.SNAPSHOT_WORD_S
+                        node_id, VERIFIED_ACTION, message, timeout_s=limits.SNAPSHOT_WORD_S
                     )
 
-    async def _on_verified(self, _source: str, unstored: _Unstored) -> None:
+    async def _on_verified(self, _source: str, message: SnapshotVerified) -> None:
         """Keep a result in memory, in place of the oldest if there are too many."""
-        repository, result = unstored
+        repository, result = message.repository, message.result
         key = repository, result.snapshot_id
         others = [entry for entry in self._unstored.items() if entry[0] != key]
         self._unstored = dict([*others, (key, result)][-VERIFICATIONS_REMEMBERED:])

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import logging
 from dataclasses import field
-from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -158,7 +157,10 @@ class ShardSender:
                 pieces = shard.replication.file_chunks(file.name, limits.REPOSITORY_PIECE_BYTES)
                 send_file(library.store, file, pieces, pace=pace)
 
-            await self._repositories.transfer_all(partial(retries.run, self._repositories.run_transfer, send), missing)
+            async def send_with_retries(file: ShardFile) -> None:
+                await retries.run(self._repositories.run_transfer, send, file)
+
+            await self._repositories.transfer_all(send_with_retries, missing)
         finally:
             with trio.CancelScope(shield=True):
                 await self._workers.run_file_io(_release, shard)

@@ -107,23 +107,23 @@ class _Cleanup:
         listed = self._library.head_keys()
         absent = [key for key in sorted({*listed, *(indexed or ())}) if not self._read_snapshot(key)]
         marks = _list_drop_marks(self._library)
-        contents = list(self._store.names(CONTENTS))
-        with_contents = {match["id"] for found in contents if (match := _CONTENTS_NAME.fullmatch(found.name))}
         for key in absent:
-            # A key of which nothing else is left was put back by a node that wrote the index at the same time.
-            if snapshot_id_of(key) not in marks and (key in listed or snapshot_id_of(key) in with_contents):
+            if snapshot_id_of(key) not in marks:
                 raise _Doubt(
                     f"{key} is missing, but snapshot [{snapshot_name_of(key)}] was not dropped. "
                     "Drop it if it is lost for good"
                 )
+        contents = self._store.names(CONTENTS)
         unused = [found for found in contents if self._read_unused_contents(found, marks, indexed is not None)]
 
         self._delete(found for found in self._store.names(DATA) if self._is_unused_data(found))
         self._delete(unused)
         self._delete(self._list_leftovers())
-        self._library.write_index(removed=absent)
-        # The mark of an existing snapshot belongs to a drop that is under way, or that failed if the mark is old.
-        self._delete(mark for one, mark in marks.items() if one not in self._live or self._is_old(mark))
+        self._library.write_index(removed=marks.keys() - self._live)
+        # A recent mark of an existing snapshot belongs to a drop that is under way. That drop may write an index that
+        # still has the other dropped snapshots, so their marks are left for its own cleanup.
+        if all(one not in self._live or self._is_old(mark) for one, mark in marks.items()):
+            self._delete(marks.values())
         return CleanupResult(self._objects, self._bytes)
 
     def _read_snapshot(self, key: str) -> bool:
@@ -167,7 +167,7 @@ class _Cleanup:
         if found.name in self._released or _is_unfinished(found, _DATA_NAME):
             return True
         match = _DATA_NAME.fullmatch(found.name)
-        if match is None or int(match["size"]) != found.size:
+        if match is None or not 0 < found.size == int(match["size"]):  # An empty file's checksum proves nothing.
             return False
         reader = FileReader(self._store, found.name, size=found.size, checksum=int(match["checksum"], 16))
         try:

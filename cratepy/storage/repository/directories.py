@@ -109,7 +109,7 @@ class DirectoryStore:
         """
 
         def fail(error: OSError) -> None:
-            if not isinstance(error, FileNotFoundError):
+            if not isinstance(error, FileNotFoundError | NotADirectoryError):
                 raise _repository_error(self._path / folder, error) from error
 
         top = self._path / folder

@@ -24,7 +24,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.decoders import make_msgpack_decoder
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, RepositoryFailed
 from cratepy.model.catalog.catalog_objects import CatalogObject
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.names import RelationName
@@ -37,7 +37,7 @@ from cratepy.storage.repository.envelope import (
     decode_envelope,
     encode_envelope,
 )
-from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore, StoreUnavailable
 from cratepy.storage.segment.segment import segment_name
 
 HEADS: Final = "snapshots"
@@ -257,16 +257,32 @@ class SnapshotLibrary:
 
     def drop(self, keys: Collection[str]) -> None:
         """Drop the snapshots with these head keys, which need not exist. Their files stay until the next cleanup."""
-        for key in keys:
-            self.store.put(note_name(DROPPED, snapshot_id_of(key)), [MARK], len(MARK))
-        self.store.delete(list(keys))
-        self.write_index(removed=keys)
+        ids = {snapshot_id_of(key) for key in keys}
+
+        def announce() -> None:
+            for one in sorted(ids):
+                self.store.put(note_name(DROPPED, one), [MARK], len(MARK))
+            self.write_index(removed=ids)
+
+        try:
+            announce()
+        except StoreUnavailable:
+            raise
+        except RepositoryFailed:
+            # The repository may be full, and dropping a snapshot is how that is cured.
+            self.store.delete(list(keys))
+            own = re.compile(f"{CONTENTS}/(?:{'|'.join(ids)})-{ID}")
+            if contents := [one.name for one in self.store.names(CONTENTS) if own.fullmatch(one.name)]:
+                self.store.delete(contents)
+            announce()
+        else:
+            self.store.delete(list(keys))
 
     def write_index(self, *, added: Collection[str] = (), removed: Collection[str] = ()) -> None:
         """Bring the ``index`` object up to date. Call it after every change.
 
-        A key leaves the index only through ``removed``, and not because a listing lacks it. Someone else's file of the
-        same name is left as it is.
+        A key leaves the index only if ``removed`` has its snapshot's id, and not because a listing lacks it.
+        Someone else's file of the same name is left as it is.
         """
         known: list[str] | None = None
         try:
@@ -276,10 +292,19 @@ class SnapshotLibrary:
             known = _decode_index(data)
         except (ObjectMissing, ObjectDamaged):
             pass  # It is rebuilt from the listing.
-        keys = sorted({*(known or ()), *self.head_keys(), *added}.difference(removed))
+        certain = {*(known or ()), *added}
+        listed = [key for key in self.head_keys() if key not in certain and self._exists(key)]  # It may be stale.
+        keys = sorted(key for key in (*certain, *listed) if snapshot_id_of(key) not in removed)
         if keys != known:
             data = encode_envelope(_INDEX, keys, is_compressed=False)
             self.store.put(INDEX, [data], len(data))
+
+    def _exists(self, key: str) -> bool:
+        try:
+            self.store.get(key, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX)
+        except ObjectMissing:
+            return False
+        return True
 
     def mark_damaged(self, name: str) -> None:
         """Record that a data file is damaged or missing, so that the next snapshot that needs it uploads it again."""

@@ -120,8 +120,8 @@ class TurnStore:
         data: bytes = found[0]
         return data
 
-    def pieces(self, name: str, size: int) -> Iterator[bytes]:
-        yield self.get(name, bytes_max=size)
+    def pieces(self, name: str, size: int, *, start: int = 0) -> Iterator[bytes]:
+        yield self.get(name, bytes_max=size)[start:]
 
     def names(self, folder: str) -> Iterator[StoredObject]:
         found = self._world.request(

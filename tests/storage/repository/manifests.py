@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Sequence
 
 import google_crc32c
@@ -9,6 +10,11 @@ import google_crc32c
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry
 from cratepy.storage.repository.layout import SnapshotHead
 from cratepy.storage.repository.transfer import ShardFile
+
+
+def id_of(name: str) -> str:
+    """Return the UUID that stands for a table, snapshot or attempt in the tests."""
+    return str(uuid.uuid5(uuid.NAMESPACE_OID, name))
 
 
 def content(table: str, segment: int, name: str) -> bytes:
@@ -24,7 +30,7 @@ def _entry(table: str, segment: int, name: str) -> FileEntry:
 def manifest(table: str, segments: Sequence[int]) -> Manifest:
     """Return the manifest of a shard with these segments."""
     return Manifest(
-        table_uuid=table,
+        table_uuid=id_of(table),
         shard=0,
         allocation_id="a",
         revision=1,
@@ -51,7 +57,7 @@ def pieces(table: str, file: ShardFile) -> list[bytes]:
 def head(name: str, contents: str, size: int) -> SnapshotHead:
     """Return the head of a snapshot without tables."""
     return SnapshotHead(
-        id=name,
+        id=id_of(name),
         name=name,
         version="1",
         cluster_uuid="c",

@@ -30,7 +30,7 @@ _SPACE = 'xmlns="http://s3.amazonaws.com/doc/2006-03-01/"'
 class S3Server:
     """The server, as a context manager.
 
-    ``troubles`` queues faults for the next requests: ``error``, ``slow down``, ``cut`` or ``late``.
+    ``troubles`` queues faults for the next requests: ``error``, ``slow down``, ``cut``, ``late`` or a status.
     """
 
     #: The text that the Authorization header must contain.
@@ -38,6 +38,8 @@ class S3Server:
     objects: dict[str, tuple[bytes, datetime]] = field(default_factory=dict)
     troubles: deque[str] = field(default_factory=deque)
     requests: list[str] = field(default_factory=list)
+    #: False for a server that answers a range request with the whole object.
+    has_ranges: bool = True
     uploads: dict[str, dict[int, bytes]] = field(default_factory=dict)
 
     def __enter__(self) -> Self:
@@ -87,6 +89,9 @@ class _Handler(BaseHTTPRequestHandler):
             return None
         if trouble == "late":
             time.sleep(0.2)
+        elif trouble.isdigit():
+            self._refuse(int(trouble), "Refused")
+            return None
         elif trouble:
             code = 503 if trouble == "slow down" else 500
             self._refuse(code, "SlowDown" if code == 503 else "InternalError")
@@ -179,10 +184,13 @@ class _Handler(BaseHTTPRequestHandler):
         data, modified = found
         facts = {"ETag": '"x"', "Last_Modified": modified.strftime("%a, %d %b %Y %H:%M:%S GMT")}
         wanted = self.headers.get("Range")
-        if wanted is None:
+        if wanted is None or not self.state.has_ranges:
             self._answer(200, data, **facts)
             return
         first, last = wanted.removeprefix("bytes=").split("-")
+        if int(first) >= len(data):
+            self._refuse(416, "InvalidRange")
+            return
         piece = data[int(first) : int(last) + 1]
         place = f"bytes {first}-{int(first) + len(piece) - 1}/{len(data)}"
         self._answer(206, piece, Content_Range=place, **facts)

@@ -15,12 +15,13 @@ import pytest
 from cratepy import limits
 from cratepy.clock import FakeClock
 from cratepy.errors import RepositoryFailed
-from cratepy.storage.repository.cleaning import Claim, clean
+from cratepy.storage.repository.claims import Claim
+from cratepy.storage.repository.cleaning import clean
 from cratepy.storage.repository.directories import DirectoryStore
 from cratepy.storage.repository.layout import SnapshotContents, SnapshotHead, SnapshotLibrary, data_names
 from cratepy.storage.repository.transfer import missing_files, send_file
 from tests.storage.repository.interleaved import TurnStore, World
-from tests.storage.repository.manifests import head, manifest, pieces
+from tests.storage.repository.manifests import head, id_of, manifest, pieces
 
 _HISTORIES = 300
 
@@ -66,12 +67,12 @@ class _History:
         contents = SnapshotContents(tables=(), shards=(shard,))
         SnapshotLibrary(store).write(
             contents,
-            snapshot_id=name,
-            attempt="1",
+            snapshot_id=id_of(name),
+            attempt=id_of("1"),
             describe=lambda key, size: head(name, key, size),
             check=claim.check,
         )
-        self.reported[name] = {f"contents/{name}-1", *data_names(shard).values()}
+        self.reported[name] = {f"contents/{id_of(name)}-{id_of('1')}", *data_names(shard).values()}
         self.made += 1
         claim.release()
 
@@ -82,8 +83,10 @@ class _History:
             for turn in range(4):
                 for key in library.head_keys()[:1]:
                     self.reported.pop(library.head(key).name, None)
-                    store.delete([key])
-                clean(library, id=f"c{turn}", clock=self.world.clock)
+                    library.drop([key])
+                claim = Claim(store, "cleaning", id=f"c{turn}", clock=self.world.clock)
+                clean(library, claim)
+                claim.release()
 
         return work
 
@@ -143,12 +146,12 @@ def test_cleanup_defers_to_live_claims_and_removes_the_files_of_expired_ones(tmp
     Claim(store, "snapshot", id="other", clock=clock).renew()
     for file in missing_files(store, shard):
         send_file(store, file, pieces("t", file), pace=lambda size: None)
-    waited = clean(SnapshotLibrary(store), id="1", clock=clock)
+    waited = clean(SnapshotLibrary(store), Claim(store, "cleaning", id="1", clock=clock))
     assert (waited.objects, "claims/snapshot-other" in waited.skip_reason) == (0, True)
     path = tmp_path / "claims" / "snapshot-other"
     long_ago = path.stat().st_mtime - limits.REPOSITORY_CLAIM_S - 1
     os.utime(path, (long_ago, long_ago))
-    assert clean(SnapshotLibrary(store), id="2", clock=clock).objects == 6
+    assert clean(SnapshotLibrary(store), Claim(store, "cleaning", id="2", clock=clock)).objects == 6
     assert list(store.names("data")) == []
 
 

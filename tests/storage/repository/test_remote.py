@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+import google_crc32c
 import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
@@ -11,8 +12,9 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cratepy import limits
 from cratepy.errors import RepositoryFailed
 from cratepy.model.cluster.repositories import Repository
-from cratepy.storage.repository.object_store import ObjectMissing
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, StoreUnavailable
 from cratepy.storage.repository.remote import _put_bucket_in_host
+from cratepy.storage.repository.transfer import FileReader
 from tests.outbound.stores import open_store
 from tests.storage.repository.s3_server import ACCESS_KEY, BUCKET, SECRET_KEY, S3Server
 
@@ -97,6 +99,49 @@ def test_errors_name_the_cause_and_contain_no_secrets() -> None:
             told = f"{failed.value.message} {failed.value!r} {failed.value.__cause__!r}"
             assert all(secret not in told for secret in (ACCESS_KEY, SECRET_KEY, "WRONG+KEY/1"))
         assert all(secret not in repr(_repository(server)) for secret in (ACCESS_KEY, SECRET_KEY))
+
+
+@pytest.mark.parametrize(
+    ("trouble", "is_temporary"),
+    [
+        ("slow down", True),
+        ("error", True),
+        ("cut", True),
+        ("429", True),
+        ("403", False),
+        ("400", False),
+        ("501", False),
+    ],
+)
+def test_only_failures_that_may_pass_count_as_an_outage(trouble: str, is_temporary: bool) -> None:
+    with S3Server() as server:
+        store = open_store(_repository(server, max_retries=1))
+        server.troubles.extend([trouble] * 20)
+        for request in (
+            lambda: store.put("data/a", [b"abc"], 3),
+            lambda: list(store.pieces("data/a", 3)),
+            lambda: list(store.names("data")),
+        ):
+            with pytest.raises(RepositoryFailed) as failed:
+                request()
+            assert isinstance(failed.value, StoreUnavailable) == is_temporary
+
+
+def test_a_download_continues_at_its_offset_and_a_short_object_is_damaged(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "REPOSITORY_PIECE_BYTES", 4)
+    with S3Server() as server:
+        store = open_store(_repository(server, max_retries=1))
+        store.put("data/a", [b"abcdefghij"], 10)
+        reader = FileReader(store, "data/a", size=10, checksum=google_crc32c.value(b"abcdefghij"))
+        assert reader.read() == b"abcd"
+        server.troubles.extend(["slow down"] * 2)
+        with pytest.raises(StoreUnavailable):
+            reader.read()
+        assert (reader.read(), reader.read(), reader.is_done) == (b"efgh", b"ij", True)
+        reader = FileReader(store, "data/a", size=20, checksum=0)
+        assert b"".join(reader.read() for _ in range(3)) == b"abcdefghij"
+        with pytest.raises(ObjectDamaged, match="should have 20 bytes, but has 10"):
+            reader.read()
 
 
 def _google_key() -> str:

@@ -14,8 +14,9 @@ from cratepy.storage.repository.directories import DirectoryStore
 from cratepy.storage.repository.layout import SnapshotContents, SnapshotLibrary, head_key, object_name, snapshot_name_of
 from cratepy.storage.repository.object_store import ObjectDamaged
 from cratepy.storage.repository.transfer import (
-    fetch_file,
+    ShardFile,
     missing_files,
+    open_file,
     restored_manifest,
     send_file,
     shard_files,
@@ -49,6 +50,12 @@ def _sent(shard: Shard, store: DirectoryStore) -> int:
     return sum(file.entry.size for file in missing)
 
 
+def _fetch(store: DirectoryStore, file: ShardFile, incoming: IncomingCopy) -> None:
+    reader = open_file(store, file)
+    while not reader.is_done:
+        incoming.add(file.name, reader.read())
+
+
 def test_a_second_snapshot_sends_only_what_has_changed(tmp_path: Path) -> None:
     shard, store = _filled(tmp_path / "shard"), DirectoryStore(tmp_path / "repository", writer="w")
     everything = _sent(shard, store)
@@ -67,7 +74,7 @@ def test_a_copy_restored_from_a_repository_has_all_rows(tmp_path: Path) -> None:
     wanted = set(incoming.missing_files())
     for file in shard_files(manifest):
         assert file.name in wanted
-        fetch_file(store, file, incoming, pace=_free)
+        _fetch(store, file, incoming)
     incoming.finish(file_id=bytes(16))
     rows = scanned(open_shard(tmp_path / "copy" / "c", create=False))
     assert len(rows) == 898
@@ -100,6 +107,7 @@ def test_a_corrupt_or_missing_repository_file_is_refused_and_a_missing_one_is_up
     for damage, problem in (
         (whole[:-1] + bytes([whole[-1] ^ 1]), "damaged"),
         (whole[:-1], "damaged"),
+        (whole + b"x", "damaged"),
         (None, "missing"),
     ):
         path.unlink(missing_ok=True)
@@ -108,7 +116,7 @@ def test_a_corrupt_or_missing_repository_file_is_refused_and_a_missing_one_is_up
         incoming = IncomingCopy(RealFileSystem(), tmp_path / "copy" / "c", manifest, allocation_id="copy-1")
         incoming.missing_files()
         with pytest.raises(RepositoryFailed, match=problem):
-            fetch_file(store, file, incoming, pace=_free)
+            _fetch(store, file, incoming)
         incoming.close()
     assert missing_files(store, manifest) == [file]
 
