@@ -138,6 +138,9 @@ def test_wrong_replies_cost_no_snapshot_its_files_and_the_cleanup_stays_due(
     except StoreUnavailable:
         assert "503" in faults
     store.faults = ()
+    if monday in library.head_keys():
+        assert (victim, faults) == ("index", ("503",))  # The drop itself has failed.
+        library.drop([monday])
     if is_cleanup_due(library):
         assert not _clean(library).skip_reason
     assert _files(tmp_path / "r") == expected
