@@ -5,6 +5,7 @@ the middle of the snapshot and of the restore.
 import contextlib
 import json
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -57,6 +58,8 @@ class SeaweedFs:
     def kill(self):
         self._process.kill()
         self._process.wait()
+        for option, port in self._ports.items():  # No option moves the sockets of gRPC into the test's directory.
+            Path(f"/tmp/seaweedfs-{option.partition('.')[0]}-grpc-{port}.sock").unlink(missing_ok=True)
 
     def repository(self, options):
         """Return the statement that registers the bucket, which the server creates on the first write."""
