@@ -109,13 +109,17 @@ drivers: .drivers/postgresql.jar .drivers/node_modules/pg .drivers/pgx  ## pgjdb
 .drivers/pgx: $(wildcard tests/processes/drivers/pgx/*)
 	@cd tests/processes/drivers/pgx && go build -o $(CURDIR)/.drivers/pgx .
 
-clients: $(COMPILED) .drivers/postgresql.jar .drivers/go-drivers .drivers/prometheus .drivers/telegraf .drivers/collector .drivers/clients/.installed  ## drivers, ORMs, data frames, dbt and agents against three nodes (needs mvn, npm and go)
+clients: $(COMPILED) .drivers/postgresql.jar .drivers/go-drivers .drivers/prometheus .drivers/telegraf .drivers/collector .drivers/seaweedfs/bin/weed .drivers/clients/.installed  ## drivers, ORMs, data frames, dbt and agents against three nodes, and a real S3 server (needs mvn, npm, go and micromamba)
 	@$(BIN)/python -m pytest tests/clients $(ARGS)
 
 # Debian's package is unpacked instead of installed, because installing it would start a service.
 .drivers/prometheus:
 	@mkdir -p $@.download && cd $@.download && apt-get download -qq prometheus && dpkg -x prometheus_*.deb .
 	@mv $@.download/usr/bin/prometheus $@ && rm -r $@.download
+
+.drivers/seaweedfs/bin/weed:
+	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs SeaweedFS, an S3 server." >&2; exit 1; }
+	@micromamba create --yes --quiet --prefix $(CURDIR)/.drivers/seaweedfs --override-channels --channel conda-forge seaweedfs
 
 .drivers/telegraf: $(wildcard tests/clients/agents/telegraf/*)
 	@cd tests/clients/agents/telegraf && go build -o $(CURDIR)/$@ .

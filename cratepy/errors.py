@@ -463,6 +463,10 @@ class RepositoryFailed(CrateError):
     code, sqlstate, label = 5000, "58030", "RepositoryException"
 
 
+class StoreUnavailable(RepositoryFailed):
+    """A repository is unreachable, overloaded or has broken off its reply, so the same request may succeed later."""
+
+
 class RepositoryUnverified(CrateError):
     """Some nodes cannot access a repository."""
 

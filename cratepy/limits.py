@@ -821,6 +821,43 @@ RESTORE_PLACE_WAIT_S: Final = 60.0
 RESTORE_LOOK_S: Final = 5.0
 #: The delay between the master's attempts to publish the outcome of a snapshot or restore.
 SNAPSHOT_RETRY_S: Final = 1.0
+#: How long one step of a snapshot, restore or verification waits for a repository that is unavailable.
+REPOSITORY_OUTAGE_S: Final = 900.0
+#: The shortest and the longest pause between two attempts at such a step.
+REPOSITORY_OUTAGE_PAUSE_MIN_S: Final = 0.5
+REPOSITORY_OUTAGE_PAUSE_MAX_S: Final = 10.0
+#: The shortest and the longest pause before a postponed cleanup is tried again. The master also looks for cleanups that
+#: are due after the longest pause.
+CLEANUP_PAUSE_MIN_S: Final = 1.0
+CLEANUP_PAUSE_MAX_S: Final = 600.0
+#: The claims on one repository that a node still tries to release. Older ones are left to expire.
+UNRELEASED_CLAIMS_MAX: Final = 16
+#: The damaged files that the result of a verification names.
+VERIFICATION_FAILURES_MAX: Final = 100
+#: The results that a node keeps in memory because their repositories cannot be written to.
+VERIFICATIONS_REMEMBERED: Final = 1_000
+#: The snapshot policies of a cluster, and the length of a policy's name, which is part of its snapshots' names.
+SNAPSHOT_POLICIES_MAX: Final = 100
+SNAPSHOT_POLICY_NAME_CHARS_MAX: Final = 64
+#: The delay before a policy repeats failed work. It doubles with every further failure, up to the maximum.
+SNAPSHOT_POLICY_RETRY_FIRST_MS: Final = 10_000
+SNAPSHOT_POLICY_RETRY_MAX_MS: Final = 15 * 60_000
+#: How long after two missed runs a policy is reported as overdue.
+SNAPSHOT_POLICY_GRACE_MS: Final = 10_000
+#: The length of an error message that the cluster state keeps about background work.
+RECORDED_ERROR_CHARS_MAX: Final = 2_000
+#: The longest time for which a policy sleeps without looking at the wall clock, which may be set meanwhile.
+SNAPSHOT_POLICY_SLEEP_MAX_S: Final = 10.0
+#: If a run is scheduled this much later than the schedule allows, a wrong clock has scheduled it, and it is due.
+SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS: Final = 2 * 3_600_000
+#: The longest time between two looks at a policy's snapshots.
+SNAPSHOT_POLICY_UPKEEP_MAX_MS: Final = 15 * 60_000
+#: How often the master lists a repository's snapshots to keep the age of the last good one true.
+REPOSITORY_SURVEY_S: Final = 60.0
+#: A subscription that lags by more than this is reported.
+SUBSCRIPTION_LAG_WARNING_MS: Final = 60_000
+#: How long a failed snapshot is reported if no other follows it.
+SNAPSHOT_FAILURE_WARNING_MS: Final = 24 * 3_600_000
 
 # --- cluster ---------------------------------------------------------------------------------------------------------
 #: Dropped tables and partitions whose uuids the cluster state remembers, so that a node that was away knows which of
@@ -986,6 +1023,8 @@ PUBLISHER_REQUEST_S: Final = 60.0
 #: The default of ``cluster.retention.interval``, and how often a node checks whether the interval has passed.
 RETENTION_INTERVAL_MS: Final = 60_000
 RETENTION_WATCH_S: Final = 1.0
+#: How long retention works on one table before it is shown as running.
+RETENTION_SLOW_S: Final = 10.0
 
 #: How often a node looks for materialized views that are due, and for refreshes that were interrupted.
 VIEW_WATCH_S: Final = 0.5

@@ -27,7 +27,6 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import AlterTableSettings, RecordRetention
 from cratepy.model.cluster.partitions import typed_values
 from cratepy.model.cluster.retention_progress import RetentionCause, RetentionDelay, RetentionProgress
-from cratepy.model.cluster.snapshot_policies import RECORDED_ERROR_CHARS_MAX
 from cratepy.model.plan.plans import DeletePlan
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.session.session import Session, SessionServices
@@ -38,8 +37,6 @@ from cratepy.sql.compiler import compile_partition_columns
 
 logger = logging.getLogger(__name__)
 
-#: How long retention works on one table before it is shown as running.
-RETENTION_SLOW_S: Final = 10.0
 _EXEMPTIONS: Final[dict[RetentionCause, str]] = {
     "read_only": "has blocks.read_only",
     "closed": "is closed",
@@ -112,12 +109,12 @@ class RetentionSchedule:
                 await self._block_old_partitions(table, policy, self._clock.wall_ms() - policy.read_only_after_ms)
         except CrateError as error:
             logger.warning("retention of %s failed, will retry: %s", table.name, error.message)
-            return "error", error.message[:RECORDED_ERROR_CHARS_MAX]
+            return "error", error.message[: limits.RECORDED_ERROR_CHARS_MAX]
         return delay
 
     async def _report_if_slow(self, table: TableDefinition) -> None:
         """Show the table as being worked on after a while, unless it has an earlier error or wait to show."""
-        await trio.sleep(RETENTION_SLOW_S)
+        await trio.sleep(limits.RETENTION_SLOW_S)
         if self._progress.get(str(table.oid), RetentionProgress()).delay is None:
             is_rewritten = table.resize is not None and not table.resize.failure
             reason = "Old rows are being removed" + (" while the table is rewritten or resized" if is_rewritten else "")

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from harness.processes import Cluster, Node
+from harness.processes import Cluster, Node, polls
 from tests.processes.guides import sql_blocks
 from tests.storage.repository.s3_server import SECRET_KEY, S3Server
 
@@ -52,5 +52,6 @@ def test_each_procedure_of_the_guide_does_what_it_says(tmp_path: Path) -> None:
             _check(spare.nodes[0])
         for statement in statements[there + 2 : drill]:
             node.sql(statement.replace("http://10.0.0.9:9000", server.endpoint).replace("…", SECRET_KEY))
-        assert node.sql("SELECT count(*) FROM sys.snapshots")["rows"] == [[0]]
+        left = "SELECT repository, state FROM sys.snapshots"
+        assert any(node.sql(left)["rows"] == [["hourly", "SUCCESS"]] for _ in polls(60))
         assert any(request.startswith("PUT cluster-1/") for request in server.requests)

@@ -12,10 +12,9 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy.errors import CrateError, RepositoryFailed, RestoreFailed, SnapshotFailed
-from cratepy.shards.snapshots.outages import REPOSITORY_OUTAGE_S
+from cratepy import limits
+from cratepy.errors import CrateError, RepositoryFailed, RestoreFailed, SnapshotFailed, StoreUnavailable
 from cratepy.storage.repository.directories import DirectoryStore
-from cratepy.storage.repository.object_store import StoreUnavailable
 from tests.crash.disk import DIRECTORY
 from tests.effort import choose
 from tests.simulation.nodes.node import Process
@@ -148,8 +147,8 @@ def test_a_refusal_fails_at_once_and_an_endless_outage_at_the_limit(is_permanent
         await node.sql("DROP SNAPSHOT r.more")
         await node.sql("DROP SNAPSHOT r.s")
 
-    outage_s = REPOSITORY_OUTAGE_S / 30
-    with mock.patch("cratepy.shards.snapshots.outages.REPOSITORY_OUTAGE_S", outage_s):
+    outage_s = limits.REPOSITORY_OUTAGE_S / 30
+    with mock.patch("cratepy.limits.REPOSITORY_OUTAGE_S", outage_s):
         _run(script)
 
 

@@ -10,10 +10,10 @@ from unittest import mock
 import pytest
 import trio
 
+from cratepy import limits
 from cratepy.errors import DependentObjects, RepositoryFailed
 from cratepy.execution.system.checks import background_checks
 from cratepy.model.cluster.snapshot_policies import GoodSnapshot, SnapshotPolicy
-from cratepy.server.backups.inventory import REPOSITORY_SURVEY_S
 from cratepy.server.monitoring.background_metrics import collect_background_metrics
 from cratepy.shards.snapshots.creation import SnapshotCreator
 from cratepy.shards.snapshots.restoring import ShardFetcher
@@ -243,7 +243,7 @@ def test_the_record_of_snapshots_taken_by_hand_follows_the_repository() -> None:
             assert last_good is not None
             assert last_good.name == name
             await node.sql(f"DROP SNAPSHOT r.{name}")
-            await trio.sleep(REPOSITORY_SURVEY_S + 1)
+            await trio.sleep(limits.REPOSITORY_SURVEY_S + 1)
         assert node.cluster.state.backups["r"].last_good is None
 
     run_script(script)

@@ -21,6 +21,7 @@ from cratepy.errors import (
     RestoreFailed,
     SnapshotFailed,
     SnapshotUnknown,
+    StoreUnavailable,
     upgrade_needed,
 )
 from cratepy.execution.results import Result
@@ -42,7 +43,7 @@ from cratepy.shards.snapshots.outages import OutageRetries
 from cratepy.shards.snapshots.restore_selection import build_restore_command
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
 from cratepy.storage.repository.layout import SnapshotHead, SnapshotLibrary, head_key, snapshot_name_of
-from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, StoreUnavailable
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

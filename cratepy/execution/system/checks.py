@@ -37,10 +37,6 @@ PARTITIONS_RECOMMENDED_MAX: Final = 1_000
 ZONE: Final = "zone"
 #: The fraction of ``cluster.max_shards_per_node`` at which a node is reported as nearly full.
 SHARDS_WARNING_FRACTION: Final = 0.9
-#: A subscription that lags by more than this is reported.
-SUBSCRIPTION_LAG_WARNING_MS: Final = 60_000
-#: How long a failed snapshot is reported if no other follows it.
-SNAPSHOT_FAILURE_WARNING_MS: Final = 24 * 3_600_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -250,7 +246,7 @@ def _check_repositories(state: ClusterState, now_ms: int) -> Check:
     failed = [
         name
         for name, outcomes in backups.items()
-        if outcomes.failures and now_ms - (outcomes.failed_ms or 0) < SNAPSHOT_FAILURE_WARNING_MS
+        if outcomes.failures and now_ms - (outcomes.failed_ms or 0) < limits.SNAPSHOT_FAILURE_WARNING_MS
     ]
     rule = f"The latest snapshot in every repository should succeed; see sys.backups. Repositories: {ages}."
     return _report(112, MEDIUM, rule, failed)
@@ -261,7 +257,7 @@ def _check_subscriptions(state: ClusterState, now_ms: int) -> Check:
         f"{one.subscription.name} ({one.state.lower()}"
         + (")" if one.lag_ms is None else f", {_format_duration(one.lag_ms)} behind)")
         for one in list_subscriptions(state, now_ms)
-        if one.state == "FAILING" or (one.lag_ms or 0) > SUBSCRIPTION_LAG_WARNING_MS
+        if one.state == "FAILING" or (one.lag_ms or 0) > limits.SUBSCRIPTION_LAG_WARNING_MS
     ]
     return _report(113, MEDIUM, "Every subscription should keep up with its publisher; see sys.subscriptions.", behind)
 

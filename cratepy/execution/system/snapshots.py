@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
+from cratepy.errors import StoreUnavailable
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName
 from cratepy.model.catalog.roles import Access
@@ -18,7 +19,6 @@ from cratepy.model.cluster.repositories import REPOSITORY_TYPES, RepositorySetti
 from cratepy.model.cluster.snapshots import RunningSnapshot
 from cratepy.model.cluster.state import ShardRouting
 from cratepy.storage.repository.layout import SnapshotHead, SnapshotPart, Verification, snapshot_id_of, snapshot_name_of
-from cratepy.storage.repository.object_store import StoreUnavailable
 
 #: Units, largest first.
 _SIZES: Final = {"gb": 1 << 30, "mb": 1 << 20, "kb": 1 << 10, "b": 1}

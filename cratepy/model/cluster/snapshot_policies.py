@@ -14,21 +14,11 @@ from typing import Final
 
 import msgspec
 
+from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.cluster.schedules import find_next_slot
-
-#: The snapshot policies of a cluster, and the length of a policy's name, which is part of its snapshots' names.
-SNAPSHOT_POLICIES_MAX: Final = 100
-SNAPSHOT_POLICY_NAME_CHARS_MAX: Final = 64
-#: The delay before a policy repeats failed work. It doubles with every further failure, up to the maximum.
-SNAPSHOT_POLICY_RETRY_FIRST_MS: Final = 10_000
-SNAPSHOT_POLICY_RETRY_MAX_MS: Final = 15 * 60_000
-#: How long after two missed runs a policy is reported as overdue.
-SNAPSHOT_POLICY_GRACE_MS: Final = 10_000
-#: The length of an error message that the cluster state keeps about background work.
-RECORDED_ERROR_CHARS_MAX: Final = 2_000
 
 #: The number of digits of a policy's id in the names of its snapshots. The number of the run follows them.
 _ID_DIGITS: Final = 6
@@ -87,7 +77,7 @@ class BackupOutcomes(msgspec.Struct, frozen=True, kw_only=True):
         return msgspec.structs.replace(self, last_good=snapshot, failures=0)
 
     def with_failure(self, error: str, now_ms: int) -> BackupOutcomes:
-        error = error[:RECORDED_ERROR_CHARS_MAX]
+        error = error[: limits.RECORDED_ERROR_CHARS_MAX]
         return msgspec.structs.replace(self, failed_ms=now_ms, error=error, failures=self.failures + 1)
 
 
@@ -143,7 +133,7 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
         if since_ms is None or not self.options.enabled:
             return False
         missed_ms = self.options.find_next_slot(since_ms)
-        return now_ms > self.options.find_next_slot(missed_ms) + SNAPSHOT_POLICY_GRACE_MS
+        return now_ms > self.options.find_next_slot(missed_ms) + limits.SNAPSHOT_POLICY_GRACE_MS
 
     def name_next_snapshot(self, now_ms: int) -> str:
         """Return the name for the snapshot of the next run."""
@@ -171,7 +161,7 @@ class OwnSnapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 def compute_retry_delay_ms(failures: int) -> int:
     """Return how long to wait after this many consecutive failures."""
-    return min(SNAPSHOT_POLICY_RETRY_FIRST_MS << min(failures - 1, 32), SNAPSHOT_POLICY_RETRY_MAX_MS)
+    return min(limits.SNAPSHOT_POLICY_RETRY_FIRST_MS << min(failures - 1, 32), limits.SNAPSHOT_POLICY_RETRY_MAX_MS)
 
 
 def find_last_good(snapshots: Iterable[OwnSnapshot]) -> OwnSnapshot | None:

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Final
 
 import trio
 
+from cratepy import limits
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, RepositoryFailed
 from cratepy.model.cluster.commands import CorrectLastGood
@@ -37,9 +37,6 @@ from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
 
 logger = logging.getLogger(__name__)
 
-#: How often the master lists a repository's snapshots to keep the age of the last good one true.
-REPOSITORY_SURVEY_S: Final = 60.0
-
 
 class Inventory:
     """Lists the snapshots that this cluster has taken in a repository. One task uses it at a time."""
@@ -52,7 +49,7 @@ class Inventory:
     async def survey(self, repository: str) -> None:
         """Correct the record of a repository's last good snapshot regularly, until cancelled."""
         while True:
-            await trio.sleep(REPOSITORY_SURVEY_S)
+            await trio.sleep(limits.REPOSITORY_SURVEY_S)
             if lowest_protocol_level(self._cluster) < Capability.SNAPSHOT_POLICIES:
                 continue
             recorded = self._cluster.state.backups.get(repository, BackupOutcomes()).last_good

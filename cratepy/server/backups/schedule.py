@@ -10,7 +10,6 @@ import logging
 import math
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final
 
 import trio
 from msgspec.structs import replace
@@ -32,11 +31,6 @@ from cratepy.server.session.session import SessionServices
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
 
 logger = logging.getLogger(__name__)
-
-#: The longest time for which a policy sleeps without looking at the wall clock, which may be set meanwhile.
-SNAPSHOT_POLICY_SLEEP_MAX_S: Final = 10.0
-#: If a run is scheduled this much later than the schedule allows, a wrong clock has scheduled it, and it is due.
-SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS: Final = 2 * 3_600_000
 
 
 class BackupSchedule:
@@ -91,7 +85,7 @@ class BackupSchedule:
             except CrateError as error:
                 logger.warning("snapshot policy [%s] cannot begin a run, will retry: %s", policy.name, error.message)
                 wait_s = limits.SNAPSHOT_RETRY_S
-            with trio.move_on_after(min(wait_s, SNAPSHOT_POLICY_SLEEP_MAX_S)):
+            with trio.move_on_after(min(wait_s, limits.SNAPSHOT_POLICY_SLEEP_MAX_S)):
                 await self._cluster.wait_for(partial(_has_changed, policy), timeout_s=math.inf)
 
     def _compute_wait_s(self, policy: SnapshotPolicy) -> float:
@@ -99,7 +93,7 @@ class BackupSchedule:
         due_ms = policy.find_next_run(now_ms)
         if due_ms is None or policy.running_id is not None:
             return math.inf
-        if due_ms > policy.options.find_next_slot(now_ms) + SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS:
+        if due_ms > policy.options.find_next_slot(now_ms) + limits.SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS:
             return 0
         return (due_ms - now_ms) / 1000
 

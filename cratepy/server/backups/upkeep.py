@@ -10,17 +10,16 @@ import logging
 import math
 from contextlib import aclosing
 from functools import partial
-from typing import Final
 
 import trio
 from msgspec.structs import replace
 
+from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.cluster.commands import RecordUpkeep
 from cratepy.model.cluster.snapshot_policies import (
-    RECORDED_ERROR_CHARS_MAX,
     OwnSnapshot,
     SnapshotPolicy,
     Upkeep,
@@ -34,9 +33,6 @@ from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session, SessionServices
 
 logger = logging.getLogger(__name__)
-
-#: The longest time between two looks at a policy's snapshots.
-SNAPSHOT_POLICY_UPKEEP_MAX_MS: Final = 15 * 60_000
 
 
 class PolicyUpkeep:
@@ -59,7 +55,7 @@ class PolicyUpkeep:
                 logger.warning("the upkeep of snapshot policy [%s] has failed: %s", policy.name, error.message)
                 failures += 1
                 wait_ms = compute_retry_delay_ms(failures)
-            with trio.move_on_after(max(0, min(wait_ms, SNAPSHOT_POLICY_UPKEEP_MAX_MS)) / 1000):
+            with trio.move_on_after(max(0, min(wait_ms, limits.SNAPSHOT_POLICY_UPKEEP_MAX_MS)) / 1000):
                 await self._cluster.wait_for(partial(_needs_another_look, policy), timeout_s=math.inf)
 
     async def _look_after(self, policy: SnapshotPolicy) -> float:
@@ -150,4 +146,4 @@ def _list_restored(state: ClusterState, policy: SnapshotPolicy) -> set[str]:
 
 
 def _describe(error: CrateError) -> str:
-    return error.message[:RECORDED_ERROR_CHARS_MAX]
+    return error.message[: limits.RECORDED_ERROR_CHARS_MAX]

@@ -9,29 +9,23 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, TypeVar, TypeVarTuple
 
 import trio
 
 from cratepy import limits
 from cratepy.cluster.service import lowest_protocol_level
-from cratepy.errors import CrateError, RepositoryFailed, StaleRouting
+from cratepy.errors import CrateError, RepositoryFailed, StaleRouting, StoreUnavailable
 from cratepy.model.cluster.commands import ReportRepositoryWait
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.storage.repository.object_store import StoreUnavailable
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 logger = logging.getLogger(__name__)
 
-#: How long one step of a snapshot, restore or verification waits for a repository that is unavailable.
-REPOSITORY_OUTAGE_S: Final = 900.0
-#: The shortest and the longest pause between two attempts at such a step.
-REPOSITORY_OUTAGE_PAUSE_MIN_S: Final = 0.5
-REPOSITORY_OUTAGE_PAUSE_MAX_S: Final = 10.0
 
 _R = TypeVar("_R")
 _Args = TypeVarTuple("_Args")
@@ -65,9 +59,11 @@ class OutageRetries:
         began = trio.current_time()
         self._waiting += 1
         try:
-            while not self._has_given_up and (waited_s := trio.current_time() - began) < REPOSITORY_OUTAGE_S:
+            while not self._has_given_up and (waited_s := trio.current_time() - began) < limits.REPOSITORY_OUTAGE_S:
                 await self._report(f"waiting for the repository: {problem}")
-                await trio.sleep(min(max(waited_s / 4, REPOSITORY_OUTAGE_PAUSE_MIN_S), REPOSITORY_OUTAGE_PAUSE_MAX_S))
+                await trio.sleep(
+                    min(max(waited_s / 4, limits.REPOSITORY_OUTAGE_PAUSE_MIN_S), limits.REPOSITORY_OUTAGE_PAUSE_MAX_S)
+                )
                 if self._id is not None and _find_running(self._cluster.state, self._id) is None:
                     raise StaleRouting(f"{self._id} has ended")
                 try:
@@ -78,7 +74,9 @@ class OutageRetries:
                     break
             else:
                 self._has_given_up = True
-                raise RepositoryFailed(f"the repository was unavailable for {REPOSITORY_OUTAGE_S:g} s: {problem}")
+                raise RepositoryFailed(
+                    f"the repository was unavailable for {limits.REPOSITORY_OUTAGE_S:g} s: {problem}"
+                )
         finally:
             self._waiting -= 1
         if not self._waiting:

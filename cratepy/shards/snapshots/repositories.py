@@ -15,14 +15,14 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.snapshots import get_repository
-from cratepy.errors import CrateError, RepositoryFailed
+from cratepy.errors import CrateError, RepositoryFailed, StoreUnavailable
 from cratepy.model.cluster.repositories import Repository
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.shards.lifecycle.throttle import Throttle
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.storage.repository.directories import DirectoryStore
 from cratepy.storage.repository.layout import SnapshotLibrary
-from cratepy.storage.repository.object_store import ObjectStore, StoreUnavailable
+from cratepy.storage.repository.object_store import ObjectStore
 from cratepy.storage.repository.remote import RemoteStore
 from cratepy.storage.repository.transfer import Pace
 

@@ -13,11 +13,18 @@ import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.errors import CrateError, PeerUnavailable, RepositoryFailed, RepositoryUnverified, RequestTimeout
+from cratepy.errors import (
+    CrateError,
+    PeerUnavailable,
+    RepositoryFailed,
+    RepositoryUnverified,
+    RequestTimeout,
+    StoreUnavailable,
+)
 from cratepy.model.cluster.repositories import Repository
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.repository.claims import CLAIMS
-from cratepy.storage.repository.object_store import ObjectMissing, ObjectStore, StoreUnavailable
+from cratepy.storage.repository.object_store import ObjectMissing, ObjectStore
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

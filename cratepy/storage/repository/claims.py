@@ -16,8 +16,8 @@ from typing import Final, Literal
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.errors import RepositoryFailed
-from cratepy.storage.repository.object_store import ObjectStore, StoreUnavailable
+from cratepy.errors import RepositoryFailed, StoreUnavailable
+from cratepy.storage.repository.object_store import ObjectStore
 
 CLAIMS: Final = "claims"
 ClaimKind = Literal["snapshot", "cleaning"]

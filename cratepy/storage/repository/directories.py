@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Final
 
 from cratepy import limits
-from cratepy.errors import RepositoryFailed
+from cratepy.errors import RepositoryFailed, StoreUnavailable
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
-from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, StoredObject, StoreUnavailable
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, StoredObject
 
 #: Separates an object's name from the writer id in a temporary file name. Cleanup removes such files after a crash.
 _UNFINISHED: Final = ".tmp-"

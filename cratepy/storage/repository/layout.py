@@ -24,7 +24,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.decoders import make_msgpack_decoder
-from cratepy.errors import CrateError, RepositoryFailed
+from cratepy.errors import CrateError, RepositoryFailed, StoreUnavailable
 from cratepy.model.catalog.catalog_objects import CatalogObject
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.names import RelationName
@@ -37,7 +37,7 @@ from cratepy.storage.repository.envelope import (
     decode_envelope,
     encode_envelope,
 )
-from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore, StoreUnavailable
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore
 from cratepy.storage.segment.segment import segment_name
 
 HEADS: Final = "snapshots"

@@ -21,10 +21,6 @@ class ObjectDamaged(RepositoryFailed):
     """An object exists, but its contents are corrupt."""
 
 
-class StoreUnavailable(RepositoryFailed):
-    """The store is unreachable, overloaded or has broken off its reply, so the same request may succeed later."""
-
-
 @dataclass(frozen=True, slots=True)
 class StoredObject:
     """An entry in an object listing.

@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
 from cratepy import limits
-from cratepy.errors import RepositoryFailed
+from cratepy.errors import RepositoryFailed, StoreUnavailable
 from cratepy.model.cluster.repositories import MASKED, Repository
 from cratepy.storage.repository.environment import hide_cloud_variables
-from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, StoredObject, StoreUnavailable
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, StoredObject
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore as Library

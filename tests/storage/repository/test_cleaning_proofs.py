@@ -10,12 +10,12 @@ from unittest import mock
 import pytest
 
 from cratepy.clock import SystemClock
-from cratepy.errors import RepositoryFailed
+from cratepy.errors import RepositoryFailed, StoreUnavailable
 from cratepy.storage.repository.claims import Claim
 from cratepy.storage.repository.cleaning import CleanupResult, clean, is_cleanup_due
 from cratepy.storage.repository.directories import DirectoryStore
 from cratepy.storage.repository.layout import SnapshotContents, SnapshotLibrary, head_key
-from cratepy.storage.repository.object_store import ObjectMissing, StoredObject, StoreUnavailable
+from cratepy.storage.repository.object_store import ObjectMissing, StoredObject
 from cratepy.storage.repository.transfer import missing_files, send_file
 from tests.storage.repository.manifests import head, id_of, manifest, pieces
 

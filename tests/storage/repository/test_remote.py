@@ -10,9 +10,9 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from cratepy import limits
-from cratepy.errors import RepositoryFailed
+from cratepy.errors import RepositoryFailed, StoreUnavailable
 from cratepy.model.cluster.repositories import Repository
-from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, StoreUnavailable
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
 from cratepy.storage.repository.remote import _put_bucket_in_host
 from cratepy.storage.repository.transfer import FileReader
 from tests.outbound.stores import open_store

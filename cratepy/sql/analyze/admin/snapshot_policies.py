@@ -6,15 +6,11 @@ import re
 from collections.abc import Iterable
 from typing import Any, Final, assert_never
 
+from cratepy import limits
 from cratepy.errors import InvalidSnapshotName, RepositoryUnknown, SQLParseError
 from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.cluster.commands import AlterSnapshotPolicy, Command, CreateSnapshotPolicy, DropSnapshotPolicy
-from cratepy.model.cluster.snapshot_policies import (
-    SNAPSHOT_POLICY_NAME_CHARS_MAX,
-    PolicyOptions,
-    PolicyTable,
-    SnapshotPolicy,
-)
+from cratepy.model.cluster.snapshot_policies import PolicyOptions, PolicyTable, SnapshotPolicy
 from cratepy.model.plan.plans import CommandPlan
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.settings import integer_value
@@ -24,7 +20,7 @@ from cratepy.sql.analyze.expression.partition_clause import partition_uuid, part
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
 
-_NAME: Final = re.compile(rf"[a-z0-9][a-z0-9_-]{{0,{SNAPSHOT_POLICY_NAME_CHARS_MAX - 1}}}")
+_NAME: Final = re.compile(rf"[a-z0-9][a-z0-9_-]{{0,{limits.SNAPSHOT_POLICY_NAME_CHARS_MAX - 1}}}")
 #: The length of an option's value.
 _OPTION_CHARS_MAX: Final = 1_000
 
@@ -55,8 +51,8 @@ def _create(context: Context, node: statement_tree.CreateSnapshotPolicyNode) -> 
     """Analyze CREATE SNAPSHOT POLICY. The first run is due at once."""
     if not _NAME.fullmatch(node.name):
         raise InvalidSnapshotName(
-            f"Invalid snapshot policy name [{node.name}], must have 1 to {SNAPSHOT_POLICY_NAME_CHARS_MAX} lowercase "
-            "letters, digits, '_' or '-', and start with a letter or digit"
+            f"Invalid snapshot policy name [{node.name}], must have 1 to {limits.SNAPSHOT_POLICY_NAME_CHARS_MAX} "
+            "lowercase letters, digits, '_' or '-', and start with a letter or digit"
         )
     if node.repository not in context.catalog.state.repositories:
         raise RepositoryUnknown(f"[{node.repository}] missing")
