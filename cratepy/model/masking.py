@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from cratepy import limits
+from cratepy.model.nested_comments import blank_nested_comments
 from cratepy.model.settings.session_settings import DEFINITIONS, MAX_STATEMENT_MEMORY, MAX_STATEMENT_TIME
 from cratepy.model.token_secrets import TOKEN_PREFIX, TOKEN_SECRET
 
@@ -82,6 +83,18 @@ def mask_secrets(text: str) -> str:
     return split_secrets(text)[0]
 
 
+def mask_address(address: str) -> str:
+    """Return the path or URL of a file with its credentials masked. A path has none."""
+    if "://" not in address:
+        return address
+    return mask_tokens(_replace_spans(address, sorted(_find_secrets_in_url(address, 0, len(address)))))
+
+
+def is_secret_option(name: str) -> bool:
+    """Return True if the value of an option with this name is a secret."""
+    return _SECRET_NAME.search(name.lower()) is not None
+
+
 def mask_tokens(text: str) -> str:
     """Return any text with the secrets of named tokens masked."""
     return TOKEN_SECRET.sub(_STARS, text)
@@ -108,17 +121,26 @@ def split_secrets(text: str, parameters: Sequence[object] = ()) -> tuple[str, tu
     ]
     if not any(hint in lowered for hint in _HINTS):
         return text, tuple(secrets)
-    is_address = re.match(r"[\w:]{1,40}?://", text) is not None
+    if re.match(r"[\w:]{1,40}?://", text):
+        spans = set(_find_secrets_in_url(text, 0, len(text)))
+    else:
+        spans = set(_find_secrets_in_script(text))
+        # The parser may read nested comments in either way.
+        if (blanked := blank_nested_comments(text)) != text:
+            spans.update(_find_secrets_in_script(blanked))
+    ordered = sorted(spans)
+    return _replace_spans(text, ordered), (*secrets, *(text[start:end] for start, end, _ in ordered))
+
+
+def _replace_spans(text: str, spans: Sequence[_Span]) -> str:
+    """Return the text with a mask in place of each of the sorted spans. Overlapping spans share the first mask."""
     pieces: list[str] = []
     position = 0
-    for start, end, mask in sorted(
-        _find_secrets_in_url(text, 0, len(text)) if is_address else _find_secrets_in_script(text)
-    ):
-        secrets.append(text[start:end])
+    for start, end, mask in spans:
         if start >= position:
             pieces += (text[position:start], mask)
         position = max(position, end)
-    return "".join(pieces) + text[position:], tuple(secrets)
+    return "".join(pieces) + text[position:]
 
 
 def mask_error(message: str, secrets: Sequence[str]) -> str:

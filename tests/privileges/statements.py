@@ -240,6 +240,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
     "SUPERUSER": (
         "COPY own.decoy TO DIRECTORY '$DIR'",
         "ALTER MATERIALIZED VIEW vault.digest OWNER TO victim",
+        "ALTER [VIEW|TABLE] vault.recap OWNER TO victim",
         "ALTER PUBLICATION published [ADD TABLE own.decoy|DROP TABLE vault.shifts|SET TABLE own.decoy]",
         "DROP [PUBLICATION|PUBLICATION IF EXISTS] published",
         "[ALTER SUBSCRIPTION subscribed ENABLE|DROP SUBSCRIPTION subscribed|DROP SUBSCRIPTION IF EXISTS subscribed]",

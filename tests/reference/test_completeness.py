@@ -8,6 +8,7 @@ import pytest
 
 from cratepy.execution.external.files import options as file_options
 from cratepy.functions.signatures import signatures
+from cratepy.model.catalog.stored_sql import FILE_FUNCTIONS
 from cratepy.model.catalog.system_tables import system_tables
 from cratepy.model.cluster.repositories import REPOSITORY_TYPES
 from cratepy.model.plan.external import BUCKET_OPTIONS
@@ -16,7 +17,6 @@ from cratepy.sql.analyze.ddl import foreign
 from cratepy.sql.analyze.dml import copy_to
 from cratepy.sql.analyze.expression.calls import _ADVISORY_LOCKS
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS
-from cratepy.sql.analyze.query.file_functions import FILE_FUNCTIONS
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS
 from cratepy.sql.analyzed_statements import SESSION_CALLS
 from cratepy.sql.parse import grammar, statement_tree

@@ -22,6 +22,7 @@ from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.names import BLOB_SCHEMA, CATALOG_NAME, DEFAULT_SCHEMA, RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.catalog.sequences import shown_default
+from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.partitions import partition_ident, typed_values
@@ -277,6 +278,7 @@ def _column_row(
         definition and (printed in definition.primary_key or printed in definition.required_parts)
     )
     is_generated = column is not None and column.generated_sql is not None
+    default = shown_default(definition, column) if column and definition else _sub_column_default(definition, printed)
     identity = column.identity.kind.upper() if column and column.identity and column.identity.kind != "serial" else None
     digits = data_type.precision if data_type.kind == TypeKind.NUMERIC else _NUMERIC_PRECISION.get(data_type.kind)
     return {
@@ -289,9 +291,7 @@ def _column_row(
         "is_nullable": "YES" if is_nullable else "NO",
         "is_generated": "ALWAYS" if is_generated else "NEVER",
         "generation_expression": column.generated_shown or column.generated_sql if column is not None else None,
-        "column_default": shown_default(definition, column)
-        if column and definition
-        else _sub_column_default(definition, printed),
+        "column_default": default and print_stored_sql(default),
         "character_maximum_length": data_type.length,
         "numeric_precision": digits,
         "numeric_precision_radix": None if digits is None else (10 if data_type.kind == TypeKind.NUMERIC else 2),

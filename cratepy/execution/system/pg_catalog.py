@@ -30,6 +30,7 @@ from cratepy.model.catalog.oids import (
 )
 from cratepy.model.catalog.schema import TableDefinition, primary_key_name
 from cratepy.model.catalog.sequences import shown_default
+from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.catalog.subcolumns import get_key_column, split_path
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
 from cratepy.model.catalog.temporary_schemas import is_temporary
@@ -96,11 +97,14 @@ def _relations(view: SystemView) -> Iterator[tuple[int, RelationName, str, tuple
 
 def _pg_class(view: SystemView) -> Iterator[Row]:
     tables = {definition.oid: definition for definition in user_tables(view.state)}
+    view_owners = {found.oid: found.owner for found in view.state.views.values()}
     for oid, name, kind, columns in _relations(view):
         table = tables.get(oid)
         row = _class_row(oid, name, kind, len(columns), has_index=table is not None and bool(table.primary_key))
         if table is not None and (stored := table.materialized) is not None:
             row |= {"relispopulated": stored.is_populated, "relowner": role_oid(stored.owner)}
+        elif oid in view_owners:
+            row["relowner"] = role_oid(view_owners[oid])
         yield row if table is None else row | {"relchecks": len(table.checks)}
     for sequence in view.state.all_sequences():
         yield _class_row(sequence.oid, sequence.name, "S", 0, has_index=False)
@@ -238,8 +242,8 @@ def _pg_attrdef(view: SystemView) -> Iterator[Row]:
                     "oid": default_oid(definition.oid, number),
                     "adrelid": definition.oid,
                     "adnum": number,
-                    "adbin": text,
-                    "adsrc": text,
+                    "adbin": print_stored_sql(text),
+                    "adsrc": print_stored_sql(text),
                 }
 
 
@@ -308,7 +312,7 @@ def _pg_constraint(view: SystemView) -> Iterator[Row]:
             keys = _column_numbers(definition, definition.primary_key)
             yield _constraint_row(definition, primary_key_name(definition), "p", keys=keys)
         for check in definition.checks:
-            yield _constraint_row(definition, check.name, "c", text=check.sql)
+            yield _constraint_row(definition, check.name, "c", text=print_stored_sql(check.sql))
 
 
 def _constraint_row(

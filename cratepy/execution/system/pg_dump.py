@@ -16,8 +16,8 @@ from cratepy.execution.system.view import Row, SystemView
 from cratepy.functions.catalog.pg_functions import get_dumped_columns
 from cratepy.functions.registry import SCALARS
 from cratepy.model.catalog.catalog_objects import UserFunction, user_types_in
-from cratepy.model.catalog.names import BLOB_SCHEMA, RelationName
-from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, default_oid, schema_oid
+from cratepy.model.catalog.names import BLOB_SCHEMA, SUPERUSER, RelationName
+from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, default_oid, role_oid, schema_oid
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.sequences import shown_default
 from cratepy.model.catalog.subcolumns import split_path
@@ -57,7 +57,12 @@ def _pg_namespace(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
 
 
 def _pg_roles(view: SystemView, rows: Iterable[Row]) -> Iterable[Row]:
-    return (*rows, {"oid": _DATABASE_OWNER, "rolname": "pg_database_owner"})
+    """Add the owner of ``public``, and the owners of views that have no user. pg_dump fails on an unknown owner."""
+    state = view.state
+    owners = {found.owner for found in state.views.values()}
+    owners.update(table.materialized.owner for table in user_tables(state) if table.materialized is not None)
+    missing = ({"oid": role_oid(name), "rolname": name} for name in sorted(owners - {SUPERUSER, *state.roles}))
+    return (*rows, *missing, {"oid": _DATABASE_OWNER, "rolname": "pg_database_owner"})
 
 
 def _pg_description(view: SystemView, rows: Iterable[Row]) -> Iterable[Row]:

@@ -10,8 +10,8 @@ from cratepy.execution.local_view import LocalView
 from cratepy.functions.catalog.pg_functions import shows_postgres_sql
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
-from cratepy.model.catalog.sql_text import show_view_query
 from cratepy.model.catalog.stored_compatibility import show_query, show_table
+from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.session_settings import CATALOG_TYPES, COMPATIBILITY, POSTGRES
@@ -62,7 +62,7 @@ class SystemView:
 
     def show_query(self, sql: str) -> str:
         """Return the query of a view as the session would have to write it, without secrets."""
-        return show_view_query(show_query(sql, is_postgres=shows_postgres_sql(self.context)))
+        return print_stored_sql(show_query(sql, is_postgres=shows_postgres_sql(self.context)))
 
 
 Provider = Callable[[SystemView], Iterable[Row]]

@@ -31,8 +31,8 @@ from cratepy.model.catalog.schema import (
     primary_key_name,
 )
 from cratepy.model.catalog.sequences import SequenceDefinition, own_sequences
-from cratepy.model.catalog.sql_text import show_view_query, strip_line_comments
 from cratepy.model.catalog.stored_compatibility import show_query, show_table
+from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.visibility import filter_visible
@@ -58,8 +58,8 @@ def key_definition(definition: TableDefinition) -> str:
 
 
 def check_definition(check: CheckConstraint) -> str:
-    """Return the SQL text ``CHECK (…)`` of a constraint, without line comments."""
-    return f"CHECK ({strip_line_comments(check.sql)})"
+    """Return the SQL text ``CHECK (…)`` of a constraint."""
+    return f"CHECK ({print_stored_sql(check.sql)})"
 
 
 def index_definition(definition: TableDefinition) -> str:
@@ -263,7 +263,7 @@ def _get_viewdef(context: StatementContext, oid: int, _pretty: object = None) ->
     """Return the SQL text of a view's query, or None if the oid is not that of a view."""
     index = _get_catalog_index(context)
     view = index.tables[oid].materialized if oid in index.tables else index.views.get(oid)
-    return None if view is None else f" {show_view_query(view.sql)};"
+    return None if view is None else f" {print_stored_sql(view.sql)};"
 
 
 def _get_viewdef_by_name(context: StatementContext, name: str, _pretty: object = None) -> str | None:

@@ -23,13 +23,13 @@ from cratepy.model.catalog import table_text
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
-from cratepy.model.catalog.sql_text import strip_line_comments
+from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.types.data_types import INET, VARCHAR, DataType, Field, TypeKind, array_of, innermost, is_undetermined
 from cratepy.types.pg_names import format_type, type_modifier
 from cratepy.types.registry import type_oid
 from cratepy.types.temporal import MICROS, MILLIS
 
-#: The notice for OWNER TO, which a dump has for every object.
+#: The notice for OWNER TO, which a dump has for every object. Only views have owners.
 NO_OWNERS: Final = "OWNER TO has no effect: use GRANT to give privileges"
 
 _HINT: Final = re.compile(r" /\* cratepy (\w+): ([^*]*) \*/")
@@ -63,7 +63,7 @@ def format_dumped_column(table: TableDefinition, column: ColumnDefinition) -> st
     """Return what a dump has in the place of a column's type: PostgreSQL's type, and the hints."""
     text, clauses = _postgres_type(column.declared_type), table_text.storage_clauses(column)
     if column.generated_sql is not None:
-        clauses += f" GENERATED ALWAYS AS {strip_line_comments(column.generated_sql)}"
+        clauses += f" GENERATED ALWAYS AS {print_stored_sql(column.generated_sql)}"
     if clauses or _is_own_type(column.type):
         kind = spell_out_type(column.declared_type)
         native = table_text.type_text(kind, 1, column.name, *table_text.subcolumn_clauses(table))

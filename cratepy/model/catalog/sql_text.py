@@ -1,11 +1,9 @@
-"""Prepares stored SQL and values for being printed inside a statement that may be run again."""
+"""Quotes strings for SQL text, and removes the line comments from SQL that is about to be stored."""
 
 from __future__ import annotations
 
 import re
 from typing import Final
-
-from cratepy.model.masking import mask_secrets
 
 _QUOTED_OR_COMMENT: Final = re.compile(
     r"""(?P<comment>--[^\r\n]*)|/\*.*?\*/|[eE]'(?>[^'\\]|\\.|'')*+'|'[^']*+'|"[^"]*+"|"""
@@ -26,12 +24,7 @@ def quote_escaped(text: str) -> str:
 
 
 def strip_line_comments(sql: str) -> str:
-    """Return stored SQL without ``--`` comments. One at its end would swallow what is printed after it."""
+    """Return SQL without ``--`` comments. One at its end would swallow what is put after it."""
     if "--" not in sql:
         return sql
     return _QUOTED_OR_COMMENT.sub(lambda piece: "" if piece["comment"] else piece[0], sql).rstrip()
-
-
-def show_view_query(sql: str) -> str:
-    """Return a view's query for display in the catalog, without line comments and with file credentials masked."""
-    return strip_line_comments(mask_secrets(sql) if "read_" in sql.lower() else sql)

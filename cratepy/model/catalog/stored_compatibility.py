@@ -35,6 +35,12 @@ def is_postgres_sql(sql: str, *, default: bool = False) -> bool:
     return default if found is None else found[2] == "postgres"
 
 
+def find_mark_end(sql: str) -> int:
+    """Return the offset after the comment that names the compatibility, or 0 if the SQL has none."""
+    found = _MARKED.match(sql)
+    return 0 if found is None else found.end()
+
+
 def is_neutral(sql: str) -> bool:
     """Return True if a default or a check, with its column names quoted, surely means the same to both."""
     return _NEUTRAL.fullmatch(sql) is not None

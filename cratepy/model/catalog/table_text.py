@@ -9,7 +9,8 @@ from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.names import quote_identifier, quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, SettingValue, TableDefinition
-from cratepy.model.catalog.sql_text import quote_literal, show_view_query, strip_line_comments
+from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.types.data_types import DataType, Field, TypeKind
 
@@ -27,7 +28,7 @@ def create_table_text(table: TableDefinition) -> str:
     elements = [_column_text(column, part_indexes, rules) for column in table.columns]
     elements += key_and_index_elements(table)
     elements += [
-        f"CONSTRAINT {quote_identifier(check.name)} CHECK({strip_line_comments(check.sql)})" for check in table.checks
+        f"CONSTRAINT {quote_identifier(check.name)} CHECK({print_stored_sql(check.sql)})" for check in table.checks
     ]
     inner = ",\n".join(f"   {element}" for element in elements)
     name = quoted_name(table.name.schema, table.name.name)
@@ -38,7 +39,7 @@ def _create_view_text(table: TableDefinition, view: MaterializedView) -> str:
     """Return the CREATE MATERIALIZED VIEW statement for a table that stores such a view."""
     name = quoted_name(table.name.schema, table.name.name)
     columns = ", ".join(quoted_name(column.name) for column in table.columns[: len(view.output_names)])
-    query = show_view_query(view.sql) + ("" if view.is_populated else "\nWITH NO DATA")
+    query = print_stored_sql(view.sql) + ("" if view.is_populated else "\nWITH NO DATA")
     return f"CREATE MATERIALIZED VIEW IF NOT EXISTS {name} ({columns})\n{_storage_text(table)} AS\n{query}"
 
 
@@ -50,7 +51,7 @@ def _storage_text(table: TableDefinition) -> str:
 
 def subcolumn_clauses(table: TableDefinition) -> tuple[dict[str, IndexDefinition], dict[str, str]]:
     """Return the full-text indexes of the table's sub-columns, and their DEFAULT and NOT NULL text, by path."""
-    rules = {part.path: f" DEFAULT {strip_line_comments(part.sql)}" for part in table.part_defaults}
+    rules = {part.path: f" DEFAULT {print_stored_sql(part.sql)}" for part in table.part_defaults}
     for path in table.required_parts:
         rules[path] = rules.get(path, "") + " NOT NULL"
     return {index.name: index for index in table.indexes if index.columns == (index.name,)}, rules
@@ -118,9 +119,9 @@ def _column_text(
     """
     text = f"{quoted_name(column.name)} {type_text(column.type, 1, column.name, part_indexes, rules)}"
     if column.default_sql is not None:
-        text += f" DEFAULT {strip_line_comments(column.default_sql)}"
+        text += f" DEFAULT {print_stored_sql(column.default_sql)}"
     if column.generated_sql is not None:
-        text += f" GENERATED ALWAYS AS {strip_line_comments(column.generated_sql)}"
+        text += f" GENERATED ALWAYS AS {print_stored_sql(column.generated_sql)}"
     if column.identity is not None:
         when, of = "ALWAYS" if column.identity.kind == "always" else "BY DEFAULT", column.identity.options
         text += f" GENERATED {when} AS IDENTITY"

@@ -141,6 +141,9 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
         case commands.CreateView(view=view):
             is_replaced = command.or_replace and str(view.name) in state.views
             access.require("DDL", view.name.schema, view.name.name if is_replaced else "")
+            replaced = state.views.get(str(view.name))
+            if view.owner != access.user and (replaced is None or replaced.owner != view.owner):
+                raise MissingPrivilege(f"Only '{SUPERUSER}' may change the owner of a view")
         case commands.DropView() | commands.DropMaterializedViews():
             _require_on_all(access, "DDL", command.names)
             _authorize_dependent_views(command.names, state, access, cascade=command.cascade)

@@ -17,6 +17,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
+from cratepy.model.catalog.dump_escapes import DUMP_ESCAPES
 from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.styles import Styles
@@ -61,6 +62,9 @@ def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"
         array = wire_column(
             batch.column(position), column.type, is_binary=bool(encoder.formats[position]), styles=encoder.styles
         )
+        if encoder.styles is not None and encoder.styles.is_dump and not encoder.formats[position]:
+            for text, sequence in DUMP_ESCAPES:
+                array = pc.replace_substring(array, text, sequence)
         sizes = pc.fill_null(pc.binary_length(array), -1)
         lengths[position] = sizes.to_numpy(zero_copy_only=False)
         data.append(array)

@@ -26,6 +26,8 @@ from cratepy.types.arrow import from_arrow
 from cratepy.types.time_zones import TimeZone
 
 _CONTROLS: Final = {b"\b": b"\\b", b"\f": b"\\f", b"\n": b"\\n", b"\r": b"\\r", b"\t": b"\\t", b"\v": b"\\v"}
+#: PostgreSQL never has this character to write. psql would end the line at it when it loads the data.
+_CONTROLS[b"\0"] = b"\\000"
 _BINARY_HEADER: Final = BINARY_SIGNATURE + bytes(8)
 _BINARY_END: Final = b"\xff\xff"
 #: The type byte and the length that start a message.
@@ -174,7 +176,9 @@ class _CellEscaper:
         delimiter = copy_format.delimiter.encode()
         #: Values that contain one of these characters, or equal one of the values below, need quoting or escaping.
         characters = (
-            b"\r\n" + re.escape(delimiter + self._quote) if self._is_csv else b"\\\\\b\f\n\r\t\v" + re.escape(delimiter)
+            b"\r\n" + re.escape(delimiter + self._quote)
+            if self._is_csv
+            else b"\\\\\b\f\n\r\t\v\\x00" + re.escape(delimiter)
         )
         self._special = re.compile(b"[" + characters + b"]")
         self._alone = (copy_format.null.encode(), b"\\.") if self._is_csv else ()

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from cratepy.errors import CrateError
+from cratepy.model.catalog.dump_escapes import escape_for_dump
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.postgres.styles import Styles, described_oid
 from cratepy.types.data_types import DataType
@@ -91,7 +92,8 @@ def row_description(
     parts = [struct.pack(">H", len(columns))]
     codes = column_formats(formats, len(columns))
     for column, code in zip(columns, codes, strict=True):
-        parts.append(_string(column.name))
+        is_escaped = styles is not None and styles.is_dump
+        parts.append(escape_for_dump(column.name.encode()) + b"\0" if is_escaped else _string(column.name))
         length = _type_length(column.type)
         parts.append(
             struct.pack(">ihIhih", 0, 0, described_oid(column.type, styles), length, type_modifier(column.type), code)

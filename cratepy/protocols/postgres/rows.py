@@ -10,6 +10,7 @@ import struct
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
+from cratepy.model.catalog.dump_escapes import escape_for_dump
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.encoder import column_formats
@@ -19,6 +20,11 @@ from cratepy.protocols.postgres.text import text_encoder
 _INT4 = struct.Struct(">i").pack
 _HEAD = struct.Struct(">ciH").pack
 _NULL: Final = b"\xff\xff\xff\xff"
+
+
+def _make_text_encoder(column: OutputColumn, styles: Styles | None) -> Callable[[Any], bytes]:
+    encode = text_encoder(column.type, styles)
+    return (lambda value: escape_for_dump(encode(value))) if styles is not None and styles.is_dump else encode
 
 
 class RowEncoder:
@@ -31,7 +37,7 @@ class RowEncoder:
         self.formats = column_formats(formats, len(columns))
         self.columns = tuple(columns)
         self._encoders: list[Callable[[Any], bytes]] = [
-            binary_encoder(column.type) if code else text_encoder(column.type, styles)
+            binary_encoder(column.type) if code else _make_text_encoder(column, styles)
             for column, code in zip(columns, self.formats, strict=True)
         ]
 

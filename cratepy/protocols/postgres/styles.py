@@ -38,6 +38,8 @@ class Styles(NamedTuple):
     zone: TimeZone | None = None
     #: True if values are written, and strings are described, as by PostgreSQL and not as by CrateDB.
     is_postgres: bool = False
+    #: True if the client is pg_dump, which gets an escape sequence for each U+0000 (``model.catalog.dump_escapes``).
+    is_dump: bool = False
 
     def writer(self, data_type: DataType) -> Callable[[Any], str] | None:
         """Return the formatter for values of the type in these styles, or None if the default format applies."""

@@ -42,6 +42,7 @@ from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.results import BatchResult, BulkItem, Result
 from cratepy.execution.sequences import Sequences
 from cratepy.functions.catalog.pg_functions import visible_catalog
+from cratepy.model.catalog.dump_escapes import unescape_dumped
 from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.roles import NO_LIMITS, UserLimits
@@ -406,7 +407,7 @@ class Session:
             view, view_key = replace(view, is_ingest=True), (*view_key, "ingest")
         try:
             compiled = await self.services.compiler.compile(
-                text,
+                text if self.settings.dump_mode == "off" else unescape_dumped(text),
                 parameter_types=parameter_types,
                 view=view,
                 view_key=view_key,

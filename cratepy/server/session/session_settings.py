@@ -243,9 +243,8 @@ class SessionSettings:
             self.search_path = (self.temporary_schema, *self.search_path)
         date, _, order = self._values.get("datestyle", "ISO").partition(", ")
         self.zone = session_zone(self._zone_name)
-        styles = Styles(
-            date, order or "MDY", self._values.get("intervalstyle", "postgres"), self.zone, self.is_postgres
-        )
+        interval_style = self._values.get("intervalstyle", "postgres")
+        styles = Styles(date, order or "MDY", interval_style, self.zone, self.is_postgres, self.dump_mode == DUMP)
         self.styles = styles if self._has_styles and styles != Styles() else None
         by_default = self._values.get("default_transaction_read_only", "off")
         self.is_read_only = self._values.get("transaction_read_only", by_default).lower() in _TRUE

@@ -12,16 +12,22 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
+from cratepy.model.nested_comments import blank_nested_comments, find_comment_end
 
 _TOKEN: Final = re.compile(
-    r"""[eE]'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'|"(?:[^"]|"")*"|--[^\n]*|/\*|\$(?:[A-Za-z_]\w*)?\$|;""", re.DOTALL
+    r"""(?<![\w$])[eE]'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'|"(?:[^"]|"")*"|--[^\r\n]*|/\*|\$(?:[^\W\d]\w*)?\$|;""",
+    re.DOTALL,
 )
-_BLANK: Final = re.compile(r"(?:\s|;|--[^\n]*(?:\n|\Z)|/\*.*?\*/)*", re.DOTALL)
+_BLANK: Final = re.compile(r"(?>\s|;|--[^\r\n]*|/\*.*?\*/)*+", re.DOTALL)
 
 
 def is_blank(text: str) -> bool:
     """Return True if the text holds only whitespace, comments and semicolons."""
-    return _BLANK.fullmatch(text) is not None
+    leading = _BLANK.match(text)
+    assert leading is not None
+    if leading.end() == len(text):
+        return True
+    return leading[0].count("/*") > 1 and _BLANK.fullmatch(blank_nested_comments(text)) is not None
 
 
 def split_statements(text: str) -> list[tuple[int, str]]:
@@ -30,6 +36,7 @@ def split_statements(text: str) -> list[tuple[int, str]]:
         return [] if is_blank(text) else [(0, text)]
     found: list[tuple[int, str]] = []
     start = position = 0
+    do_comments_nest = True
     while (match := _TOKEN.search(text, position)) is not None:
         token = match.group()
         position = match.end()
@@ -37,7 +44,12 @@ def split_statements(text: str) -> list[tuple[int, str]]:
             _append_statement(found, text, start, match.start())
             start = position
         elif token == "/*":
-            position = _find_comment_end(text, position)
+            # After a comment such as ``/* logs/*.txt */``, which would never end, comments end as in CrateDB.
+            end = find_comment_end(text, match.start()) if do_comments_nest else None
+            do_comments_nest = end is not None
+            if end is None and (end := text.find("*/", position) + 2) < position:
+                break
+            position = end
         elif token[0] == "$" and (
             match.start() == 0 or not (text[match.start() - 1].isalnum() or text[match.start() - 1] == "_")
         ):
@@ -57,17 +69,3 @@ def _append_statement(found: list[tuple[int, str]], text: str, start: int, end: 
         raise StatementTooComplex(f"A query has at most {limits.PG_QUERY_STATEMENTS_MAX} statements")
     lead = len(piece) - len(piece.lstrip())
     found.append((start + lead, piece[lead:]))
-
-
-def _find_comment_end(text: str, position: int) -> int:
-    """Return the offset after the block comment whose body starts at ``position``. Comments nest, as in PostgreSQL."""
-    depth = 1
-    while depth:
-        opening, closing = text.find("/*", position), text.find("*/", position)
-        if closing < 0:
-            return len(text)
-        if 0 <= opening < closing:
-            depth, position = depth + 1, opening + 2
-        else:
-            depth, position = depth - 1, closing + 2
-    return position

@@ -11,6 +11,8 @@ tokens of its parser generator.
 
 from __future__ import annotations
 
+from cratepy.errors import ParsingError
+from cratepy.model.nested_comments import blank_nested_comments
 from cratepy.model.plan.compile_budget import count_text
 from cratepy.sql.parse.grammar.statements import parse_statement
 from cratepy.sql.parse.literal_rows import scan_insert
@@ -28,7 +30,14 @@ def parse(text: str, *, may_scan: bool = True) -> list[ParsedStatement]:
     scanned = scan_insert(text) if may_scan else None
     if scanned is not None:
         return [ParsedStatement(text, scanned)]
-    return [_parse_one_statement(cursor) for cursor in tokenize_statements(text)]
+    try:
+        return [_parse_one_statement(cursor) for cursor in tokenize_statements(text)]
+    except ParsingError:
+        # Comments nest only in text that is invalid otherwise, so no statement of CrateDB changes its meaning.
+        blanked = blank_nested_comments(text)
+        if blanked == text:
+            raise
+    return [_parse_one_statement(cursor) for cursor in tokenize_statements(blanked)]
 
 
 def _parse_one_statement(cursor: Cursor) -> ParsedStatement:

@@ -147,7 +147,8 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
 
     ``action`` is add, set, reset, rename, rename_column, drop, drop_constraint, set_default, drop_default, open, close,
     add_check, add_primary_key, set_not_null, drop_not_null, set_type, owner, unenforced or reroute. For reroute,
-    ``names`` holds the command, and ``settings`` holds the shard, node, target and options.
+    ``names`` holds the command, and ``settings`` holds the shard, node, target and options. For owner, ``names`` is
+    empty for CURRENT_USER.
     """
 
     name: tuple[str, ...]
@@ -163,6 +164,8 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
     default: tuple[Node, str] | None = None
     partition: PartitionClause = ()
     if_table_exists: bool = False
+    #: True for ALTER VIEW and ALTER MATERIALIZED VIEW.
+    is_view: bool = False
     #: For add_check, the name, the condition and its source text. For set_type, the type.
     check: tuple[str | None, Node, str] | None = None
     type: TypeName | None = None

@@ -41,7 +41,7 @@ _NUMBER: Final = re.compile(r"\d+(?:_\d+)*(?:\.\d*)?(?:[eE][+-]?\d+)?")
 _DOLLAR_QUOTE: Final = re.compile(r"\$(?:[^\W\d]\w*)?\$")
 #: Matches dollar-quoted strings, and the things that can hide a dollar quote: strings, quoted identifiers and comments.
 _PIECES: Final = re.compile(
-    r"""(?:(?<![\w$])[eE]'(?:[^'\\]|\\.|'')*')|'(?:[^']|'')*'|"(?:[^"]|"")*"|--[^\n]*|/\*.*?\*/"""
+    r"""(?:(?<![\w$])[eE]'(?:[^'\\]|\\.|'')*')|'(?:[^']|'')*'|"(?:[^"]|"")*"|--[^\r\n]*|/\*.*?\*/"""
     r"""|(?P<dollar>(?<![\w$])\$(?P<tag>(?:[^\W\d]\w*)?)\$(?P<body>.*?)\$(?P=tag)\$)"""
     # An unterminated piece consumes the rest of the text, so that the text is scanned only once.
     r"""|['"].*|/\*.*|(?<![\w$])\$(?:[^\W\d]\w*)?\$.*""",
@@ -348,6 +348,9 @@ def _replace_dollar_quotes(text: str, bodies: dict[int, str]) -> str:
     def replaced(match: re.Match[str]) -> str:
         if match["dollar"] is None:
             return match[0]
+        if "'" in (text[match.start() - 1 : match.start()], text[match.end() : match.end() + 1]):
+            # The two strings would become one.
+            raise syntax_error(text, match.start(), "mismatched input '$', which touches another string")
         bodies[match.start()] = match["body"]
         inner = "".join("\n" if char == "\n" else "." for char in match[0][1:-1])
         return f"'{inner}'"

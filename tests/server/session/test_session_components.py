@@ -40,6 +40,10 @@ from tests.server.fakes import Fakes, big_result, columns_of
         ("select $1,$2; select 2", ["select $1,$2", "select 2"]),
         ("select e'\\';'; select 2", ["select e'\\';'", "select 2"]),
         ("select 1 /* a /* ; */ ; */; select 2 -- ;\n;", ["select 1 /* a /* ; */ ; */", "select 2 -- ;\n"]),
+        ("select 1 /* logs/*.txt */; select 2", ["select 1 /* logs/*.txt */", "select 2"]),
+        ("/* a */ select 1 /* b */", ["/* a */ select 1 /* b */"]),
+        ("/* a /* b */ c */", []),
+        ("select 'a' like'\\'; select ';'", ["select 'a' like'\\'", "select ';'"]),
         ("select 'open; select 2", ["select 'open", "select 2"]),
     ],
 )

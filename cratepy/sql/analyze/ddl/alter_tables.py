@@ -11,7 +11,6 @@ from collections.abc import Sequence
 import msgspec
 
 from cratepy.errors import OperationOnInaccessibleRelation, SQLParseError, UnsupportedFeature
-from cratepy.model.catalog.dump_hints import NO_OWNERS
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.kept_conflicts import KEEP_CONFLICTS, may_hold_conflicts
 from cratepy.model.catalog.names import RelationName, check_column_name, check_relation_name
@@ -62,8 +61,6 @@ def alter_table(
     """Return the command for an ALTER TABLE, or a plan if it has to copy rows, check rows or do nothing."""
     if node.if_table_exists and context.catalog.find(node.name) is None:
         return NoOperationPlan(notice=f'relation "{node.name[-1]}" does not exist, skipping')
-    if node.action == "owner":
-        return NoOperationPlan(notice=NO_OWNERS)
     if node.action == "rename":
         if node.partition:
             raise UnsupportedFeature("Renaming a single partition is not supported")

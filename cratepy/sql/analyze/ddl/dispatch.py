@@ -53,6 +53,7 @@ from cratepy.sql.analyze.ddl.alter_tables import alter_table, swap_tables
 from cratepy.sql.analyze.ddl.blob_tables import create_blob_table
 from cratepy.sql.analyze.ddl.column_definitions import column_at, with_column
 from cratepy.sql.analyze.ddl.foreign import analyze_foreign_ddl
+from cratepy.sql.analyze.ddl.owners import change_owner
 from cratepy.sql.analyze.ddl.sequences import analyze_sequence_ddl, drop_sequences
 from cratepy.sql.analyze.ddl.user_functions import analyze_function_ddl
 from cratepy.sql.analyze.ddl.user_types import add_label, create_type, drop_types
@@ -111,9 +112,10 @@ def analyze_ddl(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
             return _wrap_command(text_analyzers.create_analyzer(context, node), "CREATE")
         case statement_tree.DropAnalyzerNode():
             return _wrap_command(text_analyzers.drop_analyzer(context, node), "DROP")
-        case statement_tree.AlterTableNode() if (plan := materialized_views.alter_view(context, node)) is not None:
-            return wrap_plan(plan, "ALTER")
+        case statement_tree.AlterTableNode(action="owner"):
+            return wrap_plan(change_owner(context, node), "ALTER")
         case statement_tree.AlterTableNode():
+            materialized_views.check_alter(context, node)
             altered = alter_table(context, node)
             return (
                 wrap_plan(altered, "ALTER")

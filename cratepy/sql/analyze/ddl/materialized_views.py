@@ -9,18 +9,17 @@ from msgspec.structs import replace
 from cratepy.errors import (
     OperationOnInaccessibleRelation,
     RelationAlreadyExists,
-    RoleUnknown,
     SQLParseError,
     UnsupportedFeature,
 )
 from cratepy.model.catalog.materialized_views import MaterializedView, SourceReference, ViewSource
-from cratepy.model.catalog.names import SUPERUSER, SYSTEM_SCHEMAS, RelationName, check_relation_name
+from cratepy.model.catalog.names import SYSTEM_SCHEMAS, RelationName, check_relation_name
 from cratepy.model.catalog.retention import PERIOD
 from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.temporary_schemas import is_temporary
-from cratepy.model.cluster.commands import ChangeTable, CreateTable, DropMaterializedViews
+from cratepy.model.cluster.commands import CreateTable, DropMaterializedViews
 from cratepy.model.plan.plans import CommandPlan, CreateMaterializedViewPlan, NoOperationPlan, Plan, RefreshViewPlan
 from cratepy.model.settings.access_paths import CLOSED_PATHS
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, POSTGRES, POSTGRES_DEFAULTS, VIEW_READS
@@ -39,7 +38,7 @@ from cratepy.sql.plan.rollups.definition import NotIncremental
 #: The prefixes of the session settings that choose among plans with the same result. A view does not keep them.
 _TUNING_SETTINGS: Final = (CLOSED_PATHS, VIEW_READS, "optimizer_", "enable_hashjoin", "insert_select_fail_fast")
 #: The actions of ALTER TABLE that leave a view's columns and rows as its query defines them.
-_ALLOWED_ALTERS: Final = frozenset({"rename", "set", "reset", "reroute", "open", "close", "owner"})
+_ALLOWED_ALTERS: Final = frozenset({"rename", "set", "reset", "reroute", "open", "close"})
 
 
 def create_view(context: Context, node: statement_tree.CreateMaterializedViewNode) -> Plan:
@@ -134,6 +133,8 @@ def _split_at_names(context: Context, text: str) -> tuple[str | SourceReference,
         parse_qualified_name(cursor)
         parts += (text[copied_to:start], SourceReference(name, name.name if written.alias is None else ""))
         copied_to = start + len(cursor.snippet(start, cursor.index))
+        if text.startswith('"', copied_to):
+            parts.append(" ")  # The name is printed in quotes, which would join those of the alias.
     return (*parts, text[copied_to:])
 
 
@@ -154,27 +155,16 @@ def drop_views(context: Context, node: statement_tree.DropNode) -> Plan:
     return CommandPlan(command=DropMaterializedViews(names=tuple(views), cascade=node.cascade))
 
 
-def alter_view(context: Context, node: statement_tree.AlterTableNode) -> Plan | None:
-    """Return the plan of an ALTER that gives a materialized view another owner, or None for any other ALTER.
-
-    Raise OperationOnInaccessibleRelation if the statement would change the columns or constraints of such a view.
-    """
+def check_alter(context: Context, node: statement_tree.AlterTableNode) -> None:
+    """Raise OperationOnInaccessibleRelation if an ALTER would change a materialized view's columns or constraints."""
     found = context.catalog.find(node.name)
     if not isinstance(found, TableDefinition) or found.materialized is None:
-        return None
+        return
     context.catalog.access.require("DDL", found.name.schema, found.name.name)
     if node.action not in _ALLOWED_ALTERS:
         raise OperationOnInaccessibleRelation(
             f'The columns of materialized view "{found.name}" are those of its query. Drop the view and create it again'
         )
-    if node.action != "owner":
-        return None
-    (owner,) = node.names
-    role = context.catalog.state.roles.get(owner)
-    if context.catalog.access.is_superuser and owner != SUPERUSER and (role is None or not role.is_user):
-        raise RoleUnknown(f"User '{owner}' does not exist")
-    changed = replace(found, materialized=replace(found.materialized, owner=owner))
-    return CommandPlan(command=ChangeTable(definition=changed))
 
 
 def _resolve_view(context: Context, parts: tuple[str, ...]) -> TableDefinition:

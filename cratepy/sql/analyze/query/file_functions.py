@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.stored_sql import FILE_FUNCTIONS
 from cratepy.model.plan.external import FileCall, FilesWanted, FileTable
 from cratepy.model.plan.relations import ExternalScan, OutputColumn, ScanColumn, output_columns
 from cratepy.protocols.node.capabilities import Capability
@@ -21,9 +22,6 @@ from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.type_names import parse_type
 from cratepy.sql.parse.tokens import END, tokenize_statements
 from cratepy.types.data_types import TEXT, Field, with_millis
-
-#: The file format of each function. None means that the format is detected from the files.
-FILE_FUNCTIONS: Final = {"read_csv": "csv", "read_json": "json", "read_parquet": "parquet", "read_file": None}
 
 
 def file_scan(context: Context, node: tree.Function) -> ExternalScan:

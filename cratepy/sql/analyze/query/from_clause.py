@@ -21,6 +21,7 @@ from cratepy.model.catalog.catalog_objects import ForeignTable
 from cratepy.model.catalog.names import BLOB_SCHEMA, SUPERUSER, quoted_name
 from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
+from cratepy.model.catalog.stored_sql import FILE_FUNCTIONS
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.external import ForeignQuery
@@ -41,7 +42,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import column_ids, map_items, outer_columns, output_ids, transform
-from cratepy.model.settings.session_settings import DUMP
+from cratepy.model.settings.session_settings import DUMP, RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import CatalogView
@@ -53,7 +54,7 @@ from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, compare
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.query.asof_joins import build_asof_join
-from cratepy.sql.analyze.query.file_functions import FILE_FUNCTIONS, file_scan, split_hidden_columns
+from cratepy.sql.analyze.query.file_functions import file_scan, split_hidden_columns
 from cratepy.sql.analyze.query.lateral import analyze_lateral_function, column_names
 from cratepy.sql.analyze.query.lateral_joins import build_lateral_join, find_lateral_columns
 from cratepy.sql.analyze.query.materialization import needs_materializing, read_materialized
@@ -247,12 +248,15 @@ def _expand_view(
     (parsed,) = parse(view.sql)
     assert isinstance(parsed.tree, tree.Query)
     outside = context.catalog
-    if view.owner != SUPERUSER and view.owner not in outside.state.roles:
+    # A dump has no privileges, so the owner may still lack them when the views on top of this one are restored.
+    is_only_restored = context.dump_mode == RESTORE and context.is_ddl and not context.stores_rows
+    owner = SUPERUSER if is_only_restored and context.session.user == SUPERUSER else view.owner
+    if owner != SUPERUSER and owner not in outside.state.roles:
         raise RoleUnknown(f"The owner '{view.owner}' of view '{view.name}' does not exist any more")
     # The relations inside a view are read with the privileges of its owner.
     is_postgres = is_postgres_sql(view.sql)
     search_path = view.search_path or outside.search_path
-    context.catalog = CatalogView(outside.state, search_path, view.owner, has_postgres_types=is_postgres)
+    context.catalog = CatalogView(outside.state, search_path, owner, has_postgres_types=is_postgres)
     context.catalog.sees_blob_content = view.name.schema == BLOB_SCHEMA
     context.catalog.suggests_names = outside.suggests_names and (
         outside.access.is_superuser or outside.access.user == view.owner

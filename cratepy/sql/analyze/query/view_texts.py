@@ -8,10 +8,10 @@ import msgspec
 
 from cratepy.model.catalog.dump_hints import format_dumped_layout
 from cratepy.model.catalog.keywords import format_identifier
-from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.schema import ViewDefinition
-from cratepy.model.catalog.sql_text import show_view_query
 from cratepy.model.catalog.stored_compatibility import show_query
+from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Literal
 from cratepy.sql.analyze.catalog import CatalogView
@@ -24,7 +24,7 @@ from cratepy.types.data_types import TEXT
 
 def find_view_sources(view: ViewDefinition, state: ClusterState) -> list[RelationName]:
     """Return the names of the relations that a view reads directly."""
-    return [name for _, name in _resolve_tables(view, _catalog_of(view, state))]
+    return [name for _, name in _resolve_tables(view, _catalogs_of(view, state, SUPERUSER))]
 
 
 def format_dumped_view(context: Context, oid: str) -> Literal:
@@ -38,20 +38,26 @@ def format_dumped_view(context: Context, oid: str) -> Literal:
             hint = format_dumped_layout(msgspec.structs.replace(table, columns=shown))
     if view is None or not access.sees(view.name.schema, view.name.name):
         return Literal(None, TEXT)
-    catalog, text = _catalog_of(view, state), view.sql
-    for written, name in sorted(_resolve_tables(view, catalog), key=lambda pair: -pair[0].start):
+    catalogs, text = _catalogs_of(view, state, access.user), view.sql
+    for written, name in sorted(_resolve_tables(view, catalogs), key=lambda pair: -pair[0].start):
         if len(written.parts) == 1 and written.start >= 0:
-            text = f"{text[: written.start]}{format_identifier(name.schema)}.{text[written.start :]}"
-    text = show_query(stored_expressions.qualify_user_objects(catalog, text), is_postgres=True)
-    return Literal(f"{hint} {show_view_query(text)};", TEXT)
+            space = " " * text[written.start - 1].isalnum()
+            text = f"{text[: written.start]}{space}{format_identifier(name.schema)}.{text[written.start :]}"
+    for catalog in catalogs:
+        text = stored_expressions.qualify_user_objects(catalog, text)
+    return Literal(f"{hint} {print_stored_sql(show_query(text, is_postgres=True))};", TEXT)
 
 
-def _catalog_of(view: ViewDefinition, state: ClusterState) -> CatalogView:
-    """Return the catalog in which the names of a view are resolved."""
-    return CatalogView(state, view.search_path or (view.name.schema,), view.owner)
+def _catalogs_of(view: ViewDefinition, state: ClusterState, user: str) -> list[CatalogView]:
+    """Return the catalogs in which the names of a view are resolved: its owner's, and then that of ``user``.
+
+    The second finds what the owner may no longer see.
+    """
+    search_path = view.search_path or (view.name.schema,)
+    return [CatalogView(state, search_path, one) for one in dict.fromkeys((view.owner, user))]
 
 
-def _resolve_tables(view: ViewDefinition, catalog: CatalogView) -> list[tuple[tree.TableName, RelationName]]:
+def _resolve_tables(view: ViewDefinition, catalogs: list[CatalogView]) -> list[tuple[tree.TableName, RelationName]]:
     """Return each name in a FROM clause of the view that is a relation, and not a WITH query, with that relation."""
     (parsed,) = parse(view.sql)
     found: dict[tuple[int, tuple[str, ...]], tuple[tree.TableName, RelationName]] = {}
@@ -60,7 +66,8 @@ def _resolve_tables(view: ViewDefinition, catalog: CatalogView) -> list[tuple[tr
         node, with_names = stack.pop()
         if isinstance(node, tree.TableName):
             is_with_query = len(node.parts) == 1 and node.parts[0] in with_names
-            if not is_with_query and (relation := catalog.find(node.parts)) is not None:
+            relation = next(filter(None, (catalog.find(node.parts) for catalog in catalogs)), None)
+            if not is_with_query and relation is not None:
                 found[node.start, node.parts] = node, relation.name
         elif isinstance(node, tree.Query) and node.with_items:
             names = [item.name for item in node.with_items]

@@ -92,7 +92,8 @@ def _parse_action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     if cursor.key in ("open", "close"):
         return AlterTableNode(name=name, action=cursor.advance())
     if cursor.take_words("owner", "to"):
-        return AlterTableNode(name=name, action="owner", names=(cursor.any_word(),))
+        is_own = any(map(cursor.take, ("current_user", "current_role", "session_user")))
+        return AlterTableNode(name=name, action="owner", names=() if is_own else (cursor.any_word(),))
     if cursor.take("reroute"):
         return _parse_reroute(cursor, name)
     raise cursor.error()

@@ -304,7 +304,10 @@ def _parse_alter(cursor: Cursor) -> Statement:
         return parse_alter_policy(cursor)
     if cursor.key in ("publication", "subscription"):
         return parse_alter_replication(cursor)
-    if not (cursor.take("table") or cursor.take("view") or cursor.take_words("materialized", "view")):
+    if cursor.take("view") or cursor.take_words("materialized", "view"):
+        node = parse_alter_table(cursor)
+        return replace(node, is_view=True) if isinstance(node, statement_tree.AlterTableNode) else node
+    if not cursor.take("table"):
         return parse_foreign(cursor, "alter") or _parse_no_op_or_fail(cursor, start)
     return parse_alter_table(cursor)
 
