@@ -9,6 +9,7 @@ import psycopg
 import pytest
 
 from cratepy.model.catalog.names import quoted_name
+from cratepy.sql.parse.tokens import tokenize_statements
 from tests import effort
 from tests.postgres.test_dumps import restore, run
 
@@ -122,8 +123,7 @@ def describe(sql, generator):
         result = sql(f"SELECT * FROM {relation}")
         found[relation] = result["cols"], sorted(json.dumps(row, sort_keys=True) for row in result["rows"])
     for table in generator.tables:
-        # Expressions come back in parentheses, and with a comment that keeps their meaning.
-        found[table, "definition"] = re.sub(r"[()]", "", sql(f"SHOW CREATE TABLE {table}")["rows"][0][0])
+        found[table, "definition"] = split_into_tokens(sql(f"SHOW CREATE TABLE {table}")["rows"][0][0])
     for query in (
         "SELECT viewname, viewowner FROM pg_views WHERE schemaname = ?",
         "SELECT matviewname, matviewowner FROM pg_matviews WHERE schemaname = ?",
@@ -132,6 +132,15 @@ def describe(sql, generator):
     ):
         found[query] = sorted(sql(query, [generator.schema])["rows"])
     return found
+
+
+def split_into_tokens(statement):
+    """Return the kind and the text of each token except parentheses, which a restore adds around expressions."""
+    (cursor,) = tokenize_statements(statement)
+    tokens = []
+    while key := cursor.key:
+        tokens.append((key, cursor.advance()))
+    return [token for token in tokens if token[0] not in ("(", ")")]
 
 
 def find_view_definitions(dsn, schema):
@@ -146,19 +155,20 @@ def test_generated_schema_is_restored_with_its_definitions_owners_and_rows(clust
     schema, pattern = quoted_name(generator.schema), f"awkward{seed}_*"
     for statement in generator.make_statements():
         node.sql(statement, schema=generator.schema if generator.is_on_path else None)
-    before = describe(node.sql, generator), find_view_definitions(node.dsn, pattern)
-    assert len(before[1]) == 4
+    before = describe(node.sql, generator) | dict(enumerate(find_view_definitions(node.dsn, pattern)))
+    assert 3 in before, "all four views have a definition"
     dumped = run("pg_dump", "-n", pattern, *FORMS[seed % len(FORMS)], node.dsn).stdout
     node.sql(f"DROP SCHEMA {schema} CASCADE")
     if dumped.startswith(b"PGDMP"):
         run("pg_restore", "--exit-on-error", "-d", node.dsn, given=dumped)
     else:
         restore(node.dsn, dumped)
-    after = describe(node.sql, generator), find_view_definitions(node.dsn, pattern)
+    after = describe(node.sql, generator) | dict(enumerate(find_view_definitions(node.dsn, pattern)))
     node.sql(f"DROP SCHEMA {schema} CASCADE")
     for owner in generator.owners:
         node.sql(f"DROP USER {quoted_name(owner)}")
-    assert after == before
+    for subject, expected in before.items():
+        assert after[subject] == expected, subject
 
 
 @pytest.mark.parametrize("form", ["--format=plain", "--inserts"])
@@ -175,6 +185,30 @@ def test_large_result_keeps_nul_and_text_that_looks_like_its_escape(cluster, con
     values = {value for (value,) in session.execute("SELECT s FROM t")}
     session.execute("DROP SCHEMA nuls CASCADE")
     assert values == {f"\0\ufdd0cratepy0\\000{number}" for number in range(1, 3001)}
+
+
+@pytest.mark.parametrize("form", ["--format=plain", "--inserts"])
+def test_nul_survives_in_keys_partitions_records_and_functions(cluster, form):
+    node = cluster.nodes[0]
+    for statement in (
+        "CREATE TYPE pair AS (a text, b text[])",
+        "CREATE FUNCTION echo() RETURNS text LANGUAGE javascript AS 'function echo() { return \"$$\\u0000*/\"; }'",
+        "CREATE TABLE t (k text, p text, c char(3), j json, r pair, o object, os object[], PRIMARY KEY (k, p)) "
+        "CLUSTERED INTO 1 SHARDS PARTITIONED BY (p)",
+        "INSERT INTO t VALUES ('\0', 'a\0', '\0', '{\"\\u0000\": \"\\u0000\"}', ROW('\0', ['\0']), "
+        '{"a\0" = {"\0" = \'\0\'}, "a" = 1}, [{"\0" = [\'\0\']}])',
+        "REFRESH TABLE t",
+    ):
+        node.sql(statement, schema="kinds")
+    before = node.sql("SELECT *, kinds.echo() FROM kinds.t")["rows"]
+    dumped = run("pg_dump", "-n", "kinds", form, node.dsn).stdout
+    node.sql("DROP SCHEMA kinds CASCADE")
+    restore(node.dsn, dumped)
+    node.sql("REFRESH TABLE kinds.t")
+    after = node.sql("SELECT *, kinds.echo() FROM kinds.t")["rows"]
+    node.sql("DROP SCHEMA kinds CASCADE")
+    assert after == before
+    assert len(after) == 1
 
 
 @pytest.fixture

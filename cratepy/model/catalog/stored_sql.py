@@ -97,8 +97,10 @@ def _parse(sql: str) -> list[_Node]:
             kind, text = "string", quote_literal(text[quote:-quote])
         elif kind == "word" and not _PORTABLE_WORD.fullmatch(text):
             kind, text = "quoted", quoted_name(text.lower())
-        if has_comment:
-            space = space[space.rfind("\n") :] if "\n" in space else " "
+        if "\n" in space:
+            space = space[space.rfind("\n") :] if has_comment else space.lstrip(" \t")
+        elif has_comment:
+            space = " "
         node = _Node(kind, text, space or " " * _would_join(previous, text))
         open_brackets[-1].children.append(node)
         if text in _CLOSING:
