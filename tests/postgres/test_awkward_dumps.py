@@ -22,7 +22,7 @@ PIECES = (
 )
 GAPS = (
     *(" ", " ", "\n", "\u00a0", " /* logs/*.txt */ ", "/* ' */", " -- it's; \\q /*\n", '/* " $$ \n\\q\n */', "--\r"),
-    " /* cratepy column: TEXT */ ",
+    *(" /* cratepy column: TEXT */ ", "/* in ms */"),
 )
 FORMS = (("--format=plain",), ("--format=custom", "--column-inserts"), ("--format=custom",), ("--inserts",))
 

@@ -38,6 +38,8 @@ _TOKEN: Final = re.compile(
     |(?P<word>[^][\s(){}&^:,.=><%!|+;/\\*~?\#'`"-]++)""",
     re.VERBOSE | re.DOTALL,
 )
+#: Matches a comment of plain words, which cannot nest, be a hint or assign a secret.
+_PLAIN_COMMENT: Final = re.compile(r"/\*[\w (),.-]+\*/")
 #: Matches a word that is one name for psql too.
 _PORTABLE_WORD: Final = re.compile(r"[\w$\x80-\U0010ffff]+")
 #: Matches the first character of what psql takes for the name of a variable after a colon.
@@ -51,7 +53,7 @@ _STRINGS: Final = ("string", "escaped")
 
 @dataclass(slots=True)
 class _Node:
-    """A token as it is printed, with the white space before it. An opening bracket has its content as children."""
+    """A token as it is printed, and the space and comments before it. A bracket has its content as children."""
 
     kind: str
     text: str
@@ -69,7 +71,8 @@ class _Node:
 def print_stored_sql(sql: str) -> str:
     """Return a stored query or expression for a catalog, SHOW CREATE or a dump.
 
-    The credentials in calls that read files are masked. Comments are left out, except the one about compatibility.
+    The credentials in calls that read files are masked. Comments are left out, except those of plain words and the
+    one about compatibility.
     """
     nodes = _parse(sql)
     for siblings in (nodes, *(node.children for node in _walk(nodes) if node.children)):
@@ -88,6 +91,9 @@ def _parse(sql: str) -> list[_Node]:
         kind, text = str(token.lastgroup), token[0]
         if kind == "space":
             space += text if not text.strip(" \t\r\n") else " "
+            continue
+        if kind == "comment" and _PLAIN_COMMENT.fullmatch(text):
+            space += text
             continue
         if kind == "comment" and token.end() > mark_end:
             has_comment = True

@@ -45,11 +45,11 @@ def split_statements(text: str) -> list[tuple[int, str]]:
             start = position
         elif token == "/*":
             # After a comment such as ``/* logs/*.txt */``, which would never end, comments end as in CrateDB.
-            end = find_comment_end(text, match.start()) if do_comments_nest else None
-            do_comments_nest = end is not None
-            if end is None and (end := text.find("*/", position) + 2) < position:
+            nested_end = find_comment_end(text, match.start()) if do_comments_nest else None
+            do_comments_nest = nested_end is not None
+            position = nested_end or text.find("*/", position) + 2
+            if position < match.end():
                 break
-            position = end
         elif token[0] == "$" and (
             match.start() == 0 or not (text[match.start() - 1].isalnum() or text[match.start() - 1] == "_")
         ):

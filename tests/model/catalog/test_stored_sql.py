@@ -16,6 +16,7 @@ from tests import effort
     ("stored", "printed"),
     [
         ("SELECT x /* logs/*.txt */ FROM t -- last", "SELECT x FROM t"),
+        ("SELECT x /* in ms */, y /* a = b */ FROM t", "SELECT x /* in ms */, y FROM t"),
         ("SELECT x, -- one\n  y -/**/-1", "SELECT x,\n  y - -1"),
         ("SELECT /* compatibility=postgres */ 1 /* other */", "SELECT /* compatibility=postgres */ 1"),
         ("SELECT /**/ /* compatibility=postgres */ 1", "SELECT 1"),
@@ -45,6 +46,7 @@ def test_nothing_but_credentials_is_masked(query: str) -> None:
     "call",
     [
         "read_csv('s3://id:hush@bucket/a')",
+        "read_csv /* a */ ('s3://a/b', /* b */ secret_key /* c */ => 'hush')",
         "READ_CSV /* password = 'hush' */ ($$s3://id:hush@bucket/a$$)",
         "pg_catalog.\"read_json\"(['/a', E's3:\\x2f/id:hush\\100bucket/a'])",
         "read_file('s3://id:' || 'hush' || '@bucket/a')",
