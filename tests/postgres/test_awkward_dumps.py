@@ -211,6 +211,14 @@ def test_nul_survives_in_keys_partitions_records_and_functions(cluster, form):
     assert len(after) == 1
 
 
+def test_constant_with_nul_can_be_a_part_of_an_argument_in_the_engine(cluster):
+    query = """
+        SELECT DISTINCT initcap(CASE WHEN n > 0 THEN 'a\0' ELSE n::text END), initcap(left(n::text, 0) || '\0')
+        FROM generate_series(1, 20000) g (n)
+    """
+    assert cluster.nodes[0].sql(query)["rows"] == [["A\0", "\0"]]
+
+
 @pytest.fixture
 def payroll(connect):
     """Yield a superuser's session, after ``ann`` has created two views and a materialized view of a table."""

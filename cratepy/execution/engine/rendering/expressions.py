@@ -127,6 +127,8 @@ class RenderContext:
     constant_bytes: int = 0
     #: The total size of the constants in the SQL. The engine may repeat each of them for every row of a batch.
     literal_bytes: int = 0
+    #: The number of constants in the SQL that may contain U+0000.
+    nul_constants: int = 0
     #: The enclosing expression of string-copying functions, while its arguments are being rendered.
     text_copy: TextCopy | None = None
     #: Objects whose ``id()`` is part of a kernel's key. They are kept alive so that the id is not reused.
@@ -228,7 +230,7 @@ def opaque(sql: str) -> str:
 
 def render(expression: Expression, ctx: RenderContext) -> str:
     """Render an expression as SQL whose Arrow type corresponds to the expression's SQL type."""
-    repetition = ctx.repetition
+    repetition, nul_constants = ctx.repetition, ctx.nul_constants
     copies, height_of_siblings = repetition.copies, repetition.height
     repetition.copies, repetition.height = copies * repetition.copies_of(expression), repetition.height_of(expression)
     sql = _render_node(expression, ctx)
@@ -237,6 +239,9 @@ def render(expression: Expression, ctx: RenderContext) -> str:
         if repetition.height > HEIGHT_WITHOUT_BARRIER_MAX:
             sql, repetition.height = with_barrier(sql, expression.type), BARRIER_HEIGHT
     repetition.copies, repetition.height = copies, max(repetition.height, height_of_siblings)
+    if ctx.nul_constants > nul_constants and isinstance(expression, Call | Case | Cast):
+        # The engine names a kernel's argument after its text, unless it is a call, and a name cannot hold U+0000.
+        sql = opaque(sql)
     return sql
 
 
@@ -352,6 +357,7 @@ def render_literal(value: Any, data_type: DataType, ctx: RenderContext) -> str:
         ctx.keep_alive.append(value)
         name = ctx.add_kernel(key, lambda: repeat_array_kernel(value, data_type), [pa.float64()], arrow_type(data_type))
         return f"{name}({_ROW_COUNTER})"
+    ctx.nul_constants += "\0" in value if isinstance(value, str) else "\\x00" in repr(value)
     scalar = encode_values([value], data_type)[0]
     return f"arrow_cast({ctx.add_parameter(scalar)}, '{arrow_name(data_type)}')"
 
