@@ -66,6 +66,8 @@ MERGED_EXPRESSION_DEPTH_MAX: Final = 32
 PARAMETERS_MAX: Final = 65_535
 #: Statements in a node's plan cache.
 PLAN_CACHE_ENTRIES_MAX: Final = 1_024
+#: The number of stored definitions whose printed text is cached.
+PRINTED_DEFINITIONS_MAX: Final = 4096
 #: Longer statements, such as bulk VALUES lists, are not kept in the plan cache.
 PLAN_CACHE_TEXT_CHARS_MAX: Final = 16_384
 #: The time zones that stay loaded, at up to 30 KiB each, and the longest name or POSIX rule of one.
