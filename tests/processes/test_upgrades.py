@@ -16,6 +16,7 @@ All fixtures were made by killing the nodes.
 - ``nodes_11``: materialized views, one of them a rollup with sketches, an expired day and a row that it has not seen; a
   finished and a running rewrite; columns and SQL of ``compatibility = postgres``; and a snapshot with the views.
 - ``nodes_12``: users with the privilege INSERT, named tokens and limits, and a snapshot of them in format 3.
+- ``nodes_13``: a disabled snapshot policy, and its repository with one verified snapshot.
 """
 
 from __future__ import annotations
@@ -295,3 +296,20 @@ def test_tokens_limits_and_insert_privileges_survive_an_upgrade(tmp_path: Path) 
         for text in ("DROP USER agent", "DROP USER shut", "RESTORE SNAPSHOT store.users USERMANAGEMENT"):
             node.sql(text)
         check()
+
+
+def test_a_snapshot_policy_still_knows_its_snapshots_after_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_13.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    node.settings = (*node.settings, f"path.repo={tmp_path / 'node-1/repos'}")
+    with cluster:
+        ((name, verification),) = node.sql("SELECT name, verification FROM sys.snapshots")["rows"]
+        policy = node.sql("SELECT schedule, time_zone, last_verified_snapshot FROM sys.snapshot_policies")["rows"]
+        assert (verification, policy) == ("SUCCESS", [["30 2 * * *", "Europe/Berlin", name]])
+        node.sql("DROP TABLE t")
+        node.sql(f'RESTORE SNAPSHOT store."{name}" TABLE t WITH (wait_for_completion = true)')
+        assert node.sql("SELECT id FROM t ORDER BY id")["rows"] == [[1], [2]]
+        node.sql("ALTER SNAPSHOT POLICY daily SET (enabled = true)")
+        node.sql("ALTER SNAPSHOT POLICY daily RUN")
+        wait_for(node, f"SELECT name = '{name}', state FROM sys.snapshots", [[False, "SUCCESS"]])

@@ -11,12 +11,13 @@ import pytest
 from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import CrateError, MissingPrivilege, RelationUnknown, SchemaUnknown
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.roles import PERMISSIONS, Privilege, Role, Securable
+from cratepy.model.catalog.roles import PERMISSIONS, Access, Privilege, Role, Securable
 from cratepy.model.catalog.schema import ViewDefinition
 from cratepy.model.cluster.commands import ChangePrivileges, CreateRole
 from cratepy.model.cluster.publications import Subscription, parse_publisher_address
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.authorization import authorize_plan
 from cratepy.sql.parse import statement_tree
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.session_view import SessionView
@@ -39,6 +40,12 @@ STATE = apply(
         _WITH_ANALYZER, views={"doc.v": VIEW}, repositories={"r": REPOSITORY}, subscriptions={"s": SUBSCRIPTION}
     ),
     CreateRole(Role(name=USER, is_user=True)),
+)
+STATE = with_tables(
+    "CREATE SNAPSHOT POLICY own REPOSITORY r ALL WITH (schedule = '1 hour', keep_count = 1)", state=STATE
+)
+STATE = msgspec.structs.replace(
+    STATE, snapshot_policies={"own": msgspec.structs.replace(STATE.snapshot_policies["own"], owner=USER)}
 )
 #: The privileges that each statement needs, as permission and object. ``crate`` means that it needs the superuser.
 NEEDS = {
@@ -130,6 +137,9 @@ NEEDS = {
     "CREATE SNAPSHOT r.s TABLE t": "DDL",
     "DROP SNAPSHOT r.s": "DDL",
     "VERIFY SNAPSHOT r.s": "DDL",
+    "CREATE SNAPSHOT POLICY p REPOSITORY r ALL WITH (schedule = '1 hour', keep_count = 1)": "DDL",
+    "ALTER SNAPSHOT POLICY own RUN": "DDL",
+    "DROP SNAPSHOT POLICY own": "DDL",
     "RESTORE SNAPSHOT r.s TABLE t": "DDL",
     "RESTORE SNAPSHOT r.s TABLES, VIEWS": "DDL",
     "RESTORE SNAPSHOT r.s ALL": "DDL, AL",
@@ -212,3 +222,12 @@ def test_a_hidden_relation_is_not_suggested() -> None:
     with pytest.raises(RelationUnknown) as raised:
         analysis("SELECT * FROM tt", state, session=SessionView(user=USER))
     assert "'t'" not in raised.value.message
+
+
+@pytest.mark.parametrize("text", ["ALTER SNAPSHOT POLICY own RUN", "DROP SNAPSHOT POLICY own"])
+def test_the_policy_of_another_user_also_needs_al(text: str) -> None:
+    plan, state = analysis(text, STATE).statement.plan, apply(STATE, CreateRole(Role(name="bob", is_user=True)))
+    state = apply(state, ChangePrivileges(privileges=tuple(_needed("DDL")), roles=(USER, "bob")))
+    authorize_plan(plan, state, Access(state.roles, USER))
+    with pytest.raises(MissingPrivilege, match="AL"):
+        authorize_plan(plan, state, Access(state.roles, "bob"))
