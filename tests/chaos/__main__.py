@@ -2,33 +2,46 @@
 under client load. Three of them start with two processes.
 
 Meanwhile, columns are added and tables are resized, snapshotted and restored (:mod:`tests.chaos.operations`), and
-materialized views follow the tables (:mod:`tests.chaos.views`). Every reply is recorded. Rows are checked two epochs
-after they were used and again at the end, and then all shard copies are compared. A failure prints the seed and the
-fault plan, and keeps the history and the logs. Requires root, iproute2 and iptables (Debian: apt-get install -y
-iproute2 iptables).
+materialized views follow the tables (:mod:`tests.chaos.views`). Other tables are rewritten and expire, a policy saves
+tables in an object store that fails, and another cluster subscribes to them. Every snapshot is restored into a fresh
+cluster (:mod:`tests.chaos.drills`).
+
+Every reply is recorded. Rows are checked two epochs after they were used and again at the end, and then all shard
+copies are compared. A failure prints the seed and the fault plan, and keeps the history and the logs. Requires root,
+iproute2 and iptables (Debian: apt-get install -y iproute2 iptables).
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
+import random
 import shutil
 import sys
 import tempfile
 import time
 import traceback
 from collections import Counter
+from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from cratepy.model.settings.access_paths import AccessPath, normalize_closed_paths
+from tests.chaos.bucket import REPOSITORY, Bucket
 from tests.chaos.clients import Clients
 from tests.chaos.copies import differing_copies
+from tests.chaos.drills import Check, Drills
 from tests.chaos.faults import KINDS, REPLICAS, Round, first_ready, make_plan, run_round, wait_green
 from tests.chaos.history import Finding, History
+from tests.chaos.ledgers import Period
 from tests.chaos.operations import CHECKS, Operations
+from tests.chaos.retention import Events
+from tests.chaos.rewrites import Prices
+from tests.chaos.sessions import Activity, Session
+from tests.chaos.subscriber import Subscriber
 from tests.chaos.views import create_views, find_wrong_views
-from tests.netns.network import Network, stop_on_signals, unavailable
+from tests.netns.network import HARNESS_ADDRESS, Network, stop_on_signals, unavailable
 
 NODES: Final = 5
 PROCESSES: Final = [2, 1]
@@ -40,6 +53,12 @@ DISK_MB: Final = 256
 CALLS_BETWEEN: Final = 100
 #: The mean pause between two added columns. Other operations are rarer.
 OPERATION_PAUSE_S: Final = 2.0
+#: The mean pauses between two rewrites, between two writes to the other tables, and between two looks at a copy.
+REWRITE_PAUSE_S: Final = 10.0
+WRITE_PAUSE_S: Final = 0.4
+WATCH_PAUSE_S: Final = 0.5
+#: The parts that a run can leave out, and the check that it must pass at least once if it has them.
+OPTIONAL: Final = {"policy": "snapshots dropped by the policy", "subscriber": "subscriber checks"}
 
 
 def main() -> int:
@@ -52,6 +71,7 @@ def main() -> int:
         "--processes", nargs="+", type=int, default=PROCESSES, help="processes of each machine, repeated as needed"
     )
     parser.add_argument("--closed-paths", nargs="+", default=[], help="access paths that no client uses, or all")
+    parser.add_argument("--without", nargs="+", choices=OPTIONAL, default=[], help="parts to leave out")
     options = parser.parse_args()
     # The checks need reads by key, because a scan sees a write only after a refresh.
     named = normalize_closed_paths(",".join(options.closed_paths)).split(", ")
@@ -64,7 +84,7 @@ def main() -> int:
     directory = Path(tempfile.mkdtemp(prefix="cratepy-chaos-"))
     plan = make_plan(options.seed, options.rounds, NODES, options.kinds)
     print(f"chaos: {options.rounds} rounds, seed {options.seed}, {directory}", flush=True)
-    run = Run(directory, plan, options.seed, options.processes, closed_paths)
+    run = Run(directory, plan, options.seed, options.processes, closed_paths, options.without)
     try:
         run.run()
     except Exception:  # a fault that the cluster does not survive is a test result
@@ -78,6 +98,7 @@ def main() -> int:
         kinds = [] if options.kinds == [*KINDS] else ["--kinds", *options.kinds]
         processes = [] if options.processes == PROCESSES else ["--processes", *map(str, options.processes)]
         arguments = kinds + processes + (["--closed-paths", *options.closed_paths] if closed_paths else [])
+        arguments += ["--without", *options.without] if options.without else []
         chosen = f' ARGS="{" ".join(arguments)}"' if arguments else ""
         print(
             f"FAILED in round {run.rounds_done + 1}; again: make chaos ROUNDS={options.rounds} "
@@ -91,13 +112,26 @@ def main() -> int:
 
 def _describe_round(one: Round) -> str:
     faults = ", then ".join(f"{fault.kind} {fault.order} for {fault.seconds} s" for fault in one.faults)
-    return faults + (", no pause" if one.is_followed_at_once else "")
+    store = f", store {one.store_fault} for {one.store_seconds} s" if one.store_fault else ""
+    return faults + store + (", no pause" if one.is_followed_at_once else "")
+
+
+def _check_copy(ledger: Prices | Events, session: Session, period: Period) -> Iterator[str]:
+    return ledger.find_wrong_rows(session.read(f"SELECT {ledger.columns} FROM {ledger.table}"), period)
 
 
 class Run:
     """One chaos run: executes the rounds and collects the findings."""
 
-    def __init__(self, directory: Path, plan: list[Round], seed: int, processes: list[int], closed_paths: str) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        plan: list[Round],
+        seed: int,
+        processes: list[int],
+        closed_paths: str,
+        without: Sequence[str],
+    ) -> None:
         self.failures: list[str] = []
         self.rounds_done = 0
         self._directory, self._plan = directory, plan
@@ -107,27 +141,63 @@ class Run:
             directory, NODES, settings=(f"path.repo={repositories}",), disk_mb=DISK_MB, processes=processes
         )
         self._clients = Clients(self._network.nodes, REPLICAS, self._history, seed=seed, closed_paths=closed_paths)
+        self._drills = drills = Drills(directory, repositories=repositories)
+        self._bucket = Bucket(drills, seed=seed)
+        self._prices, self._events = Prices(drills.counts), Events(drills.counts)
+        self._has_policy = "policy" not in without
+        self._subscriber = None if "subscriber" in without else Subscriber(directory, [*REPLICAS], drills.failures)
+        self._checks = (*CHECKS, "rewrites", *(check for part, check in OPTIONAL.items() if part not in without))
+        others = [
+            Activity(self._prices.rewrite, REWRITE_PAUSE_S, creates_shards=True),
+            Activity(self._prices.write, WRITE_PAUSE_S),
+            Activity(self._events.write, WRITE_PAUSE_S, creates_shards=True),
+            *([Activity(self._bucket.watch, 4 * WATCH_PAUSE_S)] if self._has_policy else []),
+        ]
         self._operations = Operations(
-            self._network.nodes, self._clients, repositories=repositories, seed=seed, pause_s=OPERATION_PAUSE_S
+            self._network.nodes,
+            self._clients,
+            drills,
+            seed=seed,
+            pause_s=OPERATION_PAUSE_S,
+            bucket=REPOSITORY,
+            others=others,
         )
+        self._session = self._operations.open_session(random.Random(seed))
         self._findings: list[Finding] = []
         self._recoveries: list[float] = []
 
     def run(self) -> None:
         """Run all rounds. Raise AssertionError as soon as a guarantee is violated."""
-        with self._network as network:
+        with contextlib.ExitStack() as stack:
+            network = stack.enter_context(self._network)
+            stack.enter_context(self._bucket.store.serving(HARNESS_ADDRESS))
+            stack.enter_context(self._drills.running())
             network.start_all()
             self._clients.create_tables(shards=SHARDS, epochs=len(self._plan) // ROUNDS_PER_EPOCH + 1)
             self._operations.create_tables()
             create_views(network.nodes[0], self._clients)
+            self._prices.create(self._session)
+            self._events.create(self._session)
+            self._bucket.create_repository(self._session)
             wait_green(network)
+            if self._subscriber is not None:
+                stack.enter_context(self._subscriber.following(self._session, pause_s=WATCH_PAUSE_S))
+            if self._has_policy:
+                self._bucket.create_policy(self._session, self._list_saved_tables())
             with self._clients:
                 with self._operations:
                     for number, one in enumerate(self._plan):
                         self._round(number, one)
-                    self._operations.wait_for_all_checks()
+                    self._check_copies()
+                    self._operations.wait_for_all_checks(self._checks)
                 self._recoveries.append(wait_green(network))
             self._check_end()
+
+    def _list_saved_tables(self) -> dict[str, Check]:
+        """Return the tables of the policy with their checks."""
+        table = self._clients.tables[0]
+        checks: dict[str, Check] = {f"doc.{table}": partial(self._operations.check_table, table)}
+        return checks | {ledger.table: partial(_check_copy, ledger) for ledger in (self._prices, self._events)}
 
     def _round(self, number: int, one: Round) -> None:
         began = time.monotonic()
@@ -135,22 +205,44 @@ class Run:
         print(f"{time.strftime('%H:%M:%S')} {number + 1}: {_describe_round(one)}", end="", flush=True)
         loses_disk = any(fault.kind == "wiped" for fault in one.faults)
         with self._operations.paused() if loses_disk else contextlib.nullcontext():
+            self._bucket.plant_files()
+            if one.store_fault is not None:
+                self._bucket.store.fail(one.store_fault, one.store_seconds)
             run_round(self._network, one)
         if not one.is_followed_at_once:
             self._recoveries.append(wait_green(self._network))
             print(f"; recovered in {self._recoveries[-1]:.1f} s", end="")
-            self._check_views()
+            self._check_copies()
         print(f"; {time.monotonic() - began:.0f} s", flush=True)
         if self._clients.unexpected:
             raise AssertionError(f"a client was told: {self._clients.unexpected[:3]}")
-        if self._operations.failures:
-            raise AssertionError(f"an operation has failed: {self._operations.failures[:3]}")
+        self._raise_failures()
         self.rounds_done = number + 1
         if self.rounds_done % ROUNDS_PER_EPOCH == 0:
             self._clients.epoch += 1
             if self._clients.epoch >= 2:
                 # No client uses these rows any more, not even one whose node has just been resumed.
                 self._record_findings(self._history.wrong_rows(self._clients.rows_of(self._clients.epoch - 2)))
+
+    def _raise_failures(self) -> None:
+        if self._operations.failures:
+            raise AssertionError(f"an operation has failed: {self._operations.failures[:3]}")
+
+    def _check_copies(self) -> None:
+        """Stop all writers, and check the views, the tables that are rewritten and expire, and the subscriber."""
+        self._raise_failures()
+        with self._clients.paused(), self._operations.resting():
+            self._check_views()
+            for ledger in (self._prices, self._events):
+                begun = time.monotonic()
+                self._session.read(f"REFRESH TABLE {ledger.table}")
+                rows = self._session.read(f"SELECT {ledger.columns} FROM {ledger.table}")
+                wrong = [*ledger.find_wrong_rows(rows, Period(begun, time.monotonic()))]
+                assert not wrong, f"{ledger.table} has {len(wrong)} faults: {wrong[:5]}"
+            self._events.wait_until_expired_rows_are_gone(self._session)
+            if self._subscriber is not None:
+                self._subscriber.wait_until_equal(self._session)
+                self._operations.counts["subscriber checks"] += 1
 
     def _check_views(self) -> None:
         if wrong := find_wrong_views(first_ready(self._network), self._clients):
@@ -166,7 +258,8 @@ class Run:
     def _check_end(self) -> None:
         """Read all rows once more, and compare all shard copies."""
         self._record_findings(self._history.check_final_state(first_ready(self._network), REPLICAS))
-        self._check_views()
+        self._check_copies()
+        self._bucket.finish(self._session)
         self.failures += self._operations.failures
         self.failures += differing_copies(self._network, REPLICAS)
 
@@ -180,8 +273,11 @@ class Run:
         print(f"; {outcomes['unreachable']} times a node was not reached")
         print("errors: " + "; ".join(f"{count} {what}" for what, count in self._clients.errors.most_common(12)))
         print("rows: " + ", ".join(f"{told[kind]} {kind}" for kind in ("lost", "doubled", "stale", "dirty")))
-        counts = dict.fromkeys(CHECKS, 0) | self._operations.counts
+        counts = dict.fromkeys(self._checks, 0) | self._operations.counts
         print("operations: " + ", ".join(f"{count} {what}" for what, count in counts.items()))
+        states = Counter(self._drills.states.values())
+        print(f"snapshots: {states['SUCCESS']} compared with the ledger, {states['PARTIAL']} partial")
+        print("store: " + ", ".join(f"{count} {kind}" for kind, count in self._bucket.store.hits.most_common()))
         print(f"longest pause of a client {self._clients.longest_pause_s:.1f} s", end="")
         print(f", longest recovery {max(self._recoveries, default=0):.1f} s")
         print("slowest statement: {:.1f} s until {}".format(*self._history.slowest))

@@ -8,9 +8,11 @@ counts as a refusal.
 
 from __future__ import annotations
 
+import contextlib
 import http.client
 import json
-from collections.abc import Sequence
+import time
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import psycopg
@@ -89,6 +91,23 @@ class PostgresClient:
         self._connection: psycopg.Connection[Any] | None = None
 
     def ask(self, statement: str, parameters: Sequence[Any]) -> Answer:
+        with self._connected() as connection:
+            cursor = connection.execute(statement.replace("?", "%s").encode(), parameters)
+            return Answer(cursor.fetchall() if cursor.description else [], cursor.rowcount)
+
+    def copy(self, statement: str, lines: Sequence[str], *, pause_s: float) -> int:
+        """Run a COPY FROM STDIN that pauses after each line, and return its row count."""
+        with self._connected() as connection, connection.cursor() as cursor:
+            with cursor.copy(statement.encode()) as copy:
+                for line in lines:
+                    copy.write(f"{line}\n")
+                    connection.pgconn.flush()
+                    time.sleep(pause_s)
+            return cursor.rowcount
+
+    @contextlib.contextmanager
+    def _connected(self) -> Iterator[psycopg.Connection[Any]]:
+        """Yield the connection, and turn the errors of the block into Refused and Unknown."""
         if self._connection is None:
             try:
                 self._connection = psycopg.connect(
@@ -105,8 +124,7 @@ class PostgresClient:
             _close_paths(self, self._closed_paths)
         assert self._connection is not None
         try:
-            cursor = self._connection.execute(statement.replace("?", "%s").encode(), parameters)
-            return Answer(cursor.fetchall() if cursor.description else [], cursor.rowcount)
+            yield self._connection
         except psycopg.Error as error:
             if self._connection.broken:
                 self.close()

@@ -27,7 +27,7 @@ CLIENTS: Final = 8
 REGISTERS: Final = range(8)
 _LASTING: Final = range(4, 8)
 COUNTERS: Final = range(8, 11)
-_KEYS_PER_EPOCH: Final = 100
+KEYS_PER_EPOCH: Final = 100
 #: The first key of the insert-only rows ("members").
 FIRST_MEMBER: Final = 1_000_000_000
 #: The pause between two calls of a client, which leaves CPU time for the nodes.
@@ -41,7 +41,7 @@ _COLUMNS: Final = "(id BIGINT PRIMARY KEY, epoch INTEGER, v BIGINT)"
 
 def counters_of(epoch: int) -> list[int]:
     """Return the keys of an epoch's counters."""
-    return [epoch * _KEYS_PER_EPOCH + key for key in COUNTERS]
+    return [epoch * KEYS_PER_EPOCH + key for key in COUNTERS]
 
 
 class Clients:
@@ -73,6 +73,8 @@ class Clients:
         self._failures: list[Exception] = []
         self._nodes, self.replicas, self.tables = nodes, tables, [*tables]
         self._numbers = itertools.count(1)
+        #: When each thread began the call that it is making.
+        self._calling_since: dict[int, float] = {}
         self._is_over = threading.Event()
         self._may_call = threading.Event()
         self._may_call.set()
@@ -102,11 +104,13 @@ class Clients:
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
         """Start no calls during the block. Calls that are under way continue."""
+        was_running = self._may_call.is_set()
         self._may_call.clear()
         try:
             yield
         finally:
-            self._may_call.set()
+            if was_running:
+                self._may_call.set()
 
     def create_tables(self, *, shards: int, epochs: int) -> None:
         """Create the tables and insert all counters, so that an UPDATE always finds them."""
@@ -127,8 +131,15 @@ class Clients:
                 return
         raise AssertionError("clients do not get answers any more")
 
+    def wait_until_recorded(self, moment: float) -> None:
+        """Wait until the history has all calls that began before a time of ``time.monotonic``."""
+        for _ in polls(2 * _PROGRESS_TIMEOUT_S):
+            if all(begun >= moment for begun in self._calling_since.copy().values()):
+                return
+        raise AssertionError("a client gets no answer")
+
     def rows_of(self, epoch: int) -> list[Row]:
-        keys = [epoch * _KEYS_PER_EPOCH + key for key in (*REGISTERS, *COUNTERS)]
+        keys = [epoch * KEYS_PER_EPOCH + key for key in (*REGISTERS, *COUNTERS)]
         return [(table, key) for table in self.tables for key in keys]
 
     # --- one client --------------------------------------------------------------------------------------------------
@@ -166,21 +177,25 @@ class Clients:
 
     def _one_call(self, client: _Client, chance: random.Random) -> None:
         table, epoch = chance.choice(self.tables), self.epoch
-        register = (table, epoch * _KEYS_PER_EPOCH + chance.choice(REGISTERS))
-        lasting = (table, epoch * _KEYS_PER_EPOCH + chance.choice(_LASTING))
-        counter = (table, epoch * _KEYS_PER_EPOCH + chance.choice(COUNTERS))
+        register = (table, epoch * KEYS_PER_EPOCH + chance.choice(REGISTERS))
+        lasting = (table, epoch * KEYS_PER_EPOCH + chance.choice(_LASTING))
+        counter = (table, epoch * KEYS_PER_EPOCH + chance.choice(COUNTERS))
         calls: list[tuple[int, Callable[[], object]]] = [
             (20, lambda: client.read(register)),
             (12, lambda: client.write(register)),
             (12 * self.compares_seq_nos, lambda: client.compare_and_set(register, "_seq_no", "_primary_term")),
             (12, lambda: client.compare_and_set(lasting, "_version")),
-            (4, lambda: client.delete(register) if register[1] % _KEYS_PER_EPOCH not in _LASTING else None),
+            (4, lambda: client.delete(register) if register[1] % KEYS_PER_EPOCH not in _LASTING else None),
             (8, lambda: client.add(counter, is_upsert=chance.random() < 0.5)),
             (8, lambda: client.read(counter)),
             (20, lambda: client.insert(table, epoch, chance.choice((1, 1, 1, 4)))),
             (3, lambda: client.search(table, epoch, is_refreshed=chance.random() < 0.5)),
         ]
-        chance.choices([call for _, call in calls], [weight for weight, _ in calls])[0]()
+        self._calling_since[threading.get_ident()] = time.monotonic()
+        try:
+            chance.choices([call for _, call in calls], [weight for weight, _ in calls])[0]()
+        finally:
+            del self._calling_since[threading.get_ident()]
 
 
 class _Client:
@@ -285,7 +300,7 @@ class _Client:
         members.update({(table, key): "unknown" for key in keys})
         statement = f"INSERT INTO {table} (id, epoch) VALUES " + ", ".join(["(?, ?)"] * count)
         try:
-            answer, _, _ = self._ask(statement, [value for key in keys for value in (key, epoch)])
+            answer, _, ended = self._ask(statement, [value for key in keys for value in (key, epoch)])
         except Refused:
             # A multi-row statement may have been applied in part.
             if count == 1:
@@ -293,6 +308,7 @@ class _Client:
             raise
         if answer.row_count == count:
             members.update({(table, key): "ok" for key in keys})
+            self._history.acknowledged.update({(table, key): ended for key in keys})
 
     def search(self, table: str, epoch: int, *, is_refreshed: bool) -> None:
         """Scan the epoch's members and record them. A row that a scan has returned must never disappear."""

@@ -23,6 +23,7 @@ import psutil
 
 from cratepy.model.cluster.machines import format_process_name
 from harness.processes import Cluster, Node, SqlError, polls, tail, wait_until_ended
+from tests.chaos.store import STORE_FAULTS
 from tests.netns.network import Network
 
 #: The number of replicas of each table. No more data directories are lost at a time than the smaller number tolerates.
@@ -44,11 +45,14 @@ class Fault:
 class Round:
     """Faults that begin one after another and are repaired together.
 
-    With ``is_followed_at_once``, the next round does not wait for recovery.
+    With ``is_followed_at_once``, the next round does not wait for recovery. The object store begins to fail with the
+    first fault, and recovers after ``store_seconds``.
     """
 
     faults: tuple[Fault, ...]
     is_followed_at_once: bool
+    store_fault: str | None = None
+    store_seconds: float = 0
 
 
 def make_plan(seed: int, rounds: int, nodes: int, kinds: Sequence[str]) -> list[Round]:
@@ -56,6 +60,9 @@ def make_plan(seed: int, rounds: int, nodes: int, kinds: Sequence[str]) -> list[
     chance = random.Random(seed)
     plan: list[Round] = []
     waiting: list[str] = []
+    # The store has its own chance, so that its faults do not depend on the kinds that are chosen.
+    store_chance = random.Random(f"{seed}/store")
+    store_faults = itertools.cycle(store_chance.sample([*STORE_FAULTS, None], len(STORE_FAULTS) + 1))
     for _ in range(rounds):
         waiting = waiting or chance.sample(kinds, len(kinds))
         names = [waiting.pop()]
@@ -66,7 +73,7 @@ def make_plan(seed: int, rounds: int, nodes: int, kinds: Sequence[str]) -> list[
         faults = tuple(
             Fault(name, tuple(chance.sample(range(nodes), nodes)), chance.choice((0.3, 1, 3, 6, 10))) for name in names
         )
-        plan.append(Round(faults, is_followed_at_once=chance.random() < 0.25))
+        plan.append(Round(faults, chance.random() < 0.25, next(store_faults), store_chance.choice((6, 12, 20))))
     return plan
 
 

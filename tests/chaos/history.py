@@ -43,6 +43,8 @@ class History:
     refused: dict[Row, list[tuple[Call, str]]] = field(default_factory=lambda: defaultdict(list))
     #: The outcome of each member's insert: "ok", "refused" or "unknown".
     members: dict[Row, str] = field(default_factory=dict)
+    #: When the inserts that are "ok" were acknowledged.
+    acknowledged: dict[Row, float] = field(default_factory=dict)
     #: The members that scans returned, with the end time of the first such scan.
     shown: dict[Row, float] = field(default_factory=dict)
     #: The slowest statement: its duration in seconds, and when and where it ended.

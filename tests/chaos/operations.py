@@ -17,20 +17,20 @@ from __future__ import annotations
 import contextlib
 import itertools
 import random
-import shutil
 import threading
 import time
-from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from pathlib import Path
-from typing import Any, Final, Self
+from functools import partial
+from typing import Final, Self
 
 from harness.processes import Node, polls
-from tests.chaos.answers import Answer, HttpClient, NotConnected, Refused, Unknown
+from tests.chaos.answers import Refused, Unknown
 from tests.chaos.clients import Clients, counters_of
-from tests.chaos.faults import RECOVERY_TIMEOUT_S
-from tests.chaos.linearizability import NEVER, Add
+from tests.chaos.drills import COMPARED, Drills
+from tests.chaos.ledgers import Period, find_wrong_rows
+from tests.chaos.sessions import PATIENCE_S, Activity, Session
+from tests.chaos.store import UNAVAILABLE
 
 #: The checks that a complete run must pass at least once.
 CHECKS: Final = (
@@ -40,13 +40,13 @@ CHECKS: Final = (
     "resizes",
     "restored snapshots",
     "restored partitions",
+    COMPARED,
 )
 #: The number of added columns to keep. Older ones are dropped.
 _COLUMNS_KEPT: Final = 3
-#: DROP SNAPSHOT on a node that is killed would hold up later snapshots for minutes, so whole repositories are removed.
+#: Snapshots in directories are never dropped, so that the drills find them all. Their repositories are unregistered.
 _SNAPSHOTS_PER_REPOSITORY: Final = 5
 _SWEEP_PAUSE_S: Final = 0.01
-_POLL_S: Final = 0.2
 _DAYS: Final = "side.days"
 _DAY_ROWS: Final = 20
 
@@ -61,32 +61,27 @@ class AddedValue:
     value: object
 
 
-@dataclass(frozen=True, slots=True)
-class Acknowledged:
-    """What a snapshot of a table must contain: members, the minimum value of each counter, and the values of new
-    columns.
-    """
-
-    members: set[int]
-    counters: dict[int, int]
-    values: list[AddedValue]
-
-
 class Operations:
     """Runs the activities while it is entered. ``pause_s`` is the mean pause between two steps of one activity.
 
     The first of the clients' tables is resized. Only the last gets object columns, because a table with an object does
-    not use the path for single rows. ``repositories`` is the nodes' ``path.repo``.
+    not use the path for single rows. Every other snapshot goes to the repository ``bucket``, if there is one.
+    ``others`` are further activities to run. Counts and failures are added to those of the drills.
     """
 
     def __init__(
-        self, nodes: Sequence[Node], clients: Clients, *, repositories: Path, seed: int, pause_s: float
+        self,
+        nodes: Sequence[Node],
+        clients: Clients,
+        drills: Drills,
+        *,
+        seed: int,
+        pause_s: float,
+        bucket: str | None = None,
+        others: Sequence[Activity] = (),
     ) -> None:
-        #: How often each of ``CHECKS`` has passed, and how snapshots have ended.
-        self.counts: Counter[str] = Counter()
-        #: Violated guarantees, and errors that no statement should get.
-        self.failures: list[str] = []
-        self._nodes, self._clients, self._repositories = nodes, clients, repositories
+        self.counts, self.failures = drills.counts, drills.failures
+        self._nodes, self._clients, self._drills, self._bucket = nodes, clients, drills, bucket
         self._tables = clients.tables
         #: The list is replaced and never changed, so that other threads can read it.
         self._values: list[AddedValue] = []
@@ -94,18 +89,19 @@ class Operations:
         #: The table that is getting a column.
         self._swept_table: str | None = None
         self._is_over = threading.Event()
-        self._is_paused = False
-        #: Held during the steps that create shards.
-        self._locks = (threading.Lock(), threading.Lock())
+        self._is_paused = self._is_resting = False
         clients.resized.add(self._tables[0])
         activities = (
-            (self._add_column, pause_s, None),
-            (self._sweep, _SWEEP_PAUSE_S, None),
-            (self._resize, 4 * pause_s, self._locks[0]),
-            (self._back_up, 2 * pause_s, self._locks[1]),
+            Activity(self._add_column, pause_s),
+            Activity(self._sweep, _SWEEP_PAUSE_S),
+            Activity(self._resize, 4 * pause_s, creates_shards=True),
+            Activity(self._back_up, 2 * pause_s, creates_shards=True),
+            *others,
         )
+        #: Held during the steps that create shards.
+        self._locks = {activity: threading.Lock() for activity in activities if activity.creates_shards}
         self._threads = [
-            threading.Thread(target=self._repeat, args=(*activity, random.Random(f"{seed}/{number}")), daemon=True)
+            threading.Thread(target=self._repeat, args=(activity, random.Random(f"{seed}/{number}")), daemon=True)
             for number, activity in enumerate(activities)
         ]
 
@@ -129,9 +125,9 @@ class Operations:
         self._is_over.set()
         if failure is None:
             for thread in self._threads:
-                thread.join(2 * RECOVERY_TIMEOUT_S)
+                thread.join(2 * PATIENCE_S)
                 assert not thread.is_alive(), "an operation does not end"
-            session = self._open_session(random.Random(0))
+            session = self.open_session(random.Random(0))
             self._wait_until_idle(session)
             self._check_values(session)
 
@@ -140,40 +136,49 @@ class Operations:
         """Create no shards during the block. A new shard has one copy for a moment, and cannot survive a lost disk."""
         self._is_paused = True
         try:
-            with self._locks[0], self._locks[1]:
-                self._wait_until_idle(self._open_session(random.Random(0)))
+            with contextlib.ExitStack() as stack:
+                for lock in self._locks.values():
+                    stack.enter_context(lock)
+                self._wait_until_idle(self.open_session(random.Random(0)))
                 yield
         finally:
             self._is_paused = False
 
-    def wait_for_all_checks(self) -> None:
+    @contextlib.contextmanager
+    def resting(self) -> Iterator[None]:
+        """Start no steps during the block. Steps that are under way continue."""
+        self._is_resting = True
+        try:
+            yield
+        finally:
+            self._is_resting = False
+
+    def wait_for_all_checks(self, checks: Sequence[str] = CHECKS) -> None:
         """Wait until each kind of check has passed once, or one has failed. Raises AssertionError."""
-        for _ in polls(RECOVERY_TIMEOUT_S):
-            if self.failures or all(self.counts[check] for check in CHECKS):
+        for _ in polls(PATIENCE_S):
+            if self.failures or all(self.counts[check] for check in checks):
                 return
         raise AssertionError(f"some operations never succeed: {self.counts}")
 
-    def _open_session(self, chance: random.Random) -> _Session:
-        return _Session(self._nodes, chance, self.failures, self._clients.closed_paths)
+    def open_session(self, chance: random.Random) -> Session:
+        return Session(self._nodes, chance, self.failures, self._clients.closed_paths)
 
-    def _repeat(
-        self, step: Callable[[_Session, int], None], pause_s: float, lock: threading.Lock | None, chance: random.Random
-    ) -> None:
-        session = self._open_session(chance)
+    def _repeat(self, activity: Activity, chance: random.Random) -> None:
+        session, lock = self.open_session(chance), self._locks.get(activity)
         for number in itertools.count():
-            if self._is_over.wait(chance.uniform(0, 2 * pause_s)):
+            if self._is_over.wait(chance.uniform(0, 2 * activity.pause_s)):
                 return
-            if lock is not None and self._is_paused:
+            if self._is_resting or (lock is not None and self._is_paused):
                 continue
             try:
                 with lock or contextlib.nullcontext(), contextlib.suppress(Refused, Unknown):
-                    step(session, number)
+                    activity.step(session, number)
             except Exception as error:  # The main thread reports it.
-                self.failures.append(f"{step.__name__} {number}: {error!r}")
+                self.failures.append(f"{activity.step.__qualname__} {number}: {error!r}")
                 return
 
     @staticmethod
-    def _wait_until_idle(session: _Session) -> None:
+    def _wait_until_idle(session: Session) -> None:
         session.wait_for(
             "SELECT table_name FROM sys.resizes WHERE state <> 'FAILED' "
             "UNION ALL SELECT name FROM sys.snapshot_restore WHERE state = 'STARTED'",
@@ -182,7 +187,7 @@ class Operations:
 
     # --- columns -----------------------------------------------------------------------------------------------------
 
-    def _add_column(self, session: _Session, number: int) -> None:
+    def _add_column(self, session: Session, number: int) -> None:
         """Add a column and fill it in one row while that row is being rewritten; then drop an old column."""
         kind = CHECKS[number % 3]
         table = self._tables[-1] if kind == "object keys" else session.chance.choice(self._tables)
@@ -206,11 +211,11 @@ class Operations:
             session.ask(f"ALTER TABLE {table} DROP COLUMN IF EXISTS {column}")
             del self._columns[0]
 
-    def _check_values(self, session: _Session) -> None:
+    def _check_values(self, session: Session) -> None:
         for added in self._values:
             _check_value(session, added.table, added)
 
-    def _sweep(self, session: _Session, number: int) -> None:
+    def _sweep(self, session: Session, number: int) -> None:
         """Rewrite the current counters, and sometimes the members, without changing what the clients look at."""
         table, epoch = self._swept_table, self._clients.epoch
         if table is None:
@@ -228,7 +233,7 @@ class Operations:
 
     # --- resizes -----------------------------------------------------------------------------------------------------
 
-    def _resize(self, session: _Session, _number: int) -> None:
+    def _resize(self, session: Session, _number: int) -> None:
         table = self._tables[0]
         query = (
             "SELECT number_of_shards FROM information_schema.tables WHERE table_schema = 'doc' "
@@ -241,38 +246,47 @@ class Operations:
 
     # --- snapshots ---------------------------------------------------------------------------------------------------
 
-    def _back_up(self, session: _Session, day: int) -> None:
+    def _back_up(self, session: Session, day: int) -> None:
         """Save a table and a new partition, drop the partition during the snapshot or after it, and restore both."""
         self._remove_leftovers(session, day)
-        repository, table = self._create_repository(session, day), session.chance.choice(self._tables)
+        repository = self._bucket if self._bucket and day % 2 else self._create_repository(session, day)
+        table = session.chance.choice(self._tables)
         rows = ", ".join(f"({key}, {day}, {{a = {key}}})" for key in range(_DAY_ROWS))
         session.ask(f"INSERT INTO {_DAYS} VALUES {rows}")
-        before = self._collect_acknowledged(table)
+        before, begun = [added for added in self._values if added.table == table], time.monotonic()
+        # If the answer is lost, the snapshot may begin after the columns and the partition have been dropped.
+        self._drills.checks[f"s{day}"] = {f"doc.{table}": partial(self.check_table, table), _DAYS: lambda *_: ()}
         session.ask(f"CREATE SNAPSHOT {repository}.s{day} TABLE {table}, {_DAYS}")
         # Any other column may have been dropped before the snapshot began.
-        values = [added for added in before.values if added in self._values]
+        check = partial(self._check_saved_table, table, [added for added in before if added in self._values])
+        self._drills.checks[f"s{day}"] = {f"doc.{table}": check, _DAYS: partial(_check_day, day)}
+        if repository == self._bucket:
+            self._drop_older_snapshots(session, day)
         drop = f"DELETE FROM {_DAYS} WHERE day = {day}"
         if is_dropped := session.chance.random() < 0.5:
             time.sleep(session.chance.uniform(0, 0.5))
             session.ask(drop)
-        ((state,),) = session.wait_for(
-            f"SELECT state FROM sys.snapshots WHERE name = 's{day}'", lambda rows: rows not in ([], [["IN_PROGRESS"]])
+        ((state, reason, failures),) = session.wait_for(
+            f"SELECT state, reason, failures FROM sys.snapshots WHERE name = 's{day}'",
+            lambda rows: bool(rows) and rows[0][0] != "IN_PROGRESS",
         )
         self.counts[f"snapshots {state}"] += 1
+        assert UNAVAILABLE not in f"{reason} {failures}", f"s{day} has not outlasted an outage: {reason} {failures}"
         if state != "SUCCESS":
             return
+        self._drills.reported.add(f"s{day}")
+        period = Period(begun, time.monotonic())
         restore, schema = f"RESTORE SNAPSHOT {repository}.s{day}", f"restored_{day}"
         session.ask(f"{restore} TABLES WITH (wait_for_completion = true, schema_rename_replacement = '{schema}')")
-        self._check_restored(session, table, schema, Acknowledged(before.members, before.counters, values))
-        found = session.read(f"SELECT id FROM {schema}.days WHERE day = {day} ORDER BY id")
-        assert found == [[key] for key in range(_DAY_ROWS)], f"snapshot s{day} has these rows of its partition: {found}"
+        wrong = [*check(session, period, schema=schema), *_check_day(day, session, period, table=f"{schema}.days")]
+        assert not wrong, f"snapshot s{day} of {table} has {len(wrong)} faults: {wrong[:5]}"
         self.counts["restored snapshots"] += 1
         session.ask(f"DROP SCHEMA {schema} CASCADE")
         if not is_dropped:
             session.ask(drop)
         self._restore_partition(session, restore, day)
 
-    def _restore_partition(self, session: _Session, restore: str, day: int) -> None:
+    def _restore_partition(self, session: Session, restore: str, day: int) -> None:
         """Restore the dropped partition after the table's object has gained a key, and write to it at once."""
         session.ask(f"ALTER TABLE {_DAYS} ADD COLUMN o['key_{day}'] INTEGER")
         session.ask(f"{restore} TABLE {_DAYS} PARTITION (day = {day})")
@@ -291,90 +305,51 @@ class Operations:
         )
         self.counts["restored partitions"] += bool(restored)
 
-    def _collect_acknowledged(self, table: str) -> Acknowledged:
-        history = self._clients.history
-        members = {key for (name, key), outcome in history.members.copy().items() if (name, outcome) == (table, "ok")}
-        with history.lock:
-            counters = {
-                key: sum(isinstance(call.operation, Add) and call.ended != NEVER for call in calls)
-                for (name, key), calls in history.calls.items()
-                if name == table and (name, key) in history.initial
-            }
-        return Acknowledged(members, counters, [added for added in self._values if added.table == table])
+    def check_table(self, table: str, session: Session, period: Period, *, schema: str = "doc") -> Iterator[str]:
+        """Describe what is wrong with a copy of one of the clients' tables."""
+        self._clients.wait_until_recorded(period.ended)
+        return find_wrong_rows(
+            self._clients.history, table, session.read(f"SELECT id, v FROM {schema}.{table}"), period
+        )
 
-    def _check_restored(self, session: _Session, table: str, schema: str, promised: Acknowledged) -> None:
-        restored = f"{schema}.{table}"
-        rows = session.read(f"SELECT id, v, epoch FROM {restored}")
-        values = {key: value for key, value, _ in rows}
-        assert len(values) == len(rows), f"{restored} has a key twice"
-        missing = promised.members - values.keys()
-        assert not missing, f"{restored} lacks {len(missing)} acknowledged rows: {sorted(missing)[:5]}"
-        known = self._clients.history.members
-        dirty = [key for key, _, epoch in rows if epoch is not None and known.get((table, key), "refused") == "refused"]
-        assert not dirty, f"{restored} has rows that were refused: {dirty[:5]}"
-        behind = {key: least for key, least in promised.counters.items() if values.get(key, -1) < least}
-        assert not behind, f"counters of {restored} are below these acknowledged values: {behind}"
-        for added in promised.values:
-            _check_value(session, restored, added)
+    def _check_saved_table(
+        self, table: str, values: Sequence[AddedValue], session: Session, period: Period, *, schema: str = "doc"
+    ) -> Iterator[str]:
+        for added in values:
+            _check_value(session, f"{schema}.{table}", added)
+        return self.check_table(table, session, period, schema=schema)
 
-    def _create_repository(self, session: _Session, day: int) -> str:
+    def _drop_older_snapshots(self, session: Session, day: int) -> None:
+        """Drop the earlier steps' snapshots from the bucket. A running snapshot makes that postpone its cleanup."""
+        query = f"SELECT name FROM sys.snapshots WHERE repository = '{self._bucket}' AND name ~ 's[0-9]+'"
+        with contextlib.suppress(Refused, Unknown):
+            for (name,) in session.ask(f"{query} AND name <> 's{day}'").rows:
+                session.ask(f"DROP SNAPSHOT {self._bucket}.{name}")
+
+    def _create_repository(self, session: Session, day: int) -> str:
         name = f"r{day // _SNAPSHOTS_PER_REPOSITORY}"
         names = [known for (known,) in session.ask("SELECT name FROM sys.repositories").rows]
         if name not in names:
             session.ask(f"CREATE REPOSITORY {name} TYPE fs WITH (location = '{name}')")
-        for old in set(names) - {name}:
+        for old in set(names) - {name, self._bucket}:
             with contextlib.suppress(Refused):  # A snapshot whose answer was lost may still use it.
                 session.ask(f"DROP REPOSITORY {old}")
-                shutil.rmtree(self._repositories / old, ignore_errors=True)
         return name
 
     @staticmethod
-    def _remove_leftovers(session: _Session, day: int) -> None:
+    def _remove_leftovers(session: Session, day: int) -> None:
         query = "SELECT DISTINCT table_schema FROM information_schema.tables WHERE table_schema LIKE 'restored%'"
         for (schema,) in session.ask(query).rows:
             session.ask(f"DROP SCHEMA IF EXISTS {schema} CASCADE")
         session.ask(f"DELETE FROM {_DAYS} WHERE day < {day}")
 
 
-def _check_value(session: _Session, table: str, added: AddedValue) -> None:
+def _check_value(session: Session, table: str, added: AddedValue) -> None:
     rows = session.read(f"SELECT {added.column} FROM {table} WHERE id = {added.key}")
     assert rows == [[added.value]], f"{added} was acknowledged, and {table} has {rows}"
 
 
-class _Session:
-    """Sends the statements of one activity, each to a random node."""
-
-    def __init__(self, nodes: Sequence[Node], chance: random.Random, failures: list[str], closed_paths: str) -> None:
-        self.chance, self._closed_paths = chance, closed_paths
-        self._nodes, self._failures = nodes, failures
-
-    def ask(self, statement: str) -> Answer:
-        """Send a statement once, to a node that can be reached if there is one. Raises Refused and Unknown."""
-        for node in self.chance.sample(self._nodes, len(self._nodes)):
-            try:
-                with contextlib.closing(HttpClient(node, self._closed_paths)) as client:
-                    return client.ask(statement, ())
-            except NotConnected:
-                continue
-            except Refused as error:
-                if str(error).startswith(("InternalError", "TableSchemaIncompatible")):
-                    self._failures.append(f"{node.name} answered {statement} with {error}")
-                raise
-        raise NotConnected("no node is running")
-
-    def read(self, query: str) -> Sequence[Sequence[Any]]:
-        """Return the first answer to a query that any node gives."""
-        return self.wait_for(query, lambda _: True)
-
-    def wait_for(self, query: str, is_expected: Callable[[Any], bool]) -> Sequence[Sequence[Any]]:
-        """Repeat a query until its rows are as expected, and return them. Raises AssertionError."""
-        last: object = None
-        for _ in polls(RECOVERY_TIMEOUT_S, interval_s=_POLL_S):
-            try:
-                last = rows = self.ask(query).rows
-            except (Refused, Unknown) as error:
-                last = error
-            else:
-                if is_expected(rows):
-                    return rows
-        raise AssertionError(f"the answer to {query} stays {last!r}")
+def _check_day(day: int, session: Session, _period: Period, *, table: str = _DAYS) -> Iterator[str]:
+    found = session.read(f"SELECT id FROM {table} WHERE day = {day} ORDER BY id")
+    if found != [[key] for key in range(_DAY_ROWS)]:
+        yield f"partition {day} has the rows {found}"

@@ -2,7 +2,7 @@
 network faults.
 
 Source: https://aphyr.com/posts/332-jepsen-crate-0-54-9-version-divergence. All tests share one run, during which
-columns are added and tables are resized, snapshotted and restored.
+columns are added and tables are resized, snapshotted and restored. Each snapshot is also restored into another cluster.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import pytest
 from harness.processes import Cluster
 from tests.chaos.clients import Clients
 from tests.chaos.copies import differing_copies
+from tests.chaos.drills import Drills
 from tests.chaos.faults import Fault, Round, run_round, wait_green
 from tests.chaos.history import Finding, History
 from tests.chaos.operations import Operations
@@ -49,11 +50,12 @@ class Outcome:
 def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
     directory = tmp_path_factory.mktemp("jepsen")
     repositories = directory / "repositories"
-    with Cluster(directory, settings=(f"path.repo={repositories}",)) as cluster:
+    drills = Drills(directory, repositories=repositories)
+    with Cluster(directory, settings=(f"path.repo={repositories}",)) as cluster, drills.running():
         history = History()
         clients = Clients(cluster.nodes, TABLES, history, seed=1)
         clients.create_tables(shards=1, epochs=1)
-        operations = Operations(cluster.nodes, clients, repositories=repositories, seed=1, pause_s=0.3)
+        operations = Operations(cluster.nodes, clients, drills, seed=1, pause_s=0.3)
         operations.create_tables()
         create_views(cluster.nodes[0], clients)
         wait_green(cluster)
@@ -63,6 +65,7 @@ def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
                 run_round(cluster, one)
             operations.wait_for_all_checks()
         wait_green(cluster)
+        drills.finish()
         assert clients.unexpected == []
         findings = history.check_final_state(cluster.nodes[0], TABLES)
         wrong_views = find_wrong_views(cluster.nodes[1], clients)

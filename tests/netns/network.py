@@ -23,7 +23,8 @@ from harness.processes import Node, SqlError
 
 _SUBNET: Final = "10.231.77"
 _SECRET: Final = "only for this test network"
-_HARNESS: Final = 254
+#: The address at which the nodes reach servers of the harness.
+HARNESS_ADDRESS: Final = f"{_SUBNET}.254"
 HTTP_PORT, PSQL_PORT, TRANSPORT_PORT = 4200, 5432, 4300
 
 
@@ -132,7 +133,7 @@ class Network:
         try:
             bridge = f"{self._tag}br"
             _run("ip", "link", "add", bridge, "type", "bridge")
-            _run("ip", "addr", "add", f"{_SUBNET}.{_HARNESS}/24", "dev", bridge)
+            _run("ip", "addr", "add", f"{HARNESS_ADDRESS}/24", "dev", bridge)
             _run("ip", "link", "set", bridge, "up")
             for index in range(len(self.nodes)):
                 name, veth = self._namespace(index), f"{self._tag}v{index}"
