@@ -75,8 +75,7 @@ class Bucket:
         def note_needed(copy: str, _states: Mapping[str, str]) -> None:
             needed.update(self.store.remove_copy(copy))
 
-        for key in self.store.list_own().keys() & self.store.heads:
-            copy = self.store.copy_bucket()
+        for key, copy in self.store.copy_heads().items():
             self._add_drill(copy, key, partial(note_needed, copy))
         self._drills.finish()
         if self._drills.failures:

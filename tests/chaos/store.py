@@ -105,12 +105,16 @@ class Store:
         with self._lock:
             return {key: found.data for key, found in self._buckets[BUCKET].items() if key not in self._foreign}
 
-    def copy_bucket(self) -> str:
-        """Keep the bucket as it is now, and return the name of the copy."""
+    def copy_heads(self) -> dict[str, str]:
+        """Copy the bucket once for each head in it, and return the names of the copies by the keys of the heads."""
         with self._lock:
-            name = f"copy-{next(self._numbers)}"
-            self._buckets[name] = dict(self._buckets[BUCKET])
-            return name
+            return {key: self._copy_bucket() for key in sorted(self._buckets[BUCKET].keys() & self.heads)}
+
+    def _copy_bucket(self) -> str:
+        """Keep the bucket as it is now, and return the name of the copy."""
+        name = f"copy-{next(self._numbers)}"
+        self._buckets[name] = dict(self._buckets[BUCKET])
+        return name
 
     def remove_copy(self, name: str) -> set[str]:
         """Remove a copy of the bucket, and return the keys that were read from it."""
@@ -186,7 +190,7 @@ class Store:
                 self.heads.add(key)
         elif key in objects:
             if key in self.heads:
-                self._on_dropped(self.copy_bucket(), key)
+                self._on_dropped(self._copy_bucket(), key)
             del objects[key]
 
 
