@@ -90,9 +90,8 @@ def main() -> int:
     except Exception:  # a fault that the cluster does not survive is a test result
         traceback.print_exc()
         run.failures.append("see above")
-    finally:
-        if not run.failures:
-            shutil.rmtree(directory)
+    if not run.failures:
+        shutil.rmtree(directory)
     run.report()
     if run.failures:
         kinds = [] if options.kinds == [*KINDS] else ["--kinds", *options.kinds]
@@ -210,7 +209,8 @@ class Run:
                 self._bucket.store.fail(one.store_fault, one.store_seconds)
             run_round(self._network, one)
         if not one.is_followed_at_once:
-            self._recoveries.append(wait_green(self._network))
+            with self._operations.settling():
+                self._recoveries.append(wait_green(self._network))
             print(f"; recovered in {self._recoveries[-1]:.1f} s", end="")
             self._check_copies()
         print(f"; {time.monotonic() - began:.0f} s", flush=True)

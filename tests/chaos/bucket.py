@@ -47,7 +47,7 @@ class Bucket:
         self._has_policy = True
         session.ask(
             f"CREATE SNAPSHOT POLICY {_POLICY} REPOSITORY {REPOSITORY} TABLE {', '.join(checks)} "
-            f"WITH (schedule = '10 seconds', keep_count = {_KEEP_COUNT}, verify_interval = '30 seconds')"
+            f"WITH (schedule = '15 seconds', keep_count = {_KEEP_COUNT}, verify_interval = '30 seconds')"
         )
 
     def watch(self, session: Session, _number: int) -> None:

@@ -134,13 +134,18 @@ class Operations:
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
         """Create no shards during the block. A new shard has one copy for a moment, and cannot survive a lost disk."""
+        with self.settling(), contextlib.ExitStack() as stack:
+            for lock in self._locks.values():
+                stack.enter_context(lock)
+            self._wait_until_idle(self.open_session(random.Random(0)))
+            yield
+
+    @contextlib.contextmanager
+    def settling(self) -> Iterator[None]:
+        """Start no steps that create shards during the block. On a slow machine they would keep the health yellow."""
         self._is_paused = True
         try:
-            with contextlib.ExitStack() as stack:
-                for lock in self._locks.values():
-                    stack.enter_context(lock)
-                self._wait_until_idle(self.open_session(random.Random(0)))
-                yield
+            yield
         finally:
             self._is_paused = False
 
