@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from cratepy import limits
-from harness.processes import Node, polls
+from harness.processes import Node, polls, tail
 from tests.chaos.answers import Answer, HttpClient, NotConnected, Refused, Unknown
 from tests.chaos.faults import RECOVERY_TIMEOUT_S
 
@@ -64,6 +64,8 @@ class Session:
                 last = rows = self.ask(query).rows
             except (Refused, Unknown) as error:
                 last = error
+                has_ended = all(node.process is not None and node.process.poll() is not None for node in self.nodes)
+                assert not has_ended, f"{self.nodes[0].name} ended by itself:\n{tail(self.nodes[0].log)}"
             else:
                 if is_expected(rows):
                     return rows
