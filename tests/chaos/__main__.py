@@ -260,8 +260,9 @@ class Run:
         self._record_findings(self._history.check_final_state(first_ready(self._network), REPLICAS))
         self._check_copies()
         self._bucket.finish(self._session)
-        self.failures += self._operations.failures
+        self._raise_failures()
         self.failures += differing_copies(self._network, REPLICAS)
+        self.failures += self._operations.failures
 
     def report(self) -> None:
         """Print the run's statistics and failures."""
@@ -276,7 +277,7 @@ class Run:
         counts = dict.fromkeys(self._checks, 0) | self._operations.counts
         print("operations: " + ", ".join(f"{count} {what}" for what, count in counts.items()))
         states = Counter(self._drills.states.values())
-        print(f"snapshots: {states['SUCCESS']} compared with the ledger, {states['PARTIAL']} partial")
+        print(f"stored snapshots: {states['SUCCESS']} successful and compared, {states['PARTIAL']} partial")
         print("store: " + ", ".join(f"{count} {kind}" for kind, count in self._bucket.store.hits.most_common()))
         print(f"longest pause of a client {self._clients.longest_pause_s:.1f} s", end="")
         print(f", longest recovery {max(self._recoveries, default=0):.1f} s")

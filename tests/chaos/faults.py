@@ -73,7 +73,10 @@ def make_plan(seed: int, rounds: int, nodes: int, kinds: Sequence[str]) -> list[
         faults = tuple(
             Fault(name, tuple(chance.sample(range(nodes), nodes)), chance.choice((0.3, 1, 3, 6, 10))) for name in names
         )
-        plan.append(Round(faults, chance.random() < 0.25, next(store_faults), store_chance.choice((6, 12, 20))))
+        store_fault = next(store_faults)
+        # A missing head does harm only during a cleanup, so that fault has to last for a few of them.
+        store_seconds = 45 if store_fault == "missing_heads" else store_chance.choice((6, 12, 20))
+        plan.append(Round(faults, chance.random() < 0.25, store_fault, store_seconds))
     return plan
 
 
