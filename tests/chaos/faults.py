@@ -66,8 +66,9 @@ def make_plan(seed: int, rounds: int, nodes: int, kinds: Sequence[str]) -> list[
     for _ in range(rounds):
         waiting = waiting or chance.sample(kinds, len(kinds))
         names = [waiting.pop()]
-        if chance.random() < 0.4:
-            names.append(chance.choice([kind for kind in kinds if kind not in ("wiped", "resized_machine", names[0])]))
+        others = [kind for kind in kinds if kind not in ("wiped", "resized_machine", names[0])]
+        if chance.random() < 0.4 and others:
+            names.append(chance.choice(others))
         if names[0] == "all_killed" and names[-1] in ("moved", "replicated"):
             names.reverse()  # These faults are statements, which need a running node.
         faults = tuple(
