@@ -200,6 +200,11 @@ class Shard:
         return self._core.health.is_closed
 
     @property
+    def is_closing(self) -> bool:
+        """Return True from the moment at which closing begins, which ends background work with ShardFailed."""
+        return self._core.health.is_closing or self._core.health.is_closed
+
+    @property
     def definition(self) -> TableDefinition:
         return self._core.layout.definition
 

@@ -243,7 +243,7 @@ class Refresher:
         except Exception as error:
             # Either the shard has marked itself failed, rejects everything and is reported to the master in the next
             # round, or it has deferred the work. The other shards continue in both cases.
-            if not shard.is_closed:
+            if not shard.is_closing:
                 name = shard.definition.name
                 logger.error("background work on shard [%s][%d] failed", name, shard.shard, exc_info=error)
         finally:

@@ -90,5 +90,5 @@ class Scrubber:
             read = await trio.to_thread.run_sync(lambda: shard.scrub(pause=pause), limiter=self._thread)
             logger.debug("scrubbed shard [%s][%d]: %d bytes are intact", name, number, read)
         except (ShardFailed, StaleRouting) as error:
-            if not shard.is_closed:
+            if not shard.is_closing:
                 logger.error("scrubbing shard [%s][%d]: %s", name, number, error)

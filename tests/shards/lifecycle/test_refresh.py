@@ -229,3 +229,17 @@ def test_a_search_refreshes_a_search_idle_shard(tmp_path: Path) -> None:
     shard.update_definition(msgspec.structs.replace(table_definition(), settings={"refresh_interval": 1000}))
     assert not shard.is_search_idle, "the interval was asked for"
     store.close()
+
+
+def test_a_merge_that_ends_because_its_shard_is_being_closed_logs_no_error(tmp_path: Path, caplog) -> None:
+    store = ShardStore(tmp_path, clock=SystemClock())
+    shard = store.open_shard(table_definition(), 0, "a", primary_term=1, create=True)
+    refresher = Refresher(store=store, workers=Workers(), clock=SystemClock(), on_failed=lambda shard: None)
+
+    async def merge(_shard) -> None:
+        shard._core.health.is_closing = True  # Closing sets this first, and then waits for the merges.
+        shard._core.health.raise_if_stopping()
+
+    trio.run(refresher._run_job, merge, ("t", 0), shard)
+    store.close()
+    assert not caplog.records
