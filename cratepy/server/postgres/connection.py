@@ -135,6 +135,9 @@ class PostgresConnection:
                         await self._fast_path.wait_for_answer()
                         return
                     self._decoder.feed(await self._receive())
+                    # The node may have found the connection idle and cancelled it after this task was woken. The client
+                    # then gets 57P01, so its statement must not begin.
+                    await trio.lowlevel.checkpoint_if_cancelled()
                     continue
                 self._is_handling = True
                 await self._fast_path.wait_for_answer()

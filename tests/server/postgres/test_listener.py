@@ -15,6 +15,7 @@ import asyncpg
 import psycopg
 import pytest
 import trio
+import trio.testing
 
 from cratepy import limits
 from cratepy.errors import DocumentMissing, NotJoined
@@ -723,3 +724,23 @@ def test_a_failing_read_by_key_blocks_the_transaction_and_skips_to_sync() -> Non
     fakes = Fakes()
     fakes.know("select fails", columns_of(("a", INTEGER)), run=fails)
     talk(client, fakes)
+
+
+def test_a_statement_that_arrives_just_before_the_node_stops_is_not_begun_and_then_refused() -> None:
+    """The node stops after the socket's callback has read the statement, and before the connection's task has run."""
+    fakes = Fakes()
+
+    async def main() -> str:
+        server = PostgresServer(fakes.services())
+        async with serving(server) as port:
+            wire = await trio.to_thread.run_sync(Wire, port)
+            await trio.testing.wait_all_tasks_blocked()
+            ((connection, _),) = server._open_connections._scopes.values()
+            wire.send(frame(b"Q", b"select 1 as a\0"))
+            assert not connection._client.on_readable()
+            connection._client.wake()
+            await server.stop()
+            return await trio.to_thread.run_sync(wire.kinds)
+
+    assert trio.run(main).startswith("E(57P01)")
+    assert not fakes.compiled
