@@ -17,7 +17,7 @@ from cratepy.model.cluster.snapshot_policies import GoodSnapshot, SnapshotPolicy
 from cratepy.server.monitoring.background_metrics import collect_background_metrics
 from cratepy.shards.snapshots.creation import SnapshotCreator
 from cratepy.shards.snapshots.restoring import ShardFetcher
-from cratepy.storage.repository.layout import SnapshotHead, data_names
+from cratepy.storage.repository.layout import SnapshotHead, data_names, head_key
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scripts import run_script
 
@@ -272,3 +272,26 @@ def test_a_resize_that_waits_for_a_slow_policy_is_reported_and_so_is_the_policy(
 
     with mock.patch.object(SnapshotCreator, "_create", never_end):
         run_script(script)
+
+
+def test_a_policy_reports_that_the_files_of_dropped_snapshots_stay() -> None:
+    async def script(node: Process) -> None:
+        await _prepare(node)
+        await node.sql("CREATE SNAPSHOT POLICY p REPOSITORY r ALL WITH (schedule = '1 day', keep_count = 1)")
+        await _run_now(node)
+        (damaged,) = await _heads(node)
+
+        def damage() -> None:
+            library = node.statements.shards.snapshots.repositories.get_library("r")
+            library.store.put(head_key(damaged.name, damaged.id), [b"x"], 1)
+
+        await trio.to_thread.run_sync(damage)
+        for _ in range(2):
+            await _run_now(node)
+        await _wait(node, lambda policy: damaged.name in policy.upkeep.cleanup_error)
+        state, now_ms = node.cluster.state, node.statements.for_sessions.clock.wall_ms()
+        assert [check.id for check in background_checks(state, state, now_ms) if not check.passed] == [111]
+        await node.sql(f'DROP SNAPSHOT r."{damaged.name}"')
+        await _wait(node, lambda policy: not policy.upkeep.cleanup_error)
+
+    run_script(script)

@@ -70,7 +70,10 @@ class BackupSchedule:
         if kind == "survey":
             await inventory.survey(subject)
         elif kind == "upkeep":
-            await PolicyUpkeep(self._cluster, self._services, inventory, subject).run()
+            cluster, services, cleaner = self._cluster, self._services, self._snapshots.cleaner
+            await PolicyUpkeep(
+                cluster=cluster, services=services, inventory=inventory, cleaner=cleaner, policy_id=subject
+            ).run()
         else:
             await self._take_snapshots(subject)
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, RepositoryFailed
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.cluster.commands import RecordUpkeep
 from cratepy.model.cluster.snapshot_policies import (
@@ -31,6 +31,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.server.backups.inventory import Inventory
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session, SessionServices
+from cratepy.shards.snapshots.cleanups import RepositoryCleaner
 
 logger = logging.getLogger(__name__)
 
@@ -39,10 +40,16 @@ class PolicyUpkeep:
     """The task that looks after the existing snapshots of one enabled policy."""
 
     def __init__(
-        self, cluster: ClusterService, services: SessionServices, inventory: Inventory, policy_id: str
+        self,
+        *,
+        cluster: ClusterService,
+        services: SessionServices,
+        inventory: Inventory,
+        cleaner: RepositoryCleaner,
+        policy_id: str,
     ) -> None:
         self._cluster, self._services, self._inventory, self._policy_id = cluster, services, inventory, policy_id
-        self._clock = services.clock
+        self._cleaner, self._clock = cleaner, services.clock
 
     async def run(self) -> None:
         """Look at the snapshots after every run of the policy, and whenever one expires or a verification is due."""
@@ -78,6 +85,9 @@ class PolicyUpkeep:
                 return 0
         try:
             wait_ms = math.inf if upkeep.verification_error else await self._drop_expired(policy, snapshots)
+            # DROP SNAPSHOT only warns if the files stay, and nobody reads the warnings of a policy.
+            if obstacle := await self._cleaner.find_obstacle(policy.repository):
+                raise RepositoryFailed(f"The files of dropped snapshots cannot be deleted: {obstacle}")
         except CrateError as error:
             await self._record(replace(upkeep, cleanup_error=_describe(error)))
             raise

@@ -24,7 +24,7 @@ _DESCRIPTIONS: Final = {
     "snapshot_policy_overdue": "1 if two times of a policy's schedule have passed without a good snapshot",
     "snapshot_policy_verification_age_seconds": "Time since a policy last verified a snapshot",
     "snapshot_policy_verification_failed": "1 if a policy's last verification failed",
-    "snapshot_policy_cleanup_failed": "1 if a policy cannot list or drop its old snapshots",
+    "snapshot_policy_cleanup_failed": "1 if a policy cannot list or drop its old snapshots, or delete their files",
     "subscription_lag_seconds": "Time since a subscription last had all rows; a few seconds count as 0",
     "subscription_enabled": "1 if a subscription is enabled",
     "subscription_failing": "1 if an error keeps a subscription from copying",

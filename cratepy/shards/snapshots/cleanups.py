@@ -22,7 +22,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.records import dataclass
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.repository.claims import Claim
-from cratepy.storage.repository.cleaning import clean, is_cleanup_due
+from cratepy.storage.repository.cleaning import CleanupResult, clean, is_cleanup_due
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -39,6 +39,8 @@ class _Schedule:
     postponed_since: float | None = None
     #: The reason that was logged last.
     reason: str = ""
+    #: The error or doubt that has stopped the cleanup. Waiting for a snapshot neither sets nor clears it.
+    obstacle: str = ""
     #: The head keys of aborted snapshots that still have to be dropped.
     aborted: set[str] = field(default_factory=set)
     #: The claims that could not be released. They would hold up snapshots or cleanups until they expire.
@@ -131,9 +133,12 @@ class RepositoryCleaner:
         try:
             async with schedule.lock:
                 try:
-                    reason = await self._try_clean(name, schedule)
+                    result = await self._try_clean(name, schedule)
+                    reason = result.skip_reason
+                    if result.is_in_doubt or not reason:
+                        schedule.obstacle = reason
                 except CrateError as error:
-                    reason = error.message
+                    reason = schedule.obstacle = error.message
         finally:
             self._changed.set()
         if reason:
@@ -147,6 +152,12 @@ class RepositoryCleaner:
         schedule.reason = reason
         return reason
 
+    async def find_obstacle(self, name: str) -> str:
+        """Clean up the repository if that is due. Return what prevents it, other than a running snapshot, or ""."""
+        await self.clean(name)
+        schedule = self._schedules.get(name)
+        return "" if schedule is None else schedule.obstacle
+
     def _postpone(self, schedule: _Schedule) -> None:
         """Schedule the next attempt after a quarter of the time for which the cleanup has been postponed."""
         now = trio.current_time()
@@ -155,8 +166,8 @@ class RepositoryCleaner:
         pause_s = min(max((now - schedule.postponed_since) / 4, limits.CLEANUP_PAUSE_MIN_S), limits.CLEANUP_PAUSE_MAX_S)
         self._look_at(schedule, now + pause_s)
 
-    async def _try_clean(self, name: str, schedule: _Schedule) -> str:
-        """Make one attempt, and return why it is postponed, or "". Raises CrateError."""
+    async def _try_clean(self, name: str, schedule: _Schedule) -> CleanupResult:
+        """Make one attempt, and return its result. Raises CrateError."""
         ask, read = self._repositories.run_in_thread, self._repositories.run_read
         library = await read(self._repositories.get_library, name)
         while schedule.claims:
@@ -168,11 +179,11 @@ class RepositoryCleaner:
             await ask(library.drop, aborted)
             schedule.aborted.difference_update(aborted)
         if not await read(is_cleanup_due, library):
-            return ""
+            return CleanupResult(0, 0)
         for snapshot in self._cluster.state.snapshots.values():
             # Its claim may have expired during an outage, but it will continue with the files that it has uploaded.
             if (snapshot.repository, snapshot.state) == (name, "IN_PROGRESS"):
-                return f"snapshot [{snapshot.name}] is being made"
+                return CleanupResult(0, 0, f"snapshot [{snapshot.name}] is being made")
         claim = Claim(library.store, "cleaning", id=self._clock.new_id(), clock=self._clock)
         try:
             result = await ask(clean, library, claim)
@@ -180,7 +191,7 @@ class RepositoryCleaner:
             await self.release(name, claim)
         if result.objects:
             logger.info("removed %d files (%d bytes) from repository [%s]", result.objects, result.bytes, name)
-        return result.skip_reason
+        return result
 
 
 def _running_snapshots(state: ClusterState) -> set[str]:

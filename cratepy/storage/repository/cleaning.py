@@ -59,6 +59,8 @@ class CleanupResult:
     objects: int
     bytes: int
     skip_reason: str = ""
+    #: True if the cleanup is postponed because the files of some snapshot are unknown, which may never pass.
+    is_in_doubt: bool = False
 
 
 class _Doubt(Exception):
@@ -81,7 +83,7 @@ def clean(library: SnapshotLibrary, claim: Claim) -> CleanupResult:
     try:
         return _Cleanup(library, claim).run()
     except _Doubt as doubt:
-        return CleanupResult(0, 0, str(doubt))
+        return CleanupResult(0, 0, str(doubt), is_in_doubt=True)
 
 
 class _Cleanup:
