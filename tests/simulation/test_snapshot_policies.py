@@ -295,3 +295,24 @@ def test_a_policy_reports_that_the_files_of_dropped_snapshots_stay() -> None:
         await _wait(node, lambda policy: not policy.upkeep.cleanup_error)
 
     run_script(script)
+
+
+def test_a_snapshot_is_good_again_once_its_files_are_back_and_verified() -> None:
+    async def script(node: Process) -> None:
+        await _prepare(node)
+        await node.sql("CREATE SNAPSHOT r.a ALL WITH (wait_for_completion = true)")
+        (head,) = await _heads(node)
+        library = await trio.to_thread.run_sync(node.statements.shards.snapshots.repositories.get_library, "r")
+        name = min(data_names((await trio.to_thread.run_sync(library.contents, head)).shards[0]).values())
+        data = await trio.to_thread.run_sync(lambda: library.store.get(name, bytes_max=limits.MIB))
+        await trio.to_thread.run_sync(library.store.delete, [name])
+        with pytest.raises(RepositoryFailed, match="is missing"):
+            await node.sql("VERIFY SNAPSHOT r.a")
+        await trio.sleep(limits.REPOSITORY_SURVEY_S + 1)
+        assert node.cluster.state.backups["r"].last_good is None
+        await trio.to_thread.run_sync(library.store.put, name, [data], len(data))
+        await node.sql("VERIFY SNAPSHOT r.a")
+        await trio.sleep(limits.REPOSITORY_SURVEY_S + 1)
+        assert node.cluster.state.backups["r"].last_good == GoodSnapshot("a", head.started_ms)
+
+    run_script(script)

@@ -25,7 +25,6 @@ from cratepy.model.cluster.snapshot_policies import (
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
 from cratepy.storage.repository.layout import (
-    DAMAGED,
     SnapshotLibrary,
     damage_mark,
     data_names,
@@ -137,7 +136,7 @@ class Inventory:
         A snapshot is damaged if its last verification failed, or if a verification or restore has marked a file of it.
         """
         failed = {one.snapshot_id for one in self._integrity.results(repository).values() if one.failures}
-        marks = {found.name for found in library.store.names(DAMAGED)}
+        marks = library.damage_marks()
 
         def is_intact(key: str) -> bool:
             if snapshot_id_of(key) in failed:

@@ -21,7 +21,7 @@ from cratepy.errors import CrateError, PeerUnavailable, RepositoryFailed, Reques
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.snapshots.outages import OutageRetries
 from cratepy.shards.snapshots.repositories import Repositories
-from cratepy.storage.repository.layout import SnapshotLibrary, Verification, snapshot_id_of
+from cratepy.storage.repository.layout import SnapshotLibrary, Verification, damage_mark, snapshot_id_of
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
 from cratepy.storage.repository.transfer import ShardFile, open_file, shard_files
 
@@ -87,7 +87,10 @@ class SnapshotVerifier:
     async def _find_failures(
         self, repository: str, library: SnapshotLibrary, key: str, retries: OutageRetries
     ) -> tuple[str, ...]:
-        """Return what is wrong with the files of the snapshot that has this head, and mark the damaged data files."""
+        """Return what is wrong with the files of the snapshot that has this head.
+
+        The damaged data files are marked, and the intact ones lose their marks.
+        """
         read = self._repositories.run_read
         try:
             contents = await retries.run(read, lambda: library.contents(library.head(key)))
@@ -97,6 +100,8 @@ class SnapshotVerifier:
             return (error.message,)
         failures: list[str] = []
         unnamed = 0
+        is_read_only = get_repository(self._cluster.state, repository).is_read_only
+        marks = set[str]() if is_read_only else await retries.run(read, library.damage_marks)
 
         async def read_whole(file: ShardFile) -> str:
             reader = open_file(library.store, file)
@@ -118,6 +123,11 @@ class SnapshotVerifier:
                     unnamed += 1
                 mark = self._repositories.mark_damaged
                 await retries.run(self._repositories.run_in_thread, mark, repository, file.object)
+            elif damage_mark(file.object) in marks:
+                try:
+                    await retries.run(self._repositories.run_in_thread, library.unmark_damaged, file.object)
+                except RepositoryFailed as error:
+                    logger.warning("cannot record that %s is intact again: %s", file.object, error.message)
 
         await self._repositories.transfer_all(check, (file for shard in contents.shards for file in shard_files(shard)))
         return (*sorted(failures), *([f"and {unnamed} more files"] if unnamed else []))

@@ -310,6 +310,14 @@ class SnapshotLibrary:
         """Record that a data file is damaged or missing, so that the next snapshot that needs it uploads it again."""
         self.store.put(damage_mark(name), [MARK], len(MARK))
 
+    def unmark_damaged(self, name: str) -> None:
+        """Record that a data file which was marked as damaged is intact again."""
+        self.store.delete([damage_mark(name)])
+
+    def damage_marks(self) -> set[str]:
+        """Return the names of the marks of all damaged data files."""
+        return {found.name for found in self.store.names(DAMAGED)}
+
     def write_verification(self, verification: Verification) -> None:
         """Store the result of a snapshot's verification in place of the previous one."""
         data = encode_envelope(_VERIFICATION, verification, is_compressed=False)
