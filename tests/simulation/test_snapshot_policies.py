@@ -316,3 +316,20 @@ def test_a_snapshot_is_good_again_once_its_files_are_back_and_verified() -> None
         assert node.cluster.state.backups["r"].last_good == GoodSnapshot("a", head.started_ms)
 
     run_script(script)
+
+
+@pytest.mark.parametrize("enabled", ["true", "false"])
+def test_a_policy_notices_within_a_minute_that_its_snapshots_were_dropped_by_hand(enabled: str) -> None:
+    async def script(node: Process) -> None:
+        await _prepare(node)
+        await node.sql("CREATE SNAPSHOT POLICY p REPOSITORY r ALL WITH (schedule = '1 day')")
+        await _run_now(node)
+        first, second = await _heads(node)
+        await node.sql("CREATE SNAPSHOT r.by_hand ALL WITH (wait_for_completion = true)")
+        await node.sql(f"ALTER SNAPSHOT POLICY p SET (enabled = {enabled})")
+        for dropped, left in ((second, GoodSnapshot(first.name, first.started_ms)), (first, None)):
+            await node.sql(f'DROP SNAPSHOT r."{dropped.name}"')
+            await trio.sleep(limits.REPOSITORY_SURVEY_S + 1)
+            assert _policy(node).outcomes.last_good == left
+
+    run_script(script)

@@ -6,6 +6,7 @@ since, or that it was taken by an earlier version.
 
 from __future__ import annotations
 
+import functools
 import logging
 from collections.abc import Callable
 
@@ -46,16 +47,21 @@ class Inventory:
         self._starts: dict[str, int | None] = {}
 
     async def survey(self, repository: str) -> None:
-        """Correct the record of a repository's last good snapshot regularly, until cancelled."""
+        """Keep correcting the records of the last good snapshots of a repository and of its policies."""
         while True:
             await trio.sleep(limits.REPOSITORY_SURVEY_S)
             if lowest_protocol_level(self._cluster) < Capability.SNAPSHOT_POLICIES:
                 continue
-            recorded = self._cluster.state.backups.get(repository, BackupOutcomes()).last_good
+            state = self._cluster.state
+            recorded = state.backups.get(repository, BackupOutcomes()).last_good
+            policies = [one for one in state.snapshot_policies.values() if one.repository == repository]
             try:
-                found = await self._repositories.run_read(self._find_last_good, repository)
+                found, *of_policies = await self._repositories.run_read(self._find_last_good, repository, policies)
                 if found != recorded:
                     await self._cluster.submit(CorrectLastGood(repository=repository, recorded=recorded, found=found))
+                for policy, last_good in zip(policies, of_policies, strict=True):
+                    if last_good != policy.outcomes.last_good:
+                        await self.list_own(policy)
             except CrateError as error:
                 logger.info("could not list the snapshots of repository [%s]: %s", repository, error.message)
 
@@ -85,17 +91,26 @@ class Inventory:
         except CrateError:
             return False
 
-    def _find_last_good(self, repository: str) -> GoodSnapshot | None:
+    def _find_last_good(self, repository: str, policies: list[SnapshotPolicy]) -> list[GoodSnapshot | None]:
+        """Return the good snapshot that started last in the repository, followed by that of each policy."""
         library = self._repositories.get_library(repository)
         self._starts = {
             key: self._starts[key] if key in self._starts else self._read_start(library, key)
             for key in library.head_keys()
         }
-        is_intact = self._make_damage_test(repository, library)
-        for started_ms, key in sorted(((ms, key) for key, ms in self._starts.items() if ms is not None), reverse=True):
-            if is_intact(key):
-                return GoodSnapshot(snapshot_name_of(key), started_ms)
-        return None
+        is_intact = functools.cache(self._make_damage_test(repository, library))
+        complete = sorted(((ms, key) for key, ms in self._starts.items() if ms is not None), reverse=True)
+        cluster_uuid = self._cluster.state.coordination.cluster_uuid
+
+        def find(policy: SnapshotPolicy | None) -> GoodSnapshot | None:
+            for started_ms, key in complete:
+                name, snapshot_id = snapshot_name_of(key), snapshot_id_of(key)
+                is_own = policy is None or snapshot_id == policy.derive_snapshot_id(name, cluster_uuid=cluster_uuid)
+                if is_own and is_intact(key):
+                    return GoodSnapshot(name, started_ms)
+            return None
+
+        return [find(policy) for policy in (None, *policies)]
 
     def _read_start(self, library: SnapshotLibrary, key: str) -> int | None:
         """Return when a snapshot started, or None unless it is a complete one of this cluster."""
