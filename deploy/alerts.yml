@@ -145,7 +145,7 @@ groups:
         annotations:
           summary: "Old rows stay in table {{ $labels.oid }}: {{ $labels.reason }}. See sys.retention."
       - alert: CratepyRewriteWaits
-        expr: max by (job, oid, reason) (cratepy_rewrite_seconds{reason!~"copying|failed"})
+        expr: max by (job, oid, reason) (cratepy_rewrite_seconds{reason!~"copying|partitions|failed"})
         for: 30m
         labels:
           severity: warning

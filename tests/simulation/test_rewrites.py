@@ -10,6 +10,7 @@ from unittest import mock
 import pyarrow as pa
 import pytest
 import trio
+from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.cluster.metadata.resizes import describe_resize_wait
@@ -24,6 +25,7 @@ from cratepy.errors import (
     ValueConversionError,
     first_cause,
 )
+from cratepy.execution.system.background_work import list_resizes
 from cratepy.execution.writes.inserts import StaleInBulk
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.write_service import WriteService
@@ -479,3 +481,27 @@ def test_all_blocks_of_an_ingested_batch_are_written_on_one_side_of_a_rewrite(tm
 
     with mock.patch.object(limits, "INGEST_BLOCK_BYTES", 1):
         run_local_script(script, tmp_path)
+
+
+def test_a_rewrite_says_that_it_waits_for_a_write_or_for_another_partition(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node, "PARTITIONED BY (d)")
+        await node.sql("INSERT INTO t (k, v, d) VALUES (9, '9', 7)")
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        uuid = node.cluster.state.table(RelationName("doc", "t")).definition.uuid
+        async with trio.open_nursery() as nursery, node.statements.execution.admit_stream(session.id, uuid):
+            nursery.start_soon(node.sql, "ALTER TABLE t ALTER k TYPE BIGINT USING k * 100")
+            state = await node.cluster.wait_for(is_copied, timeout_s=_TIMEOUT_S)
+            ((reason,),) = await fetch(node, "SELECT DISTINCT reason FROM sys.resizes")
+        assert "open COPY" in reason
+        first, *others = list_resizes(state, state)
+        assert {one.cause for one in (first, *others)} == {"writes"}
+
+        mirror = state.tables[first.definition.resize.mirror_uuid]
+        behind = replace(mirror, routing=tuple(replace(one, mirrored=None) for one in mirror.routing))
+        state = replace(state, tables={**state.tables, mirror.definition.uuid: behind})
+        first, *others = list_resizes(state, state)
+        assert first.cause == "copying"
+        assert {(one.cause, one.reason) for one in others} == {("partitions", f"in another partition, {first.reason}")}
+
+    run_local_script(script, tmp_path)

@@ -6,7 +6,7 @@ The system tables, ``sys.checks`` and ``/metrics`` all show what these functions
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Literal
+from typing import Final, Literal
 
 from cratepy.cluster.metadata.resizes import describe_resize_wait
 from cratepy.execution.system.information_schema import entries_with_shards
@@ -17,7 +17,11 @@ from cratepy.model.cluster.retention_progress import RetentionProgress
 from cratepy.model.cluster.state import ClusterState, ShardRouting
 from cratepy.records import dataclass
 
-ResizeCause = Literal["failed", "no_primary", "disk_full", "error", "copying", "snapshot", "replicas", "switching"]
+ResizeCause = Literal[
+    "failed", "no_primary", "disk_full", "error", "copying", "snapshot", "replicas", "partitions", "writes", "switching"
+]
+
+_WRITES_REASON: Final = "statements that write to the table have not ended, such as an open COPY or bulk request"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,6 +95,7 @@ def list_retention(state: ClusterState) -> Iterator[tuple[TableDefinition, Reten
 
 def list_resizes(state: ClusterState, visible: ClusterState) -> Iterator[ResizeStatus]:
     """Yield the status of each running or failed resize or rewrite of a table or partition in ``visible``."""
+    table_waits: dict[str, str] = {}
     for definition in entries_with_shards(visible):
         resize = definition.resize
         if resize is None:
@@ -106,6 +111,15 @@ def list_resizes(state: ClusterState, visible: ClusterState) -> Iterator[ResizeS
         cause = _find_copying_cause(shards, resize.step) or (
             "snapshot" if state.is_being_saved(table.uuid) else "replicas" if reason else "switching"
         )
+        if kind == "rewrite" and not reason:
+            # All partitions switch together, and only after the running writes.
+            if table.uuid not in table_waits:
+                table_waits[table.uuid] = describe_resize_wait(state, table)
+            reason = table_waits[table.uuid]
+            if cause == "switching" and reason:
+                cause, reason = "partitions", f"in another partition, {reason}"
+            elif cause == "switching" and not resize.is_sealed:
+                cause, reason = "writes", _WRITES_REASON
         yield ResizeStatus(definition=definition, kind=kind, percent=percent, cause=cause, reason=reason)
 
 
