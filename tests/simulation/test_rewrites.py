@@ -505,3 +505,14 @@ def test_a_rewrite_says_that_it_waits_for_a_write_or_for_another_partition(tmp_p
         assert {(one.cause, one.reason) for one in others} == {("partitions", f"in another partition, {first.reason}")}
 
     run_local_script(script, tmp_path)
+
+
+def test_a_rewrite_that_has_failed_is_not_listed_as_a_resize(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        for clauses in ("", "PARTITIONED BY (d)"):
+            await create_table(node, clauses)
+            with pytest.raises(ValueConversionError):
+                await node.sql("ALTER TABLE t ALTER v TYPE INT USING (v || 'x')::int")
+            assert await fetch(node, "SELECT DISTINCT kind, state FROM sys.resizes") == [("rewrite", "FAILED")]
+
+    run_local_script(script, tmp_path)

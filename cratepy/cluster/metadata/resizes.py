@@ -204,8 +204,13 @@ def _abandon(
 ) -> ClusterState:
     """Drop the mirrors of a running resize or rewrite, and record why it has failed."""
     sources = _list_sources(state, leader)
+    was_rewrite = leader.rewrite is not None
     failed = (
-        replace(entry, rewrite=None, resize=replace(resize, failure=failure, error=error, holds_writes=False))
+        replace(
+            entry,
+            rewrite=None,
+            resize=replace(resize, failure=failure, error=error, holds_writes=False, was_rewrite=was_rewrite),
+        )
         for entry, resize in sources
     )
     return with_definitions(drop_tables(state, [resize.mirror_uuid for _, resize in sources]), failed)

@@ -101,7 +101,8 @@ def list_resizes(state: ClusterState, visible: ClusterState) -> Iterator[ResizeS
         if resize is None:
             continue
         table = definition if definition.partition is None else state.tables[definition.partition.table_uuid].definition
-        kind: Literal["resize", "rewrite"] = "resize" if (definition.rewrite or table.rewrite) is None else "rewrite"
+        is_rewrite = resize.was_rewrite or (definition.rewrite or table.rewrite) is not None
+        kind: Literal["resize", "rewrite"] = "rewrite" if is_rewrite else "resize"
         if resize.failure:
             yield ResizeStatus(definition=definition, kind=kind, percent=None, cause="failed", reason=resize.failure)
             continue

@@ -103,6 +103,8 @@ class Resize(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=
     error: tuple[str, str] | None = None
     #: True from shortly before a rewritten table is sealed. New statements that write to it wait, and running ones end.
     holds_writes: bool = False
+    #: True if what has failed was a rewrite. The table forgets the rewrite itself then.
+    was_rewrite: bool = False
 
     @property
     def is_sealed(self) -> bool:
