@@ -852,6 +852,8 @@ RECORDED_ERROR_CHARS_MAX: Final = 2_000
 SNAPSHOT_POLICY_SLEEP_MAX_S: Final = 10.0
 #: If a run is scheduled this much later than the schedule allows, a wrong clock has scheduled it, and it is due.
 SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS: Final = 2 * 3_600_000
+#: How long a run that is due waits for a cleanup that earlier snapshots have postponed.
+SNAPSHOT_POLICY_CLEANUP_WAIT_S: Final = 60.0
 #: The longest time between two looks at a policy's snapshots.
 SNAPSHOT_POLICY_UPKEEP_MAX_MS: Final = 15 * 60_000
 #: How often the master lists a repository's snapshots to keep the age of the last good one true.

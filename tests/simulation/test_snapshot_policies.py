@@ -15,6 +15,7 @@ from cratepy.errors import DependentObjects, RepositoryFailed
 from cratepy.execution.system.checks import background_checks
 from cratepy.model.cluster.snapshot_policies import GoodSnapshot, SnapshotPolicy
 from cratepy.server.monitoring.background_metrics import collect_background_metrics
+from cratepy.shards.snapshots.cleanups import RepositoryCleaner
 from cratepy.shards.snapshots.creation import SnapshotCreator
 from cratepy.shards.snapshots.restoring import ShardFetcher
 from cratepy.storage.repository.layout import SnapshotHead, data_names, head_key
@@ -333,3 +334,28 @@ def test_a_policy_notices_within_a_minute_that_its_snapshots_were_dropped_by_han
             assert _policy(node).outcomes.last_good == left
 
     run_script(script)
+
+
+def test_space_is_freed_although_each_snapshot_takes_longer_than_the_schedule_allows() -> None:
+    upload, try_clean = SnapshotCreator._upload_shards, RepositoryCleaner._try_clean
+
+    async def clean_with_latency(*arguments: Any) -> Any:
+        await trio.sleep(0.5)
+        return await try_clean(*arguments)
+
+    async def upload_slowly(*arguments: Any) -> Any:
+        await trio.sleep(10)
+        return await upload(*arguments)
+
+    async def script(node: Process) -> None:
+        await _prepare(node)
+        await node.sql("CREATE SNAPSHOT POLICY p REPOSITORY r ALL WITH (schedule = '5 seconds', keep_count = 1)")
+        await _wait(node, lambda policy: policy.runs == 8)
+        library = await trio.to_thread.run_sync(node.statements.shards.snapshots.repositories.get_library, "r")
+        assert len(await trio.to_thread.run_sync(lambda: list(library.store.names("contents")))) <= 2
+
+    with (
+        mock.patch.object(SnapshotCreator, "_upload_shards", upload_slowly),
+        mock.patch.object(RepositoryCleaner, "_try_clean", clean_with_latency),
+    ):
+        run_script(script)

@@ -102,6 +102,9 @@ class BackupSchedule:
 
     async def _begin_run(self, policy: SnapshotPolicy) -> None:
         """Begin the policy's next snapshot, or record why that is impossible."""
+        # A cleanup needs a pause between snapshots, and a policy that is behind its schedule would never leave one.
+        with trio.move_on_after(limits.SNAPSHOT_POLICY_CLEANUP_WAIT_S):
+            await self._snapshots.cleaner.wait_attempted(policy.repository)
         run = BeginPolicyRun(policy_id=policy.id, runs=policy.runs, now_ms=self._clock.wall_ms())
         try:
             await self._cluster.submit(replace(run, begin=plan_snapshot(self._cluster.state, policy, run.now_ms)))

@@ -46,6 +46,8 @@ class _Schedule:
     #: The claims that could not be released. They would hold up snapshots or cleanups until they expire.
     claims: deque[Claim] = field(default_factory=lambda: deque(maxlen=limits.UNRELEASED_CLAIMS_MAX))
     lock: trio.Lock = field(default_factory=trio.Lock)
+    #: Set at the end of the next attempt that begins.
+    attempted: trio.Event = field(default_factory=trio.Event)
 
 
 class RepositoryCleaner:
@@ -132,6 +134,7 @@ class RepositoryCleaner:
             return ""
         try:
             async with schedule.lock:
+                attempted, schedule.attempted = schedule.attempted, trio.Event()
                 try:
                     result = await self._try_clean(name, schedule)
                     reason = result.skip_reason
@@ -139,6 +142,8 @@ class RepositoryCleaner:
                         schedule.obstacle = reason
                 except CrateError as error:
                     reason = schedule.obstacle = error.message
+                finally:
+                    attempted.set()
         finally:
             self._changed.set()
         if reason:
@@ -157,6 +162,13 @@ class RepositoryCleaner:
         await self.clean(name)
         schedule = self._schedules.get(name)
         return "" if schedule is None else schedule.obstacle
+
+    async def wait_attempted(self, name: str) -> None:
+        """If the repository's cleanup was postponed because of a snapshot, have it tried again and wait for that."""
+        schedule = self._schedules.get(name)
+        if schedule is not None and schedule.postponed_since is not None and not schedule.obstacle:
+            self._look_at(schedule, 0.0)
+            await schedule.attempted.wait()
 
     def _postpone(self, schedule: _Schedule) -> None:
         """Schedule the next attempt after a quarter of the time for which the cleanup has been postponed."""
