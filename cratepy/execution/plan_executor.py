@@ -25,7 +25,7 @@ from cratepy.execution.results import Result
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.model.catalog.roles import Access
-from cratepy.model.cluster.commands import CreateTable, PutObjects
+from cratepy.model.cluster.commands import CreateTable, EnableSubscription, PutObjects
 from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import (
@@ -168,6 +168,9 @@ class PlanExecutor:
 
                 await trio.to_thread.run_sync(check_function, function, abandon_on_cancel=True)
                 return await run_command(plan.command, self._cluster)
+            case CommandPlan(command=EnableSubscription(name=name, is_enabled=is_enabled)):
+                command = EnableSubscription(name=name, is_enabled=is_enabled, now_ms=context.now_ms)
+                return await run_command(command, self._cluster)
             case CommandPlan() if plan.awaits_writes_to:
                 return await self._add_constraint(plan)
             case CommandPlan():

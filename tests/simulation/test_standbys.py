@@ -9,6 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
+from cratepy.execution.system.background_work import list_subscriptions
 from cratepy.model.cluster.publications import PublishedTables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.shards.mirroring.change_requests import ChangeRequests, ReadChanges, ShardChanges
@@ -78,3 +79,32 @@ def test_a_standby_that_has_missed_changes_shows_the_old_rows_and_then_the_new(t
 
     with mock.patch.object(limits, "PUBLISHER_WATCH_S", 0.05):
         run_local_script(script, tmp_path / "publisher", tmp_path / "standby")
+
+
+def test_the_lag_includes_the_time_for_which_a_subscription_was_disabled(tmp_path: Path) -> None:
+    async def script(publisher: LocalNode, standby: LocalNode) -> None:
+        await publisher.sql("CREATE TABLE t (k INT PRIMARY KEY) CLUSTERED INTO 1 SHARDS")
+        await publisher.sql("CREATE PUBLICATION p FOR TABLE t")
+        client, may_read = ForgetfulPublisher(publisher), trio.Event()
+        read_changes = client.read_changes
+
+        async def read_later(request: ReadChanges) -> ShardChanges:
+            await may_read.wait()
+            return await read_changes(request)
+
+        def find_lag_ms(state: ClusterState) -> int | None:
+            (status,) = list_subscriptions(state, disabled_ms + 3_600_000)
+            return status.lag_ms
+
+        with mock.patch.object(Subscriber, "_new_client", mock.AsyncMock(return_value=client)):
+            await standby.sql("CREATE SUBSCRIPTION s CONNECTION 'crate://127.0.0.1?user=crate' PUBLICATION p")
+            await standby.cluster.wait_for(is_caught_up, timeout_s=_TIMEOUT_S)
+            await standby.sql("ALTER SUBSCRIPTION s DISABLE")
+            disabled_ms = standby.statements.for_sessions.clock.wall_ms()
+            with mock.patch.object(client, "read_changes", read_later):
+                await standby.sql("ALTER SUBSCRIPTION s ENABLE")
+                assert find_lag_ms(standby.cluster.state) >= 3_600_000
+                may_read.set()
+                await standby.cluster.wait_for(lambda state: find_lag_ms(state) == 0, timeout_s=_TIMEOUT_S)
+
+    run_local_script(script, tmp_path / "publisher", tmp_path / "standby")

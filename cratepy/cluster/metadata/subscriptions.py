@@ -53,7 +53,7 @@ from cratepy.model.cluster.commands import (
 )
 from cratepy.model.cluster.partitions import partitions_of
 from cratepy.model.cluster.publications import PublishedTables, Subscription, is_publishable
-from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
 from cratepy.model.plan.authorization import refuse_denied_name
 
 replace = msgspec.structs.replace
@@ -80,10 +80,8 @@ def change_subscriptions(state: ClusterState, command: SubscriptionCommand, avoi
             if problems:
                 raise problems[0]
             return state
-        case EnableSubscription(name=name, is_enabled=is_enabled):
-            if name not in state.subscriptions:
-                raise SubscriptionUnknown(f"Subscription '{name}' unknown")
-            return _with_subscription(state, replace(state.subscriptions[name], is_enabled=is_enabled))
+        case EnableSubscription():
+            return _set_enabled(state, command)
         case SyncSubscription(name=name, published=published):
             known = state.subscriptions.get(name)
             if known is None or known.id != command.id or not known.is_enabled:
@@ -96,6 +94,30 @@ def change_subscriptions(state: ClusterState, command: SubscriptionCommand, avoi
             return replace(state, subscriptions={key: one for key, one in state.subscriptions.items() if key != name})
         case _:
             assert_never(command)
+
+
+def _set_enabled(state: ClusterState, command: EnableSubscription) -> ClusterState:
+    """Enable or disable a subscription. Once it is enabled again, its shards lag since it was disabled."""
+    known = state.subscriptions.get(command.name)
+    if known is None:
+        raise SubscriptionUnknown(f"Subscription '{command.name}' unknown")
+    if known.is_enabled == command.is_enabled:
+        return state
+    if not command.is_enabled:
+        return _with_subscription(state, replace(known, is_enabled=False, disabled_ms=command.now_ms))
+
+    def mark_behind(routing: ShardRouting) -> ShardRouting:
+        if routing.mirrored is None or routing.mirrored.behind_since_ms is not None:
+            return routing
+        return replace(routing, mirrored=replace(routing.mirrored, behind_since_ms=known.disabled_ms))
+
+    behind = {
+        table_uuid: replace(table, routing=tuple(map(mark_behind, table.routing)))
+        for table_uuid, table in state.tables.items()
+        if table.definition.subscription == known.name
+    }
+    state = replace(state, tables={**state.tables, **behind})
+    return _with_subscription(state, replace(known, is_enabled=True, disabled_ms=None))
 
 
 def _with_subscription(state: ClusterState, subscription: Subscription) -> ClusterState:

@@ -611,6 +611,8 @@ class EnableSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="enable
 
     name: str
     is_enabled: bool
+    #: When the statement ran. Earlier versions do not send it.
+    now_ms: int | None = None
 
 
 class SyncSubscription(msgspec.Struct, frozen=True, tag_field="$", tag="sync_subscription", kw_only=True):

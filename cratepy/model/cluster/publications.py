@@ -80,6 +80,8 @@ class Subscription(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     version: int = 0
     #: The reason why changes to tables, partitions and columns are currently not being followed.
     problem: str = ""
+    #: Since when it is disabled, if that is known.
+    disabled_ms: int | None = None
 
 
 class PublishedTables(msgspec.Struct, frozen=True, kw_only=True):
