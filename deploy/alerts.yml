@@ -160,7 +160,10 @@ groups:
         annotations:
           summary: "The rewrite or resize of {{ $labels.oid }} has made no progress for an hour."
       - alert: CratepyRewriteFailed
-        expr: max by (job, oid) (cratepy_rewrite_seconds{reason="failed"})
+        # A failure stays listed until the table's next rewrite or resize, so this fires only for the first hour.
+        expr: >-
+          max by (job, oid) (cratepy_rewrite_seconds{reason="failed"})
+          unless max by (job, oid) (cratepy_rewrite_seconds{reason="failed"} offset 1h)
         for: 5m
         labels:
           severity: warning
