@@ -211,6 +211,46 @@ def test_nul_survives_in_keys_partitions_records_and_functions(cluster, form):
     assert len(after) == 1
 
 
+def check_views_are_restored(node, schema, queries):
+    """Create a view for each query with ``schema`` as the search path, and compare its result after a restore."""
+    for statement in (
+        "CREATE TYPE mood AS ENUM ('calm')",
+        "CREATE SEQUENCE numbers",
+        "CREATE FUNCTION f(x int) RETURNS int LANGUAGE javascript AS 'function f(x) { return x + 1; }'",
+        "CREATE TABLE t (id int, moods mood[] DEFAULT CAST(['calm'] AS ARRAY(mood))) CLUSTERED INTO 1 SHARDS",
+        "INSERT INTO t (id) VALUES (1)",
+        "REFRESH TABLE t",
+        "CREATE MATERIALIZED VIEW stored CLUSTERED INTO 1 SHARDS AS SELECT f.* FROM t AS f (n)",
+        *(f"CREATE VIEW v{number} AS {query}" for number, query in enumerate(queries)),
+    ):
+        node.sql(statement, schema=schema)
+
+    def read_views():
+        node.sql(f"REFRESH TABLE {schema}.t")
+        results = (node.sql(f"SELECT * FROM {schema}.v{number}") for number in range(len(queries)))
+        return {query: (result["cols"], result["rows"]) for query, result in zip(queries, results, strict=True)}
+
+    before = read_views()
+    dumped = run("pg_dump", "-n", schema, node.dsn).stdout
+    node.sql(f"DROP SCHEMA {schema} CASCADE")
+    restore(node.dsn, dumped)
+    after = read_views()
+    node.sql(f"DROP SCHEMA {schema} CASCADE")
+    assert after == before
+
+
+def test_dump_qualifies_exactly_the_names_of_functions_and_types(cluster):
+    queries = (
+        "SELECT t.* FROM t",
+        "SELECT * FROM stored",
+        "SELECT * FROM t AS f (n), (SELECT 1) mood (m)",
+        "WITH f (x) AS (SELECT 1 AS mood) SELECT f(x) AS y FROM f",
+        "SELECT * FROM t, LATERAL f(id)",
+        "SELECT CAST(['calm'] AS ARRAY(mood)) AS a, CAST(['calm'] AS mood ARRAY) AS b, 'calm'::mood\"c\"",
+    )
+    check_views_are_restored(cluster.nodes[0], "qualified", queries)
+
+
 def test_constant_with_nul_can_be_a_part_of_an_argument_in_the_engine(cluster):
     query = """
         SELECT DISTINCT initcap(CASE WHEN n > 0 THEN 'a\0' ELSE n::text END), initcap(left(n::text, 0) || '\0')

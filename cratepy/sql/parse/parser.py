@@ -40,6 +40,13 @@ def parse(text: str, *, may_scan: bool = True) -> list[ParsedStatement]:
     return [_parse_one_statement(cursor) for cursor in tokenize_statements(blanked)]
 
 
+def parse_to_cursor(text: str) -> Cursor:
+    """Parse one stored statement, and return its cursor, on which the grammar has noted where it found names."""
+    (cursor,) = tokenize_statements(text)
+    parse_statement(cursor)
+    return cursor
+
+
 def _parse_one_statement(cursor: Cursor) -> ParsedStatement:
     """Parse the statement at the cursor, and return it with its source text and number of parameters."""
     start = cursor.start

@@ -95,11 +95,13 @@ class Cursor:
         "_starts",
         "_texts",
         "end",
+        "function_names",
         "index",
         "key",
         "parameters",
         "positional",
         "source",
+        "type_names",
         "unenforced",
     )
 
@@ -117,6 +119,9 @@ class Cursor:
         self.positional = 0
         #: A message for each constraint or lock that was skipped, saying why it cannot be enforced.
         self.unenforced: list[str] = []
+        #: The index of the first token of each name that the grammar has read as that of a function, or of a type.
+        self.function_names: set[int] = set()
+        self.type_names: set[int] = set()
 
     @property
     def text(self) -> str:

@@ -39,8 +39,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.query.scope import Scope, TableSource
 from cratepy.sql.parse import tree
-from cratepy.sql.parse.grammar.queries import parse_qualified_name
-from cratepy.sql.parse.parser import parse
+from cratepy.sql.parse.parser import parse, parse_to_cursor
 from cratepy.sql.parse.tokens import tokenize_statements
 from cratepy.types.data_types import BOOLEAN, DataType
 from cratepy.types.registry import TYPE_NAMES
@@ -70,7 +69,8 @@ def to_stored_sql(context: Context, text: str, *, is_generated: bool = False) ->
         pieces.append(word if word[0] == '"' else f'"{word.lower()}"')
         copied_to = found.end()
     pieces.append(text[copied_to:])
-    sql = qualify_user_objects(context.catalog, _without_outer_parentheses("".join(pieces)))
+    query = _SELECT + _without_outer_parentheses("".join(pieces))
+    sql = qualify_user_objects(context.catalog, query).removeprefix(_SELECT)
     if not is_postgres or (is_neutral(sql) and not is_generated):
         return sql
     context.require(Capability.POSTGRES_COMPATIBILITY, "An expression of a table with PostgreSQL's meaning")
@@ -90,29 +90,28 @@ def as_written(context: Context, text: str) -> AbstractContextManager[None]:
     return context.with_compatibility(is_postgres=is_postgres_sql(text, default=context.is_postgres))
 
 
-def qualify_user_objects(catalog: CatalogView, text: str) -> str:
-    """Qualify user-defined functions and types with their schemas, so that the SQL is independent of
-    the search path.
-    """
-    (cursor,) = tokenize_statements(text)
-    pieces, copied_to, previous = [], 0, ""
-    while cursor.key:
-        if not cursor.is_name():
-            previous = cursor.key
-            cursor.advance()
-            continue
-        start, parts = cursor.start, parse_qualified_name(cursor)
-        # After AS, a name is a type only in a CAST. Elsewhere it is an alias.
-        is_type = (previous == "::" or (previous == "as" and cursor.key in (")", "["))) and parts[-1] not in TYPE_NAMES
-        kind = catalog.user_type(parts) if is_type else None
-        found: CatalogObject | None = None if kind is None else user_type(kind)
-        if cursor.key == "(" and not registry.hides_user_function(".".join(parts)):
+def qualify_user_objects(catalog: CatalogView, query: str) -> str:
+    """Qualify the user-defined functions and types in a query, so that it is independent of the search path."""
+    cursor = parse_to_cursor(query)
+    pieces, copied_to = [], 0
+    for index in sorted(cursor.function_names | cursor.type_names):
+        cursor.rewind(index)
+        start, words = cursor.start, [cursor.advance()]
+        while cursor.take("."):
+            words.append(cursor.advance())
+        parts = tuple(words)
+        found: CatalogObject | None = None
+        if index in cursor.type_names:
+            kind = None if parts[-1] in TYPE_NAMES else catalog.user_type(parts)
+            found = None if kind is None else user_type(kind)
+        elif not registry.hides_user_function(".".join(parts)):
             found = next(iter(catalog.functions(parts)), None)
         if found is not None:
-            pieces += [text[copied_to:start], found.sql_name]
+            pieces += [query[copied_to:start], found.sql_name]
             copied_to = start + len(cursor.snippet(start, cursor.index))
-        previous = ""
-    return "".join(pieces) + text[copied_to:]
+            if query.startswith('"', copied_to):
+                pieces.append(" ")  # The quotes of the name would join those of the alias.
+    return "".join(pieces) + query[copied_to:]
 
 
 def referenced_column_names(text: str) -> frozenset[str]:

@@ -10,6 +10,7 @@ from cratepy.sql.parse.tree import Node
 
 def parse_function(cursor: Cursor, name: tuple[str, ...]) -> Node:
     """Parse the arguments and clauses of a call of the function ``name``. The cursor is at the opening parenthesis."""
+    cursor.function_names.add(cursor.index - 2 * len(name) + 1)  # A dot separates each two parts of the name.
     cursor.expect("(")
     is_distinct = is_star = False
     arguments: tuple[Node, ...] = ()

@@ -336,7 +336,7 @@ def _parse_table(cursor: Cursor) -> TableNode:
 def _is_lateral(following: str, second: str) -> bool:
     """Return True if the next two tokens show that LATERAL is the keyword here, and not the name of a table."""
     is_word = following[:1].isalpha() and following not in _ITEM_ENDS | _JOIN_WORDS
-    return following == "(" or (is_word and second == "(")
+    return following == "(" or (is_word and second in ("(", ".")) or (following, second) == (QUOTED, ".")
 
 
 def _is_call(cursor: Cursor) -> bool:

@@ -66,6 +66,7 @@ def parse_type(cursor: Cursor) -> TypeName:
 
 def _parse_named_type(cursor: Cursor) -> TypeName:
     """Parse a possibly qualified type name and its numeric parameters."""
+    cursor.type_names.add(cursor.index)
     is_quoted = cursor.key == QUOTED
     name = cursor.any_word()
     schema = None
