@@ -251,6 +251,16 @@ def test_dump_qualifies_exactly_the_names_of_functions_and_types(cluster):
     check_views_are_restored(cluster.nodes[0], "qualified", queries)
 
 
+def test_columns_that_are_named_after_their_text_keep_their_names(cluster):
+    queries = (
+        "SELECT f(id), f(id) + 1, 'calm'::mood -- last\nFROM t",
+        'SELECT "(f(id) + 1)" FROM v0',
+        "SELECT *, (SELECT -f(2)) FROM (SELECT f(1) * 2) s",
+        "SELECT /* compatibility=postgres */ f(id) + 1, 'calm'::mood FROM t",
+    )
+    check_views_are_restored(cluster.nodes[0], "unnamed", queries)
+
+
 def test_constant_with_nul_can_be_a_part_of_an_argument_in_the_engine(cluster):
     query = """
         SELECT DISTINCT initcap(CASE WHEN n > 0 THEN 'a\0' ELSE n::text END), initcap(left(n::text, 0) || '\0')

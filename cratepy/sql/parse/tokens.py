@@ -17,6 +17,7 @@ from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooComplex
 from cratepy.model.catalog.keywords import RESERVED
 from cratepy.sql.parse.tokenizer import TokenError, TokenType, tokenize
+from cratepy.sql.parse.tree import Node
 
 #: Keys of tokens that are not words or operators. A word's key is the word in lower case, an operator's its text.
 QUOTED: Final = '"'
@@ -103,6 +104,7 @@ class Cursor:
         "source",
         "type_names",
         "unenforced",
+        "unnamed_items",
     )
 
     def __init__(self, source: str, keys: list[str], texts: list[str], starts: list[int], end: int) -> None:
@@ -122,6 +124,8 @@ class Cursor:
         #: The index of the first token of each name that the grammar has read as that of a function, or of a type.
         self.function_names: set[int] = set()
         self.type_names: set[int] = set()
+        #: The expression of each item of a select list that has no alias, by the index of the token after it.
+        self.unnamed_items: dict[int, Node] = {}
 
     @property
     def text(self) -> str:

@@ -8,17 +8,18 @@ import msgspec
 
 from cratepy.model.catalog.dump_hints import format_dumped_layout
 from cratepy.model.catalog.keywords import format_identifier
-from cratepy.model.catalog.names import SUPERUSER, RelationName
+from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
 from cratepy.model.catalog.schema import ViewDefinition
-from cratepy.model.catalog.stored_compatibility import show_query
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql, show_query
 from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Literal
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression import stored_expressions
+from cratepy.sql.analyze.expression.naming import item_name
 from cratepy.sql.parse import tree
-from cratepy.sql.parse.parser import parse
+from cratepy.sql.parse.parser import parse, parse_to_cursor
 from cratepy.types.data_types import TEXT
 
 
@@ -45,7 +46,26 @@ def format_dumped_view(context: Context, oid: str) -> Literal:
             text = f"{text[: written.start]}{space}{format_identifier(name.schema)}.{text[written.start :]}"
     for catalog in catalogs:
         text = stored_expressions.qualify_user_objects(catalog, text)
+    text = _keep_output_names(original=view.sql, qualified=text)
     return Literal(f"{hint} {print_stored_sql(show_query(text, is_postgres=True))};", TEXT)
+
+
+def _keep_output_names(*, original: str, qualified: str) -> str:
+    """Return the qualified query with an alias for each column that would otherwise get another name.
+
+    A column such as ``f(x) + 1`` is named after its text.
+    """
+    is_postgres = is_postgres_sql(original)
+    before, after = parse_to_cursor(original), parse_to_cursor(qualified)
+    pieces, copied_to = [], 0
+    for old, (end, new) in zip(before.unnamed_items.values(), after.unnamed_items.items(), strict=True):
+        name = item_name(old, is_postgres=is_postgres)
+        if name != item_name(new, is_postgres=is_postgres):
+            after.rewind(end)
+            # The line break ends a comment that follows the expression.
+            pieces += [qualified[copied_to : after.start], f"\nAS {quoted_name(name)} "]
+            copied_to = after.start
+    return "".join(pieces) + qualified[copied_to:]
 
 
 def _catalogs_of(view: ViewDefinition, state: ClusterState, user: str) -> list[CatalogView]:

@@ -263,6 +263,7 @@ def _parse_select_item(cursor: Cursor) -> SelectItem:
         return SelectItem(expression, cursor.any_word())
     if cursor.key == QUOTED or (cursor.is_name() and cursor.key not in NO_IMPLICIT_ALIAS):
         return SelectItem(expression, cursor.advance())
+    cursor.unnamed_items[cursor.index] = expression
     return SelectItem(expression)
 
 
