@@ -215,7 +215,7 @@ def check_views_are_restored(node, schema, queries):
     """Create a view for each query with ``schema`` as the search path, and compare its result after a restore."""
     for statement in (
         "CREATE TYPE mood AS ENUM ('calm')",
-        "CREATE SEQUENCE numbers",
+        "CREATE SEQUENCE z_sequence",
         "CREATE FUNCTION f(x int) RETURNS int LANGUAGE javascript AS 'function f(x) { return x + 1; }'",
         "CREATE TABLE t (id int, moods mood[] DEFAULT CAST(['calm'] AS ARRAY(mood))) CLUSTERED INTO 1 SHARDS",
         "INSERT INTO t (id) VALUES (1)",
@@ -259,6 +259,16 @@ def test_columns_that_are_named_after_their_text_keep_their_names(cluster):
         "SELECT /* compatibility=postgres */ f(id) + 1, 'calm'::mood FROM t",
     )
     check_views_are_restored(cluster.nodes[0], "unnamed", queries)
+
+
+def test_view_that_names_a_relation_in_a_string_is_restored(cluster):
+    queries = (
+        "SELECT 't'::regclass::text, CAST($$z_sequence$$ AS pg_catalog.regclass)::text AS s, 't' AS plain",
+        "SELECT 'v0'::regclass::text",
+        "SELECT pg_table_size('t') >= 0",
+        "SELECT attname FROM pg_attribute WHERE attrelid = 't'::regclass AND attnum = 1",
+    )
+    check_views_are_restored(cluster.nodes[0], "strings", queries)
 
 
 def test_constant_with_nul_can_be_a_part_of_an_argument_in_the_engine(cluster):

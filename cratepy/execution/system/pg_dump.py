@@ -147,9 +147,11 @@ def _pg_depend(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
     """Add the dependencies of views on relations, of defaults on sequences, and of composite types on types."""
     yield from rows
     state = view.state
+    sequence_oids = {sequence.name: sequence.oid for sequence in state.all_sequences()}
     for found in state.views.values():
         for name in view.find_view_sources(found, view.whole_state):
-            yield _dependency("pg_rewrite", _rule_oid(found.oid), "pg_class", relation_oid(state, name) or 0)
+            used = relation_oid(state, name) or sequence_oids.get(name, 0)
+            yield _dependency("pg_rewrite", _rule_oid(found.oid), "pg_class", used)
     for table in user_tables(state):
         if table.materialized is not None:
             # pg_dump finds the materialized views, whose refreshes it orders, by their own rows.

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 
+from cratepy.functions.catalog.pg_functions import split_qualified_name
 from cratepy.model.catalog.dump_hints import format_dumped_layout
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
 from cratepy.model.catalog.schema import ViewDefinition
+from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql, show_query
 from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.cluster.state import ClusterState
@@ -18,14 +21,18 @@ from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.naming import item_name
+from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse, parse_to_cursor
+from cratepy.sql.parse.tokens import STRING, Cursor
 from cratepy.types.data_types import TEXT
 
 
 def find_view_sources(view: ViewDefinition, state: ClusterState) -> list[RelationName]:
-    """Return the names of the relations that a view reads directly."""
-    return [name for _, name in _resolve_tables(view, _catalogs_of(view, state, SUPERUSER))]
+    """Return the names of the relations that a view reads directly, and of those that its strings name."""
+    catalogs = _catalogs_of(view, state, SUPERUSER)
+    in_strings = (name for _, _, name in _resolve_strings(view.sql, catalogs) if name != view.name)
+    return [*(name for _, name in _resolve_tables(view, catalogs)), *in_strings]
 
 
 def format_dumped_view(context: Context, oid: str) -> Literal:
@@ -46,8 +53,50 @@ def format_dumped_view(context: Context, oid: str) -> Literal:
             text = f"{text[: written.start]}{space}{format_identifier(name.schema)}.{text[written.start :]}"
     for catalog in catalogs:
         text = stored_expressions.qualify_user_objects(catalog, text)
-    text = _keep_output_names(original=view.sql, qualified=text)
+    text = _keep_output_names(original=view.sql, qualified=_qualify_names_in_strings(text, catalogs))
     return Literal(f"{hint} {print_stored_sql(show_query(text, is_postgres=True))};", TEXT)
+
+
+def _qualify_names_in_strings(query: str, catalogs: list[CatalogView]) -> str:
+    """Qualify the relations and sequences that are named by strings, as in ``'t'::regclass``."""
+    for start, end, name in reversed(_resolve_strings(query, catalogs)):
+        query = query[:start] + quote_literal(format_identifier(name.schema, name.name)) + query[end:]
+    return query
+
+
+def _resolve_strings(query: str, catalogs: list[CatalogView]) -> list[tuple[int, int, RelationName]]:
+    """Return the start and end of each string that names a relation or a sequence, with the name that it stands for."""
+    cursor = parse_to_cursor(query)
+    resolved = []
+    for index in sorted(_find_regclass_strings(cursor)):
+        cursor.rewind(index)
+        start, parts = cursor.start, split_qualified_name(cursor.advance())
+        candidates = (catalog.find(parts) or catalog.sequence(parts) for catalog in catalogs)
+        if len(parts) <= 2 and (found := next(filter(None, candidates), None)) is not None:
+            resolved.append((start, start + len(cursor.snippet(start, cursor.index)), found.name))
+    return resolved
+
+
+def _find_regclass_strings(cursor: Cursor) -> Iterator[int]:
+    """Yield the index of each string that is cast to ``regclass``, or whose relation a function measures."""
+    for index in cursor.type_names:
+        cursor.rewind(index)
+        is_cast = cursor.peek(-1) == "::" or (cursor.peek(-3), cursor.peek(-1)) == ("(", "as")
+        if is_cast and cursor.peek(-2) == STRING and _read_last_name(cursor) == "regclass":
+            yield index - 2
+    for index in cursor.function_names:
+        cursor.rewind(index)
+        is_measured = _read_last_name(cursor) in SIZE_FUNCTIONS - {"pg_database_size"}
+        if is_measured and cursor.peek() == STRING and cursor.peek(2) in (")", ","):
+            yield cursor.index + 1
+
+
+def _read_last_name(cursor: Cursor) -> str:
+    """Consume a possibly qualified name, and return its last part."""
+    name = cursor.advance()
+    while cursor.take("."):
+        name = cursor.advance()
+    return name
 
 
 def _keep_output_names(*, original: str, qualified: str) -> str:
