@@ -271,6 +271,25 @@ def test_view_that_names_a_relation_in_a_string_is_restored(cluster):
     check_views_are_restored(cluster.nodes[0], "strings", queries)
 
 
+def test_materialized_view_of_a_file_is_refreshed_with_its_owners_privileges_and_restored(cluster, connect, tmp_path):
+    session, dsn, path = connect(dbname="filed"), cluster.nodes[0].dsn, tmp_path / "a.csv"
+    path.write_text("n\n1\n")
+    session.execute(
+        f"CREATE MATERIALIZED VIEW m CLUSTERED INTO 1 SHARDS AS SELECT n FROM read_csv('{path}', secret_key => 'hush')"
+    )
+    assert session.execute("SELECT n FROM m").fetchall() == [(1,)]
+    dumped = run("pg_dump", "-n", "filed", dsn).stdout
+    assert b"hush" not in dumped
+    session.execute("DROP SCHEMA filed CASCADE")
+    path.write_text("n\n2\n")
+    restore(dsn, dumped)
+    assert session.execute("SELECT n FROM m").fetchall() == [(2,)]
+    session.execute("CREATE USER filer; GRANT ALL ON SCHEMA filed TO filer; ALTER MATERIALIZED VIEW m OWNER TO filer")
+    with pytest.raises(psycopg.Error, match="privilege"):
+        session.execute("REFRESH MATERIALIZED VIEW m")
+    session.execute("DROP SCHEMA filed CASCADE; DROP USER filer")
+
+
 def test_constant_with_nul_can_be_a_part_of_an_argument_in_the_engine(cluster):
     query = """
         SELECT DISTINCT initcap(CASE WHEN n > 0 THEN 'a\0' ELSE n::text END), initcap(left(n::text, 0) || '\0')

@@ -12,6 +12,7 @@ from cratepy.model.catalog.rollups import EXPIRED_COLUMN, GENERATION_COLUMN
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.external import FilesWanted
 from cratepy.model.plan.relations import Scan
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Fold
@@ -57,7 +58,10 @@ def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> R
     context.is_ddl, context.is_postgres = True, is_postgres_sql(view.sql)
     (parsed,) = parse(view.sql)
     assert isinstance(parsed.tree, tree.Query)
-    result = analyze_query(context, parsed.tree, parent=None, with_names={})
+    try:
+        result = analyze_query(context, parsed.tree, parent=None, with_names={})
+    except FilesWanted:
+        raise NotIncremental("it reads files") from None
 
     def find_lower(scan: Scan) -> Rollup | None:
         source = state.tables[scan.table_uuid].definition
