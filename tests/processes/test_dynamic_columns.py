@@ -172,7 +172,6 @@ def objects(node: Node) -> Node:
         ("d", {"k" * 300: 1}, 4008, "longer than 255 bytes"),
         ("s", {"b": 1}, 4000, "Cannot add column `b` to strict object `s`"),
         ("s", {"a": 2**40}, 4000, "Cannot cast value `1099511627776`"),
-        ("t", "x" * 40_000, 40000, "40000 bytes"),
         ("ts", "yesterday or so", 4000, "Cannot cast"),
         ("r", 1e39, 4000, "Cannot cast"),
         ("id", 2**31, 4000, "Cannot cast"),
@@ -191,6 +190,13 @@ def test_bad_values_are_refused_with_nothing_written(
     assert rows(objects, "SELECT count(*) FROM objs WHERE id = -1") == [[0]]
 
 
+def test_a_long_text_is_refused_in_a_key(objects: Node) -> None:
+    objects.sql("CREATE TABLE long_keys (k TEXT PRIMARY KEY) CLUSTERED INTO 1 SHARDS")
+    found = error_of(objects, "INSERT INTO long_keys VALUES (?)", "x" * 40_000)
+    objects.sql("DROP TABLE long_keys")
+    assert (found[0], "40000 bytes" in found[1]) == (40000, True)
+
+
 @pytest.mark.parametrize(
     ("column", "value", "expected"),
     [
@@ -204,7 +210,7 @@ def test_bad_values_are_refused_with_nothing_written(
         ("f", -0.0, -0.0),
         ("t", "", ""),
         ("t", "a\0b \U0001f600", "a\0b \U0001f600"),
-        ("t", "x" * 32_766, "x" * 32_766),
+        pytest.param("t", "x" * 100_000, "x" * 100_000, id="long text"),
         ("off", "x" * 40_000, "x" * 40_000),
         ("ts", "9999-12-31T23:59:59.999", 253402300799999),
         ("ts", -(2**62), -(2**62)),
