@@ -782,7 +782,7 @@ SNAPSHOT_NAME_BYTES_MAX: Final = 128
 REPOSITORY_BYTES_PER_S: Final = 40 * MIB
 #: The burst allowed before the rate limit applies, in seconds at that rate.
 REPOSITORY_BURST_S: Final = 0.1
-#: Threads of a node that send files to repositories or fetch them.
+#: Threads of a node that send files to one repository or fetch them, and those for the metadata of all.
 REPOSITORY_THREADS_MAX: Final = 4
 #: Bytes read or fetched at a time.
 REPOSITORY_PIECE_BYTES: Final = 4 * MIB

@@ -9,6 +9,7 @@ import logging
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Literal, TypeVar, TypeVarTuple
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -51,7 +52,8 @@ class Repositories:
         self._opened: dict[str, tuple[Repository, SnapshotLibrary]] = {}
         self._throttles: dict[tuple[str, str], Throttle] = {}
         self._metadata_threads = trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX)
-        self._transfer_threads = trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX)
+        #: A transfer holds its thread while it is throttled, so each repository has its own threads.
+        self._transfer_threads = WeakValueDictionary[str, trio.CapacityLimiter]()
 
     def get_library(self, name: str) -> SnapshotLibrary:
         """Return the snapshot library of the named repository, opening it if the repository is new or was altered.
@@ -119,9 +121,10 @@ class Repositories:
         """Like :meth:`run_in_thread` for a function that changes nothing. Cancelling does not wait for its request."""
         return await trio.to_thread.run_sync(function, *args, limiter=self._metadata_threads, abandon_on_cancel=True)
 
-    async def run_transfer(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
-        """Call a function that uploads or downloads a file, on a thread of the transfer pool."""
-        return await trio.to_thread.run_sync(function, *args, limiter=self._transfer_threads)
+    async def run_transfer(self, name: str, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+        """Call a function that uploads or downloads a file, on one of the named repository's threads."""
+        threads = self._transfer_threads.setdefault(name, trio.CapacityLimiter(limits.REPOSITORY_THREADS_MAX))
+        return await trio.to_thread.run_sync(function, *args, limiter=threads)
 
     async def transfer_all(self, transfer_one: Callable[[_T], Awaitable[None]], files: Iterable[_T]) -> None:
         """Call ``transfer_one`` for each file, several at a time.

@@ -119,7 +119,7 @@ class ShardFetcher:
             reader = open_file(library.store, file)
             try:
                 while not reader.is_done:
-                    await retries.run(self._repositories.run_transfer, fetch_piece, file, reader)
+                    await retries.run(self._repositories.run_transfer, restore.repository, fetch_piece, file, reader)
             except ObjectDamaged:
                 mark = self._repositories.mark_damaged
                 await retries.run(self._repositories.run_in_thread, mark, restore.repository, file.object)

@@ -158,7 +158,7 @@ class ShardSender:
                 send_file(library.store, file, pieces, pace=pace)
 
             async def send_with_retries(file: ShardFile) -> None:
-                await retries.run(self._repositories.run_transfer, send, file)
+                await retries.run(self._repositories.run_transfer, name, send, file)
 
             await self._repositories.transfer_all(send_with_retries, missing)
         finally:
