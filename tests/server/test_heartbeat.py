@@ -49,6 +49,7 @@ def run(given):
     if given.first is None:
         given.connection.send(FirstProcess(
             node_id="", http_port=0, psql_port=0, transport_host="", transport_port=0, publish_host=""))
+    given.connection.send(Report.MAY_GROW)
     given.connection.send(Report.READY)
     while True:
         given.heartbeat.beat()

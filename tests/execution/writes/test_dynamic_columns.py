@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.errors import BadRequest, ColumnUnknown, ConversionError, CrateError, InvalidColumnName, SQLParseError
+from cratepy.errors import ColumnUnknown, ConversionError, CrateError, InvalidColumnName, SQLParseError
 from cratepy.execution.writes.rows.objects import guess_type
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, TableDefinition
 from cratepy.model.plan.expressions import Column, Literal, Parameter
@@ -250,7 +250,6 @@ def test_a_table_that_became_strict_accepts_no_new_column(tmp_path: Path) -> Non
         ("x" * 256, 1, InvalidColumnName, "longer than 255 bytes"),
         ("o", {"k" * 256: 1}, InvalidColumnName, "longer than 255 bytes"),
         ("o", {"k": 2**130}, ConversionError, "Cannot cast"),
-        ("t", "x" * 32_767, BadRequest, "32767 bytes"),
     ],
 )
 def test_bad_names_and_values_are_refused_without_writing_anything(

@@ -182,10 +182,9 @@ def test_lengths_of_types_are_checked(tmp_path: Path) -> None:
                 ("f", [1.0], "The number of vector dimensions does not match the field type"),
             ]:
                 assert (await error_of(insert(cluster, [(1, value)], ["id", target]))).message == words
-            error = await error_of(insert(cluster, [(1, "ä" * 20_000)], ["id", "t"]))
-            assert "40000 bytes" in error.message
-            await insert(cluster, [(1, "abc  ", "a", "010", [1.0, 2.0])], ["id", "v", "c", "b", "f"])
-            assert cluster.rows(("c2", "c3", "c4", "c5")) == [("abc", "a  ", "010", [1.0, 2.0])]
+            row = (1, "abc  ", "a", "010", [1.0, 2.0], "ä" * 20_000)
+            await insert(cluster, [row], ["id", "v", "c", "b", "f", "t"])
+            assert cluster.rows(("c2", "c3", "c4", "c5", "c6")) == [("abc", "a  ", "010", [1.0, 2.0], "ä" * 20_000)]
 
     trio.run(main)
 
