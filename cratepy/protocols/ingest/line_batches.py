@@ -51,7 +51,7 @@ _ESCAPE_IN_MEASUREMENT: Final = re.compile(r"\\(?=[, ])")
 _ESCAPE_IN_NAME: Final = re.compile(r"\\([, =])")
 _ESCAPE_IN_QUESTDB: Final = re.compile(r"\\(.)", re.DOTALL)
 #: A name or value in QuestDB's dialect, and the separator after it.
-_QUESTDB_PART: Final = re.compile(r"((?:\\.|[^,=])*+)([,=]|\Z)", re.DOTALL)
+_QUESTDB_PART: Final = re.compile(r"((?:\\.?|[^,=\\]+)*)([,=]|\Z)", re.DOTALL)
 #: The memory for one field of one line, whether the line has it or not.
 _CELL_BYTES: Final = 13
 #: Unsigned integers need all 20 digits.
