@@ -12,9 +12,8 @@ import pytest
 from harness.processes import Cluster, SqlError, checked_out, polls
 from tests.processes.web import request
 
-FIRST_FORMAT, WITH_REPLICAS, LATEST_RELEASE = "790f2d3", "c5023aa", "d204bc2"
-WITHOUT_USER_LIMITS = "08eecb55"
-#: Queries that old and new nodes run together, with their answers. The latest release alone answers them correctly.
+FIRST_FORMAT, WITH_REPLICAS, FIRST_RELEASE, LATEST_RELEASE = "790f2d3", "c5023aa", "d204bc2", "08eecb55"
+#: Queries that old and new nodes run together, with their answers. Each release alone answers them correctly.
 MIXED_QUERIES = {
     "SELECT count(*) FROM m a JOIN m b ON a.x = b.x AND a.id = b.id": 60_000,
     "SELECT count(*) FROM (SELECT x, s FROM m GROUP BY x, s) g": 700,
@@ -101,8 +100,9 @@ def test_a_rolling_upgrade_keeps_all_rows(tmp_path):
                 assert len(asked.sql("SELECT s, _id, _seq_no FROM wide ORDER BY s LIMIT 2000")["rows"]) == 2_000
 
 
-def test_a_rolling_upgrade_from_the_latest_release_keeps_queries_and_ddl_working(tmp_path):
-    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on):
+@pytest.mark.parametrize("release", [FIRST_RELEASE, LATEST_RELEASE])
+def test_a_rolling_upgrade_from_a_release_keeps_queries_and_ddl_working(tmp_path, release):
+    with written_cluster(release, tmp_path) as (cluster, goes_on):
         first = cluster.nodes[0]
         first.sql("CREATE TABLE m (id int PRIMARY KEY, x double precision, s text) CLUSTERED INTO 6 SHARDS")
         first.sql("INSERT INTO m SELECT g, g % 100 / 2.0, 'v' || g % 7 || 'w' FROM generate_series(1, 60000) g")
@@ -118,7 +118,7 @@ def test_a_rolling_upgrade_from_the_latest_release_keeps_queries_and_ddl_working
 
 def test_new_processes_start_only_when_no_node_would_take_them_for_machines(tmp_path):
     shared = "SELECT 1 FROM sys.shards GROUP BY table_name, id, split_part(node['name'], '/', 1) HAVING count(*) > 1"
-    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on):
+    with written_cluster(FIRST_RELEASE, tmp_path) as (cluster, goes_on):
         first = cluster.nodes[0]
         master = cluster.master()
         for number, node in enumerate(sorted(cluster.nodes, key=lambda node: node is master)):
@@ -167,7 +167,7 @@ def test_a_node_with_another_protocol_version_logs_why_it_cannot_join(tmp_path):
 def test_a_node_that_would_ignore_nologin_delays_it_and_cannot_join_afterwards(tmp_path):
     cluster = Cluster(tmp_path)
     first, _, old = cluster.nodes
-    old.prefix = prefix = checked_out(WITHOUT_USER_LIMITS, tmp_path / "old")
+    old.prefix = prefix = checked_out(LATEST_RELEASE, tmp_path / "old")
     with cluster:
         first.sql("CREATE USER u PASSWORD 'x'")
         for text in ("GRANT ALL TO u", "REVOKE ALL FROM u", "ALTER USER u RESET ALL"):
