@@ -78,7 +78,9 @@ class Resizer:
             command = replace(command, holds_writes=False)
         elif resize.is_sealed and is_late:
             logger.warning(
-                "%s accepts writes again, and its switch to new shards is postponed: %s", source.name, missing
+                "%s accepts writes again, and its switch to new shards is postponed: %s",
+                source.name,
+                missing or "it took too long",
             )
         elif resize.is_sealed or not (is_copied or resize.holds_writes):
             return

@@ -18,6 +18,7 @@ from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
     NO_MASTER,
+    CrateError,
     InternalError,
     NoMaster,
     OutcomeUnknown,
@@ -169,6 +170,13 @@ class RetryingWrite:
                     # The failed copy may have applied the write. Another copy is about to be promoted.
                     if self._first_sent is None:
                         raise
+                except CrateError as error:
+                    # A block, a full disk or an overload refuses a retry without looking up the earlier attempt.
+                    if self._first_sent is None or isinstance(error, OutcomeUnknown):
+                        raise
+                    raise OutcomeUnknown(
+                        f"{self._unknown_outcome_error().message}. Its retry was refused: {error.message}"
+                    ) from error
             await self._wait_before_retry(state)
 
     def _routing(self, state: ClusterState) -> ShardRouting:
