@@ -13,7 +13,14 @@ import trio
 import trio.testing
 
 from cratepy import limits
-from cratepy.errors import OutcomeUnknown, ShardUnavailable
+from cratepy.errors import (
+    CrateError,
+    DiskFull,
+    OperationOnInaccessibleRelation,
+    OutcomeUnknown,
+    ShardUnavailable,
+    TooManyRequests,
+)
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import ConflictAction, DeletePlan, QueryPlan, RefreshPlan, UpdatePlan
@@ -133,6 +140,31 @@ def test_a_write_is_retried_with_the_same_request_id_after_its_node_restarts(tmp
             requests = [request for _, action, request in cluster.first.transport.requests if action == WRITE]
             assert len({request.op_id for request in requests}) == 1
             assert [request.sent_ms_ago > 0 for request in requests] == [False, True]
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.5))
+
+
+@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("refusal", [DiskFull, OperationOnInaccessibleRelation, TooManyRequests])
+def test_the_outcome_is_unknown_if_the_retry_of_an_applied_write_is_refused(
+    tmp_path: Path, count: int, refusal: type[CrateError]
+) -> None:
+    """A promoted replica has the rows, but checks its blocks and its capacity before it looks for the request id."""
+
+    async def main() -> None:
+        async with open_cluster(tmp_path, table(shards=1), nodes=2, owners=("n2",)) as cluster:
+            transport = cluster.first.transport
+            transport.faults, send = ["no_reply"], transport.request
+
+            async def refuse_retries(node_id: str, action: str, request: Any, **options: Any) -> Any:
+                if action == WRITE and request.sent_ms_ago:
+                    raise refusal("not now")
+                return await send(node_id, action, request, **options)
+
+            transport.request = refuse_retries
+            plan = values_plan([(key, "x", 1) for key in range(count)], cluster.definition)
+            error = await error_of(cluster.first.writes.insert(plan, context()))
+            assert (type(error), "not now" in error.message, len(cluster.rows())) == (OutcomeUnknown, True, count)
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.5))
 
