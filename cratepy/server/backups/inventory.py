@@ -157,8 +157,8 @@ class Inventory:
             if snapshot_id_of(key) in failed:
                 return False
             try:
-                shards = library.contents(library.head(key)).shards if marks else ()
-            except (ObjectDamaged, ObjectMissing):
+                shards = library.contents_of(key).shards if marks else ()
+            except ObjectDamaged:
                 return False
             return not any(damage_mark(name) in marks for shard in shards for name in data_names(shard).values())
 

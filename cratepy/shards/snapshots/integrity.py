@@ -22,7 +22,7 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.snapshots.outages import OutageRetries
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.repository.layout import SnapshotLibrary, Verification, damage_mark, snapshot_id_of
-from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
+from cratepy.storage.repository.object_store import ObjectDamaged
 from cratepy.storage.repository.transfer import ShardFile, open_file, shard_files
 
 if TYPE_CHECKING:
@@ -93,9 +93,7 @@ class SnapshotVerifier:
         """
         read = self._repositories.run_read
         try:
-            contents = await retries.run(read, lambda: library.contents(library.head(key)))
-        except ObjectMissing:
-            return (f"{key} is missing in the repository",)
+            contents = await retries.run(read, library.contents_of, key)
         except ObjectDamaged as error:
             return (error.message,)
         failures: list[str] = []

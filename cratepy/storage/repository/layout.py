@@ -37,7 +37,7 @@ from cratepy.storage.repository.envelope import (
     decode_envelope,
     encode_envelope,
 )
-from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore, confirm_missing
 from cratepy.storage.segment.segment import segment_name
 
 HEADS: Final = "snapshots"
@@ -216,7 +216,16 @@ class SnapshotLibrary:
         try:
             return self.read_contents(head.contents, size=head.contents_bytes)
         except ObjectMissing:
+            confirm_missing(self.store, head.contents)
             raise ObjectDamaged(f"{head.contents}, which belongs to snapshot [{head.name}], is missing") from None
+
+    def contents_of(self, key: str) -> SnapshotContents:
+        """Read the contents of the snapshot with this head key. Raises ObjectDamaged, also if its head is missing."""
+        try:
+            return self.contents(self.head(key))
+        except ObjectMissing:
+            confirm_missing(self.store, key)
+            raise ObjectDamaged(f"{key} is missing in the repository") from None
 
     def read_contents(self, name: str, *, size: int) -> SnapshotContents:
         """Read the contents object with this name and size. Raises ObjectMissing and ObjectDamaged."""

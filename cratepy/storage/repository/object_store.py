@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
 
-from cratepy.errors import RepositoryFailed
+from cratepy.errors import RepositoryFailed, StoreUnavailable
 from cratepy.records import dataclass
 
 
@@ -62,3 +62,15 @@ class ObjectStore(Protocol):
 
     def delete(self, names: Sequence[str]) -> None:
         """Delete objects, ignoring those that do not exist."""
+
+
+def confirm_missing(store: ObjectStore, name: str) -> None:
+    """Raise StoreUnavailable if the store lists an object that it has just called missing, so one reply is wrong."""
+    try:
+        is_listed = any(found.name == name for found in store.names(name.rpartition("/")[0]))
+    except StoreUnavailable:
+        raise
+    except RepositoryFailed:
+        return  # A web server has no listings.
+    if is_listed:
+        raise StoreUnavailable(f"{name} is listed in the repository, but reading it finds nothing")

@@ -15,7 +15,7 @@ from cratepy.errors import ShardFailed
 from cratepy.records import dataclass
 from cratepy.storage.manifest import FileEntry, Manifest
 from cratepy.storage.repository.layout import damage_mark, data_names, shard_folder
-from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore
+from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore, confirm_missing
 from cratepy.storage.segment.segment import files_of
 
 Pace = Callable[[int], None]
@@ -75,10 +75,12 @@ def send_file(store: ObjectStore, file: ShardFile, pieces: Iterable[bytes], *, p
 class FileReader:
     """Reads a data file from a repository chunk by chunk, and checks its size and checksum.
 
-    After a failure of the store, the next call continues at the same offset.
+    After a failure of the store, the next call continues at the same offset. ``is_needed`` means that a snapshot lists
+    the file, which then counts as missing only if the store's listing agrees.
     """
 
-    def __init__(self, store: ObjectStore, name: str, *, size: int, checksum: int) -> None:
+    def __init__(self, store: ObjectStore, name: str, *, size: int, checksum: int, is_needed: bool = False) -> None:
+        self._is_needed = is_needed
         self._store = store
         self._name = name
         self._expected = size, checksum
@@ -95,6 +97,8 @@ class FileReader:
         try:
             piece = next(pieces, b"")
         except ObjectMissing:
+            if self._is_needed:
+                confirm_missing(self._store, self._name)
             raise ObjectDamaged(f"{self._name} is missing in the repository") from None
         self._offset += len(piece)
         self._checksum = google_crc32c.extend(self._checksum, piece)
@@ -112,7 +116,7 @@ class FileReader:
 
 def open_file(store: ObjectStore, file: ShardFile) -> FileReader:
     """Return a reader for the repository's copy of a shard file."""
-    return FileReader(store, file.object, size=file.entry.size, checksum=file.entry.checksum)
+    return FileReader(store, file.object, size=file.entry.size, checksum=file.entry.checksum, is_needed=True)
 
 
 def restored_manifest(manifest: Manifest, *, table_uuid: str) -> Manifest:
