@@ -241,3 +241,24 @@ def test_a_file_that_any_node_found_damaged_is_uploaded_again(finder: str) -> No
         assert not _stored(world, "damaged")
 
     _run(script, nodes=3)
+
+
+@pytest.mark.parametrize("folder", ["snapshots", "contents", "data"])
+def test_a_listed_file_that_cannot_be_found_for_a_while_does_not_condemn_its_snapshot(folder: str) -> None:
+    async def script(world: World, _: _Faults) -> None:
+        (node,) = world.living
+        await node.sql(f"CREATE SNAPSHOT r.s ALL {WAIT}")
+        method, wrong_replies = "pieces" if folder == "data" else "get", iter(range(8))
+        real = getattr(DirectoryStore, method)
+
+        def read(store: DirectoryStore, name: str, *args: Any, **options: Any) -> Any:
+            if not name.startswith(f"{folder}/") or next(wrong_replies, None) is None:
+                return real(store, name, *args, **options)
+            return real(store, "absent", *args, **options)
+
+        with mock.patch.object(DirectoryStore, method, read):
+            await node.sql("VERIFY SNAPSHOT r.s")
+        assert next(wrong_replies, None) is None
+        assert not _stored(world, "damaged")
+
+    _run(script)
