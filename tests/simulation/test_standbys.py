@@ -5,16 +5,20 @@ from __future__ import annotations
 from pathlib import Path
 from unittest import mock
 
+import pytest
 import trio
 from msgspec.structs import replace
 
 from cratepy import limits
+from cratepy.errors import ShardUnavailable
 from cratepy.execution.system.background_work import list_subscriptions
+from cratepy.model.catalog.mirrors import HashRange
 from cratepy.model.cluster.publications import PublishedTables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.shards.mirroring.change_requests import ChangeRequests, ReadChanges, ShardChanges
 from cratepy.shards.mirroring.publisher import ListTables, _list_published_tables
 from cratepy.shards.mirroring.subscriber import Subscriber
+from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 
 _TIMEOUT_S = 120
@@ -108,3 +112,22 @@ def test_the_lag_includes_the_time_for_which_a_subscription_was_disabled(tmp_pat
                 await standby.cluster.wait_for(lambda state: find_lag_ms(state) == 0, timeout_s=_TIMEOUT_S)
 
     run_local_script(script, tmp_path / "publisher", tmp_path / "standby")
+
+
+def test_a_primary_whose_replica_may_have_been_promoted_serves_no_changes(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await node.sql("CREATE TABLE t (k INT PRIMARY KEY) CLUSTERED INTO 1 SHARDS")
+        await node.sql("CREATE PUBLICATION p FOR TABLE t")
+        await node.sql("INSERT INTO t VALUES (1)")
+        await node.sql("REFRESH TABLE t")
+        (copy,), changes = node.statements.store.shards(), ForgetfulPublisher(node)._changes
+        checkpoint = GlobalCheckpoint(on_wanted=lambda: None)
+        checkpoint.start_tracking(0)
+        copy.replication.set_global_checkpoint(checkpoint)
+        wanted = HashRange.of_shard(0, shards=1, routing_shards=copy.definition.routing_shards)
+        request = ReadChanges(table_uuid=copy.table_uuid, shard=0, cursor=None, wanted=wanted)
+        assert (await changes.read(request)).rows
+        with mock.patch.object(type(node.cluster), "has_lease", False), pytest.raises(ShardUnavailable):
+            await changes.read(request)
+
+    run_local_script(script, tmp_path)

@@ -16,7 +16,7 @@ from cratepy.model.catalog.rewrites import apply_rewrite
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ShardCopy
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
-from cratepy.shards.primary.local_primary import primary_nowait
+from cratepy.shards.primary.local_primary import may_decide_writes, primary_nowait
 from cratepy.shards.primary.write_requests import encode_rows
 from cratepy.storage.replica.change_feed import DOUBLE_SUBCOLUMNS, find_rows_in_range
 from cratepy.storage.translog.log_batches import HistoryTrimmed
@@ -105,7 +105,8 @@ class ChangeRequests:
             if copy is not None:
                 await self._copies.wait_until_replicated((copy,))
                 page = await trio.to_thread.run_sync(_read_page, copy, request, self._convert, limiter=self._threads)
-                if copy.is_primary:
+                # A node that was frozen or cut off may have an outdated primary, whose rows would set a mirror back.
+                if copy.is_primary and may_decide_writes(self._cluster, copy):
                     return page
         except StaleRouting as error:
             raise ShardUnavailable(str(error)) from error
