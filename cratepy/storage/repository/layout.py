@@ -216,21 +216,23 @@ class SnapshotLibrary:
         try:
             return self.read_contents(head.contents, size=head.contents_bytes)
         except ObjectMissing:
-            raise ObjectDamaged(f"{head.contents}, which belongs to snapshot [{head.name}], is missing") from None
+            raise _missing_contents(head) from None
 
     def contents_of(self, key: str) -> SnapshotContents:
         """Read the contents of the snapshot with this head key, for a verdict on the snapshot.
 
         Raises ObjectDamaged if the head or the contents are corrupt, or missing from the store's listing too.
         """
-        name = key
         try:
             head = self.head(key)
-            name = head.contents
-            return self.read_contents(name, size=head.contents_bytes)
         except ObjectMissing:
-            confirm_missing(self.store, name)
-            raise ObjectDamaged(f"{name} is missing in the repository") from None
+            confirm_missing(self.store, key)
+            raise ObjectDamaged(f"{key} is missing in the repository") from None
+        try:
+            return self.read_contents(head.contents, size=head.contents_bytes)
+        except ObjectMissing:
+            confirm_missing(self.store, head.contents)
+            raise _missing_contents(head) from None
 
     def read_contents(self, name: str, *, size: int) -> SnapshotContents:
         """Read the contents object with this name and size. Raises ObjectMissing and ObjectDamaged."""
@@ -385,3 +387,7 @@ def data_names(manifest: Manifest) -> Mapping[str, str]:
 def _data_name(entry: FileEntry) -> str:
     """Return the object name for a data file, made of its name, size and checksum."""
     return f"{entry.name}-{entry.size}-{entry.checksum:08x}"
+
+
+def _missing_contents(head: SnapshotHead) -> ObjectDamaged:
+    return ObjectDamaged(f"{head.contents}, which belongs to snapshot [{head.name}], is missing")
