@@ -167,7 +167,7 @@ class ReplicaHost:
                     await self._durability.wait(((copy, copy.position),))
                 else:
                     await self._wait_released(replica)
-                    last = await self._workers.run_shard_opener(self._open, replica, routing, following)
+                    last = await self._open(replica, routing, following)
             except Diverged as error:
                 logger.info("replica needs a file-based recovery: %s", error)
                 return Reply("files", reason=str(error))
@@ -225,26 +225,30 @@ class ReplicaHost:
         )
         return routing if is_here and routing.primary_term == replica.primary_term else None
 
-    def _open(self, replica: ReplicaId, routing: ShardRouting, following: PrimaryHistory) -> int:
-        """Open or create the replica and return its last logged seq_no. Runs on a worker thread.
+    async def _open(self, replica: ReplicaId, routing: ShardRouting, following: PrimaryHistory) -> int:
+        """Open or create the replica and return its last logged seq_no.
 
         An in-sync copy is never created: a new, empty copy would be mistaken for one that has all writes.
         """
         definition = self._get_definition(replica)
         if definition is None:
             raise StaleRouting(f"table {replica.table_uuid} is gone")
-        copy = self._store.open_shard(
-            definition,
-            replica.shard,
-            replica.allocation_id,
-            primary_term=replica.primary_term,
-            create=replica.allocation_id not in routing.in_sync,
-            following=following,
-            is_wanted=lambda: self._find_routing(self._cluster.state, replica) is not None,
+        copy = await self._workers.run_shard_opener(
+            lambda: self._store.open_shard(
+                definition,
+                replica.shard,
+                replica.allocation_id,
+                primary_term=replica.primary_term,
+                create=replica.allocation_id not in routing.in_sync,
+                following=following,
+                is_wanted=lambda: self._find_routing(self._cluster.state, replica) is not None,
+            )
         )
+        # The definition may have changed meanwhile. Only the event loop can tell: a worker thread still sees the old
+        # state after the appliers of a new one have passed over this copy.
         newer = self._get_definition(replica)
         if newer is not None and newer is not definition:
-            self._store.update_definition(newer)  # it changed while the copy was being opened
+            self._store.update_definition(newer)
         return copy.replication.logged_seq_no
 
     def _get_definition(self, replica: ReplicaId) -> TableDefinition | None:
