@@ -950,6 +950,8 @@ PROCESS_HUNG_S: Final = 15.0
 PROCESS_SILENT_MAX_S: Final = 300.0
 #: How long a hung process has to print its stacks before it is killed.
 PROCESS_STACK_DUMP_S: Final = 2.0
+#: How much of that time its event loop has to print its own stack, before those of all threads follow.
+PROCESS_OWN_STACK_S: Final = 0.25
 #: How often process 0 looks at the versions of the other nodes while new processes wait for their upgrade.
 UPGRADE_POLL_S: Final = 0.2
 #: How long a node of an earlier version still counts after it has left, because it may come back without an upgrade.

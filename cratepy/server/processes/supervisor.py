@@ -26,6 +26,7 @@ import os
 import signal
 import socket
 import sys
+import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import field
 from multiprocessing.connection import Connection, wait
@@ -42,6 +43,8 @@ from cratepy.server.processes.systemd import ServiceManager
 
 log = logging.getLogger("cratepy.supervisor")
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+#: Makes the thread that receives it print its own stack.
+_OWN_STACK_SIGNAL: Final = signal.SIGUSR1
 #: Makes a process print the stacks of its threads and end. SIGABRT would also write a core file of its whole memory.
 _DUMP_SIGNAL: Final = signal.SIGUSR2
 #: The prctl(2) option that names the signal which a process gets when its parent dies.
@@ -239,6 +242,7 @@ class Supervisor:
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
         if os.getppid() != supervisor_pid:
             sys.exit(1)  # The supervisor died before the call above.
+        faulthandler.register(_OWN_STACK_SIGNAL, all_threads=False)
         faulthandler.register(_DUMP_SIGNAL, chain=True)
         signal.set_wakeup_fd(-1)
         for number in _STOP_SIGNALS:
@@ -291,8 +295,11 @@ class Supervisor:
         log.error("process %d has hung for %d s, so it is ended; the stacks of its threads follow", number, silent_s)
         running.kill_s = self._clock.monotonic() + limits.PROCESS_STACK_DUMP_S
         with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, _DUMP_SIGNAL)
+            # Reading the frames of another thread can crash while it runs, so the event loop prints its own first.
+            _signal_main_thread(pid, _OWN_STACK_SIGNAL)
             os.kill(pid, signal.SIGCONT)  # A stopped process handles no signal.
+            time.sleep(limits.PROCESS_OWN_STACK_S)
+            os.kill(pid, _DUMP_SIGNAL)
 
     def _on_report(self, slot: _Slot, running: _Running, report: Report | FirstProcess) -> None:
         match report:
@@ -390,3 +397,10 @@ def _receive_signals() -> Iterator[socket.socket]:
             yield reader
         finally:
             signal.set_wakeup_fd(-1)
+
+
+def _signal_main_thread(pid: int, number: int) -> None:
+    """Send a signal to the thread that runs a process's event loop."""
+    send = getattr(ctypes.CDLL(None), "tgkill", None)  # musl lacks it
+    if send is None or send(pid, pid, number) != 0:
+        os.kill(pid, number)
