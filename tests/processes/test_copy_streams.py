@@ -183,9 +183,8 @@ def test_a_rewrite_converts_all_rows_of_a_copy_that_began_before_it(
         with client.cursor().copy("COPY t (id, v) FROM STDIN") as copy:
             copy.write("1\t5\n")
             alter = threads.submit(node.sql, "ALTER TABLE t ALTER v TYPE BIGINT USING (v * 100)::bigint")
-            copied = "SELECT count(*) FROM sys.resizes WHERE reason IS NOT NULL"
-            assert any(node.sql("SELECT 1 FROM sys.resizes")["rows"] or alter.done() for _ in polls(60))
-            assert any(node.sql(copied)["rows"] == [[0]] for _ in polls(60))
+            waiting = "SELECT 1 FROM sys.resizes WHERE reason LIKE '%an open COPY%'"
+            assert any(node.sql(waiting)["rows"] for _ in polls(60))
             assert not any(alter.done() for _ in polls(1))
             copy.write("2\t5\n")
         alter.result()
