@@ -56,7 +56,10 @@ def differing_copies(cluster: Cluster | Network, tables: Collection[str]) -> lis
 
 
 def _copies(cluster: Cluster | Network, tables: Collection[str]) -> set[Copy]:
-    query = "SELECT table_name, id, split_part(node['name'], '/', 1) FROM sys.shards WHERE state = 'STARTED'"
+    query = (
+        "SELECT table_name, id, split_part(node['name'], '/', 1) FROM sys.shards "
+        "WHERE state = 'STARTED' AND schema_name = 'doc'"
+    )
     rows = first_ready(cluster).sql(query)["rows"]
     return {(table, shard, node) for table, shard, node in rows if table in tables}
 
