@@ -107,6 +107,24 @@ def test_a_snapshot_is_partial_if_something_was_dropped_before_it_was_sent(state
     run_script(script)
 
 
+def test_a_dropped_column_is_reported_after_a_restart() -> None:
+    async def script(node: Process) -> None:
+        await create_tables(node)
+        async with during_snapshot(node, held={"a"}):
+            await node.sql("ALTER TABLE a DROP COLUMN v")
+            node.world.crash(node.name, is_power_cut=False)
+        await trio.sleep(1)
+        node.world.start(node.name)
+        await trio.sleep(20)
+        snapshot = await wait_for_snapshot(node.world.living[0])
+        assert (snapshot.state, snapshot.reason) == (
+            "PARTIAL",
+            "[doc.a]: column v was dropped while the snapshot was made",
+        )
+
+    run_script(script)
+
+
 def test_the_next_master_knows_what_was_dropped_and_renamed() -> None:
     async def script(*nodes: Process) -> None:
         node, _, master = sorted(nodes, key=lambda node: node.cluster.is_master)

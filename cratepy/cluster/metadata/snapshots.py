@@ -131,7 +131,12 @@ def _resolve_tables(state: ClusterState, snapshot: RunningSnapshot, whole_tables
         relations = tuple(map(state.current_uuid, snapshot.relations))
         entries = [state.current_uuid(uuid) for uuid in snapshot.entries]
     entries += [entry for uuid in whole_tables for entry in tables_with_shards(state, state.current_uuid(uuid))]
-    return replace(snapshot, entries=tuple(dict.fromkeys(entries)), relations=relations)
+    columns = {
+        uuid: {column.oid: column.name for column in state.tables[uuid].definition.columns}
+        for uuid in relations
+        if uuid in state.tables
+    }
+    return replace(snapshot, entries=tuple(dict.fromkeys(entries)), relations=relations, columns=columns)
 
 
 def running_snapshot(state: ClusterState, repository: str, name: str) -> RunningSnapshot | None:
@@ -150,7 +155,7 @@ def _end_snapshot(state: ClusterState, command: EndSnapshot) -> ClusterState:
     others = {key: known for key, known in state.snapshots.items() if key != command.id}
     if command.state == "ABORTED":
         return replace(state, snapshots=others)
-    ended = replace(snapshot, state=command.state, ended_ms=command.ended_ms, reason=command.reason)
+    ended = replace(snapshot, state=command.state, ended_ms=command.ended_ms, reason=command.reason, columns={})
     return replace(state, snapshots=trim_finished({**others, command.id: ended}))
 
 

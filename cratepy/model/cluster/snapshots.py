@@ -33,6 +33,8 @@ class RunningSnapshot(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     relations: tuple[str, ...]
     #: True if views, users, analyzers and settings are included.
     has_global_state: bool
+    #: For each of ``relations``, its columns' names by oid when the snapshot began. It is emptied at the end.
+    columns: dict[str, dict[int, str]] = {}
     state: SnapshotState = "IN_PROGRESS"
     ended_ms: int | None = None
     #: Why it failed, or why it waits while it is in progress.

@@ -82,9 +82,9 @@ def gather_contents(
         kept[uuid] = definition
         oids = {column.oid for column in definition.columns}
         failures += [
-            f"{history.describe(uuid)}: column {column.name} was dropped while the snapshot was made"
-            for column in history.first.tables[uuid].definition.columns
-            if column.oid not in oids
+            f"{history.describe(uuid)}: column {name} was dropped while the snapshot was made"
+            for oid, name in snapshot.columns.get(uuid, {}).items()
+            if oid not in oids
         ]
     contents = SnapshotContents(
         tables=tuple(kept.values()), shards=tuple(manifest for manifest in manifests if manifest.table_uuid in kept)
