@@ -571,6 +571,12 @@ class NodeStopping(CrateError):
     code, sqlstate, label = 5030, "57P01", "NodeStoppingException"
 
 
+class SessionLost(CrateError):
+    """The state that an HTTP client has kept of its session cannot be restored."""
+
+    code, sqlstate, label = 4000, "08003", "SessionLost"
+
+
 class TemporaryRelationLost(CrateError):
     """A temporary table or view was removed without its session's knowledge, so the session has to end."""
 

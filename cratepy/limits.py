@@ -136,6 +136,8 @@ SHOW_WRITES_WAIT_S: Final = 5.0
 SESSION_WRITTEN_TABLES_MAX: Final = 256
 #: Settings one session keeps, known and unknown ones.
 SESSION_SETTINGS_MAX: Final = 512
+#: The saved state of a session, which travels in an HTTP header. Proxies often allow 4 KiB for all headers of a reply.
+SAVED_SESSION_CHARS_MAX: Final = 3 * KIB
 #: Setting ``statement_timeout``: the largest value.
 STATEMENT_TIMEOUT_MS_MAX: Final = 2**31 - 1
 #: Cursors of one session, and the rows a scrollable one may hold.
@@ -1277,6 +1279,10 @@ LIBRARY_PROBE_S: Final = 10.0
 LIBRARY_STOP_S: Final = 10.0
 #: The Arrow data in one request of an insert, unless one row is larger.
 LIBRARY_INSERT_BYTES: Final = 16 * MIB
+#: The depth of the lists and dicts in a value that is inserted. Arrow's streams allow 64 levels.
+LIBRARY_NESTING_MAX: Final = 60
+#: An unnamed index of pandas with a larger integer does not number rows, because no frame has that many.
+LIBRARY_ROW_NUMBER_MAX: Final = 1_000_000_000
 #: The part of a reply that becomes the message of an error, if the reply is not JSON.
 LIBRARY_ERROR_BYTES_MAX: Final = 2 * KIB
 #: The rows of a result that a notebook or a prompt shows, and the characters of each value.

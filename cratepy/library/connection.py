@@ -1,12 +1,19 @@
-"""Provides the HTTP connection over which the Python interface talks to a node."""
+"""Provides the HTTP connection over which the Python interface and the shell talk to a node.
+
+A session outlives its socket. Each reply carries the session's state, and each request returns the latest state, from
+which any node restores the session (decision 0072).
+"""
 
 from __future__ import annotations
 
 import base64
+import contextlib
 import http.client
 import json
 import os
+import re
 import select
+import socket
 import ssl
 import threading
 from collections.abc import Mapping
@@ -21,20 +28,38 @@ JSON: Final = "application/json"
 _DEFAULT_PORT: Final = 4200
 #: The SQLSTATE of a refusal that has only an HTTP status.
 _SQLSTATES: Final = {401: "28000", 403: "42501", 413: "54000", 429: "53000", 503: "57P03"}
+_SESSION_HEADER: Final = "X-Cratepy-Session"
+#: The states of a session that has not begun, and of one whose node has not reported its settings.
+_NEW, _UNSAVED = "new", "unsaved"
+_SESSION_LOST: Final = "08003"
+_DISCARD_ALL: Final = re.compile(r"\s*DISCARD\s+ALL[\s;]*", re.IGNORECASE)
+#: Matches the statements that may change settings. It matters only for nodes that are too old to report them.
+_MAY_CHANGE_SETTINGS: Final = re.compile(
+    r"(?:\A|\*/|--[^\n]{0,1000}\n)[\s;]*(?:RE)?SET\s(?!\s*GLOBAL\s)|\bset_config\b|\bREAD\s+ONLY\b", re.IGNORECASE
+)
 
 
 class Reply(NamedTuple):
-    """A successful HTTP response. ``is_complete`` is False if the body broke off."""
+    """An HTTP response. ``is_complete`` is False if the body broke off."""
 
-    content_type: str
+    status: int
+    reason: str
+    headers: http.client.HTTPMessage
     body: bytes
     is_complete: bool
 
 
-class Connection:
-    """One HTTP connection, and so one SQL session. Threads take turns on it.
+class _Channel(NamedTuple):
+    """The socket of one process, and the lock that its threads take turns on."""
 
-    A connection that was closed is opened again for the next request. A request is never sent twice.
+    http: http.client.HTTPConnection
+    lock: threading.RLock
+
+
+class Connection:
+    """One SQL session over HTTP. Threads take turns on it, and a forked child gets a copy of it.
+
+    A socket that was closed is opened again for the next request. A request that may have run is never sent twice.
     """
 
     def __init__(
@@ -50,68 +75,142 @@ class Connection:
         parts = urlsplit(url if "://" in url else f"http://{url}")
         if parts.scheme not in ("http", "https") or not parts.hostname or parts.path.strip("/") or parts.query:
             raise ValueError("The URL has to be the HTTP address of a node, such as http://127.0.0.1:4200")
-        port = parts.port or _DEFAULT_PORT
+        hostname, port = parts.hostname, parts.port or _DEFAULT_PORT
         #: The host as it is written in a URL.
-        self.host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
+        self.host = f"[{hostname}]" if ":" in hostname else hostname
         self.url = f"{parts.scheme}://{self.host}:{port}"
         self.schema = schema
         self._headers: dict[str, bytes] = {} if schema is None else {"Default-Schema": schema.encode()}
         user = user or unquote(parts.username or "")
         password = password or unquote(parts.password or "")
         if user or password:
-            self._headers["Authorization"] = b"Basic " + base64.b64encode(f"{user or 'crate'}:{password}".encode())
-        self._http = (
-            http.client.HTTPSConnection(parts.hostname, port, timeout=timeout_s, context=ssl_context)
+            self.log_in_as(user or "crate", password)
+        self._create_http = lambda: (
+            http.client.HTTPSConnection(hostname, port, timeout=timeout_s, context=ssl_context)
             if parts.scheme == "https"
-            else http.client.HTTPConnection(parts.hostname, port, timeout=timeout_s)
+            else http.client.HTTPConnection(hostname, port, timeout=timeout_s)
         )
-        self._lock, self._process_id = threading.Lock(), os.getpid()
+        #: By process id, because a forked child must touch neither its parent's socket nor its lock.
+        self._channels = {os.getpid(): _Channel(self._create_http(), threading.RLock())}
+        #: The session's state, as the node has last reported it.
+        self._state = _NEW
+        self._may_have_settings = False
+        #: The socket that has served the session's last request.
+        self._session_socket: socket.socket | None = None
 
-    def send(self, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None) -> Reply:
-        """Send a POST, or a GET if there is no body. Raises SqlError or ConnectionFailed."""
-        if self._process_id != os.getpid():  # A forked child must use neither its parent's socket nor its lock.
-            self._lock, self._process_id = threading.Lock(), os.getpid()
-            self._http.close()
-        with self._lock:
+    @property
+    def lock(self) -> threading.RLock:
+        """The lock that keeps the requests of other threads from coming between those of its holder."""
+        return self._get_channel().lock
+
+    def log_in_as(self, user: str, password: str) -> None:
+        """Send these credentials with all further requests."""
+        self._headers["Authorization"] = b"Basic " + base64.b64encode(f"{user}:{password}".encode())
+
+    def send(
+        self, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None, *, statement: str = ""
+    ) -> Reply:
+        """Send a request like :meth:`request`, and raise SqlError unless it succeeds."""
+        reply = self.request(path, body, headers, statement=statement)
+        if reply.status != 200:
+            raise _decode_error(reply)
+        return reply
+
+    def request(
+        self, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None, *, statement: str = ""
+    ) -> Reply:
+        """Send a POST in the session, or a GET if there is no body. ``statement`` is the SQL text in the body.
+
+        Raises ConnectionFailed, or SqlError if the session is lost. Only DISCARD ALL starts a new one then.
+        """
+        with self.lock:
+            if body is None:
+                return self._exchange(path, None, headers or {})
             try:
-                response, data, is_complete = self._exchange(path, body, headers or {})
-            except (OSError, http.client.HTTPException) as error:
-                self._http.close()
-                raise ConnectionFailed(f"No answer from {self.url}: {error}") from error
-            except BaseException:
-                self._http.close()  # This cancels the statement, as after Ctrl-C.
-                raise
-        if response.status != 200:
-            raise _decode_error(response, data)
-        return Reply(response.headers.get_content_type(), data, is_complete)
+                return self._post(path, body, headers or {}, statement)
+            except SqlError as error:
+                if error.sqlstate != _SESSION_LOST or not _DISCARD_ALL.fullmatch(statement):
+                    raise
+            self._state, self._may_have_settings = _NEW, False
+            return self._post(path, body, headers or {}, statement)
 
     def close(self) -> None:
-        self._http.close()
+        """Close the socket, which cancels a running statement."""
+        connection = self._get_channel().http
+        if (open_socket := connection.sock) is not None:
+            with contextlib.suppress(OSError):  # Closing alone would leave it open in forked children.
+                open_socket.shutdown(socket.SHUT_RDWR)
+        connection.close()
 
-    def _exchange(
-        self, path: str, body: bytes | None, headers: Mapping[str, str]
-    ) -> tuple[http.client.HTTPResponse, bytes, bool]:
-        """Send a request. Return the response, its body, and whether the body is complete."""
-        if self._http.sock is not None:
+    def _get_channel(self) -> _Channel:
+        if (process_id := os.getpid()) not in self._channels:
+            self._channels.setdefault(process_id, _Channel(self._create_http(), threading.RLock()))
+        return self._channels[process_id]
+
+    def _post(self, path: str, body: bytes, headers: Mapping[str, str], statement: str) -> Reply:
+        """Send a request in the session. Raises SqlError before it runs if the session's settings are lost."""
+        connection = self._get_channel().http
+        self._close_if_stale()
+        if self._may_have_settings and (connection.sock is None or connection.sock is not self._session_socket):
+            # An older node would ignore the state, so an empty statement goes first.
+            trial = self._exchange("/_sql", b'{"stmt":""}', {"Content-Type": JSON, _SESSION_HEADER: self._state})
+            if trial.status != 200:
+                raise _decode_error(trial)
+            if _SESSION_HEADER not in trial.headers:
+                raise SqlError(
+                    "SessionLost[The session ended with its connection, and this version of the node cannot restore "
+                    "it. The statement did not run. Run DISCARD ALL to continue with the default settings]",
+                    4000,
+                    _SESSION_LOST,
+                )
+            self._state = trial.headers[_SESSION_HEADER]
+        reply = self._exchange(path, body, {**headers, _SESSION_HEADER: self._state})
+        if reply.headers.get("X-Cratepy-Sqlstate") == _SESSION_LOST:
+            raise _decode_error(reply)
+        if reply.status == 200 and _MAY_CHANGE_SETTINGS.search(statement):
+            self._state, self._may_have_settings = reply.headers.get(_SESSION_HEADER, _UNSAVED), True
+        elif reply.status == 200 and _DISCARD_ALL.fullmatch(statement):
+            self._state, self._may_have_settings = reply.headers.get(_SESSION_HEADER, _NEW), False
+        else:
+            self._state = reply.headers.get(_SESSION_HEADER, self._state)
+        self._session_socket = connection.sock
+        return reply
+
+    def _close_if_stale(self) -> None:
+        """Close the socket if it is readable. Between requests that means that the other side has closed it."""
+        if (open_socket := self._get_channel().http.sock) is not None:
             readable = select.poll()
-            readable.register(self._http.sock, select.POLLIN)
-            if readable.poll(0):  # Between requests this means that the other side has closed the connection.
-                self._http.close()
-        self._http.request("GET" if body is None else "POST", path, body, {**self._headers, **headers})
-        with self._http.getresponse() as response:
-            try:
-                return response, response.read(), True
-            except http.client.IncompleteRead as error:
-                self._http.close()
-                return response, error.partial, False
+            readable.register(open_socket, select.POLLIN)
+            if readable.poll(0):
+                self.close()
+
+    def _exchange(self, path: str, body: bytes | None, headers: Mapping[str, str]) -> Reply:
+        """Send one request and read its response. Raises ConnectionFailed."""
+        connection = self._get_channel().http
+        try:
+            if body is None:
+                self._close_if_stale()
+            connection.request("GET" if body is None else "POST", path, body, {**self._headers, **headers})
+            with connection.getresponse() as response:
+                try:
+                    return Reply(response.status, response.reason, response.headers, response.read(), True)
+                except http.client.IncompleteRead as error:
+                    self.close()
+                    return Reply(response.status, response.reason, response.headers, error.partial, False)
+        except (OSError, http.client.HTTPException) as error:
+            self.close()
+            raise ConnectionFailed(f"No answer from {self.url}: {error}") from error
+        except BaseException:
+            self.close()  # This cancels the statement, as after Ctrl-C.
+            raise
 
 
-def _decode_error(response: http.client.HTTPResponse, body: bytes) -> SqlError:
+def _decode_error(reply: Reply) -> SqlError:
     """Return the exception for a response with an error status. Its body is JSON if a statement has failed."""
-    sqlstate = response.getheader("X-Cratepy-Sqlstate") or _SQLSTATES.get(response.status, "XX000")
+    sqlstate = reply.headers.get("X-Cratepy-Sqlstate") or _SQLSTATES.get(reply.status, "XX000")
     try:
-        error = json.loads(body)["error"]
+        error = json.loads(reply.body)["error"]
         return SqlError(error["message"], error["code"], sqlstate)
     except (ValueError, LookupError, TypeError):
-        text = body[: limits.LIBRARY_ERROR_BYTES_MAX].decode(errors="replace").strip()
-        return SqlError(text or response.reason, response.status * 10, sqlstate)
+        text = reply.body[: limits.LIBRARY_ERROR_BYTES_MAX].decode(errors="replace").strip()
+        return SqlError(text or reply.reason, reply.status * 10, sqlstate)

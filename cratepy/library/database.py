@@ -108,7 +108,8 @@ class Database:
     def sql(self, statement: str, parameters: Sequence[Any] = ()) -> Result:
         """Run one statement, with a value for each ``?`` or ``$n`` in it. Raises SqlError or ConnectionFailed."""
         body, headers = encode_statement(statement, parameters), {"Content-Type": JSON, "Accept": ARROW}
-        return decode_reply(self._send("/_sql?refresh" if self._is_refreshing else "/_sql", body, headers))
+        path = "/_sql?refresh" if self._is_refreshing else "/_sql"
+        return decode_reply(self._send(path, body, headers, statement=statement))
 
     def insert(self, table: str, data: object, *, on_conflict: Literal["skip", "merge"] | None = None) -> Result:
         """Insert rows into a table, which is created if it does not exist. Columns are matched by name.
@@ -148,10 +149,12 @@ class Database:
     def __repr__(self) -> str:
         return f"<cratepy.Database {self.url}{', closed' * self._is_closed}>"
 
-    def _send(self, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None) -> Reply:
+    def _send(
+        self, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None, *, statement: str = ""
+    ) -> Reply:
         if self._is_closed:
             raise Error("The database is closed")
-        return self._connection.send(path, body, headers)
+        return self._connection.send(path, body, headers, statement=statement)
 
 
 def _format_setting(name: str, value: Any) -> str:

@@ -104,7 +104,7 @@ def decode_reply(reply: Reply) -> Result:
 
     Raises SqlError if the statement failed after its first rows, and ConnectionFailed if the reply broke off.
     """
-    if reply.content_type == ARROW:
+    if reply.headers.get_content_type() == ARROW:
         return _decode_stream(reply)
     if not reply.is_complete:
         raise ConnectionFailed("The reply of the node broke off")

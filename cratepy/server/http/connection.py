@@ -17,7 +17,15 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.errors import BodyTooLarge, CrateError, InternalError, NotJoined, TooManyConnections, Unauthorized
+from cratepy.errors import (
+    BodyTooLarge,
+    CrateError,
+    InternalError,
+    NotJoined,
+    SessionLost,
+    TooManyConnections,
+    Unauthorized,
+)
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.model.catalog.roles import Access
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB
@@ -52,6 +60,7 @@ from cratepy.server.ingest.endpoint import Endpoint, Reply, serve, turn_away
 from cratepy.server.ingest.routes import find_endpoint
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
+from cratepy.server.session.saved_sessions import restore_session, save_session
 from cratepy.server.session.session import Session, SessionServices
 from cratepy.types.memory_checks import nested_too_deeply
 
@@ -97,6 +106,8 @@ class HttpConnection:
         self._login = HttpLogin(client, services, authenticator, on_login)
         self._open_connections = open_connections
         self._session: Session | None = None
+        #: The state of the session as the client knows it, or None if the client does not keep it.
+        self._saved_state: str | None = None
 
     async def run(self) -> None:
         """Read and answer requests until the client disconnects or HTTP requires the connection to close."""
@@ -210,13 +221,16 @@ class HttpConnection:
         endpoint = find_endpoint(request)
         try:
             user = await self._log_in(request)
-        except (NotJoined, TooManyConnections) as error:
+            if user is not None and request.path.startswith(("/_sql", UPLOAD_PATH)):
+                await self._resume_session(request, user)
+        except (NotJoined, TooManyConnections, SessionLost) as error:
             if endpoint is not None:
                 self._client.write(
                     turn_away(endpoint, request, error, self._settings.ingest_counts).encode(request, extra)
                 )
                 return request.is_kept_alive
             body, is_head = replies.error_body(error, None), request.method == "HEAD"
+            extra += replies.sqlstate_header(error)
             self._client.write(replies.reply(error.http_status, body, extra=extra, is_head=is_head))
             return request.is_kept_alive
         if user is None:
@@ -259,6 +273,8 @@ class HttpConnection:
         finally:
             if session is not self._session:
                 self._services.sessions.remove(session.id)
+        if endpoint.uses_sql_session:
+            extra += self._report_session()
         self._client.write(reply.encode(request, extra + state_header(self._services)))
 
     # --- pages -------------------------------------------------------------------------------------------------------
@@ -318,6 +334,29 @@ class HttpConnection:
 
     # --- /_sql -------------------------------------------------------------------------------------------------------
 
+    async def _resume_session(self, request: Request, user: str) -> None:
+        """Restore the session whose state the request brings, unless it is the connection's. Raises SessionLost."""
+        state, session = request.headers.get("x-cratepy-session"), self._session
+        if state is not None and (state != self._saved_state or session is None or session.login_user != user):
+            self._session = self._saved_state = None
+            if session is not None:
+                await session.aclose()
+            self._session = session = self._open_session(request, user)
+            try:
+                await restore_session(session, state)
+            except SessionLost:
+                self._session = None
+                await session.aclose()
+                raise
+        self._saved_state = state
+
+    def _report_session(self) -> str:
+        """Return the header with the session's state, if the client keeps that."""
+        if self._saved_state is None or self._session is None:
+            return ""
+        self._saved_state = save_session(self._session)
+        return f"X-Cratepy-Session: {self._saved_state}\r\n"
+
     def _get_session(self, request: Request, user: str) -> Session:
         """Return the connection's session, or replace it with a new one if there is none or the user has changed.
 
@@ -359,6 +398,7 @@ class HttpConnection:
             client=self._client,
             session=session,
             extra=extra,
+            report_session=self._report_session,
             accept=request.headers.get("accept", ""),
             with_types=has_query_flag(request.query, "types"),
             has_iso_times=has_query_flag(request.query, "iso_timestamps"),
@@ -407,7 +447,7 @@ class HttpConnection:
             raise _ResponseAborted from error
         trace = "".join(traceback.format_exception(error)) if has_query_flag(request.query, "error_trace") else None
         body = replies.error_body(error, trace)
-        extra = f"{reply.extra}{state_header(self._services)}{replies.sqlstate_header(error)}"
+        extra = f"{reply.extra}{self._report_session()}{state_header(self._services)}{replies.sqlstate_header(error)}"
         self._client.write(replies.reply(error.http_status, body, extra=extra, is_head=reply.is_head))
 
 

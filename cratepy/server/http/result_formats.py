@@ -1,7 +1,7 @@
 """Encodes the rows of a ``/_sql`` result as JSON, Arrow, newline-delimited JSON or CSV, as ``Accept`` asks.
 
-A streamed response that fails is cut off, which HTTP/1.1 clients notice. A pipe or an HTTP/1.0 proxy hides that, and
-only JSON is invalid without its end. The other formats therefore end a failed result with bytes that readers refuse.
+A streamed response that fails is cut off, which HTTP/1.1 clients notice. A pipe or an HTTP/1.0 proxy hides that, so
+every format ends a failed result with bytes that name the error and that readers refuse.
 """
 
 from __future__ import annotations
@@ -90,7 +90,8 @@ class JsonEncoder:
         return replies.rows_tail(rowcount, duration_ms, warnings)
 
     def encode_failure(self, error: CrateError) -> bytes:
-        return b""
+        """Return a line that is not JSON."""
+        return b"\n" + _describe_failure(error) + b"\n"
 
 
 class ArrowEncoder:

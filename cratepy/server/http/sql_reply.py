@@ -8,6 +8,7 @@ because the status has already been sent.
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 
 import pyarrow as pa
 import trio
@@ -42,6 +43,8 @@ class SqlReply:
     client: ClientSocket
     session: Session
     extra: str
+    #: Returns the header with the state of the session, or nothing.
+    report_session: Callable[[], str]
     accept: str
     with_types: bool
     has_iso_times: bool
@@ -126,7 +129,7 @@ class SqlReply:
 
     def _reply(self, body: bytes, content_type: str = replies.JSON_CONTENT_TYPE, extra: str = "") -> None:
         """Write a complete 200 response with the given body and further header lines."""
-        extra = self.extra + state_header(self.session.services) + extra
+        extra = self.extra + self.report_session() + state_header(self.session.services) + extra
         self.client.write(replies.reply(200, body, content_type=content_type, extra=extra, is_head=self.is_head))
 
     async def write_result(self, result: Result) -> bool:
@@ -198,7 +201,7 @@ class SqlReply:
         if not self.is_streaming:
             self.is_streaming = True
             extra = self.extra if self.is_chunked else "connection: close\r\n"
-            extra += state_header(self.session.services) + _warnings_header(result, encoder)
+            extra += self.report_session() + state_header(self.session.services) + _warnings_header(result, encoder)
             self.client.write(
                 replies.stream_head(content_type=encoder.content_type, extra=extra, is_chunked=self.is_chunked)
             )

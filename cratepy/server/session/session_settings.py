@@ -11,6 +11,8 @@ import re
 from collections.abc import Collection, Sequence
 from typing import Any, Final
 
+import msgspec
+
 from cratepy import limits
 from cratepy.errors import SettingUnknown, SQLParseError, UnsupportedFeature, suggest_name
 from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH, quoted_name
@@ -47,6 +49,16 @@ _DUMP_MODE_SETTINGS: Final = {
     DUMP: {COMPATIBILITY: POSTGRES, UNENFORCED: "notice", TIME_ZONE: UTC.name, "search_path": "pg_catalog"},
     RESTORE: {COMPATIBILITY: POSTGRES},
 }
+
+
+class SavedSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
+    """The settings of a session, as a client keeps them between connections. The fields can never change."""
+
+    #: The values to which RESET returns.
+    initial: dict[str, str] = {}
+    values: dict[str, str] = {}
+    #: The values of SET LOCAL. None stands for the default.
+    local: dict[str, str | None] = {}
 
 
 class SessionSettings:
@@ -146,6 +158,29 @@ class SessionSettings:
             self._values = {name: text for name, text in (self._values | self._overridden).items() if text is not None}
             self._overridden = {}
             self._on_change()
+
+    def save(self) -> SavedSettings:
+        """Return the settings in the form that :meth:`restore` takes."""
+        lasting = {name: text for name, text in (self._values | self._overridden).items() if text is not None}
+        local = {name: text for name in self._overridden if (text := self._values.get(name)) != lasting.get(name)}
+        return SavedSettings(initial=dict(self._initial), values=lasting, local=local)
+
+    def restore(self, saved: SavedSettings) -> None:
+        """Replace all settings with saved ones, which are validated as for SET. Raises CrateError."""
+        self._initial = {}
+        for values in (saved.initial, saved.values):
+            self.reset(None)
+            self.set(DUMP_MODE, values.get(DUMP_MODE))  # It changes other settings, which may have been changed again.
+            self._values = {name: text for name, text in self._values.items() if name in values}
+            for name, text in values.items():
+                if name != DUMP_MODE:
+                    self.set(name, text)
+            if values is saved.initial:
+                self.keep_as_defaults()
+        for name in sorted(saved.local, key=lambda name: name != DUMP_MODE):
+            self.set_local(name, saved.local[name])
+        if self.save() != saved:
+            raise UnsupportedFeature("this node gives its settings other values")
 
     def take_unreported_styles(self) -> tuple[tuple[str, str], ...]:
         """Return the names and values of DateStyle, IntervalStyle and TimeZone, if changed since the last call."""

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-import base64
 import http.client
 import json
+import re
 from decimal import Decimal
-from typing import Any
+from typing import Any, Final
 from urllib.parse import urlsplit
+
+from cratepy.library.connection import JSON, Connection
+from cratepy.library.exceptions import ConnectionFailed, SqlError
+
+#: The last line of a result whose query has failed after its first rows.
+_LATE_FAILURE: Final = re.compile(r"ERROR \d+, the result is incomplete: (.*)")
 
 
 class RequestFailed(Exception):
@@ -19,15 +25,14 @@ class RequestFailed(Exception):
 
 
 class NodeClient:
-    """One HTTP connection to a node. It reconnects on the next request after it was closed."""
+    """One session on a node. It reconnects on the next request after its connection was closed."""
 
     def __init__(self, url: str, user: str | None, password: str, timeout_s: float | None = None) -> None:
         self.url, self.user, self.password = url, user, password
         try:
             parts = urlsplit(url if "://" in url else f"http://{url}")
-            kind = {"http": http.client.HTTPConnection, "https": http.client.HTTPSConnection}[parts.scheme]
-            self._connection = kind(parts.hostname or "", parts.port or 4200, timeout=timeout_s)
-        except (KeyError, ValueError, http.client.InvalidURL) as error:
+            self._connection = Connection(f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}", timeout_s=timeout_s)
+        except (ValueError, http.client.InvalidURL) as error:
             raise RequestFailed("--url needs an address like http://127.0.0.1:4200") from error
 
     def close(self) -> None:
@@ -36,20 +41,22 @@ class NodeClient:
 
     def sql(self, text: str) -> Any:
         """Execute a statement and return the decoded JSON reply, with column types. Raise RequestFailed on error."""
-        return self.request("/_sql?types&refresh", json.dumps({"stmt": text}))
+        return self.request("/_sql?types&refresh", json.dumps({"stmt": text}).encode(), statement=text)
 
-    def request(self, path: str, body: str | None = None) -> Any:
+    def request(self, path: str, body: bytes | None = None, *, statement: str = "") -> Any:
         """Send a GET, or a POST if there is a body, and return the decoded JSON. Raise RequestFailed on error."""
-        headers = {"content-type": "application/json"}
         if self.user is not None:
-            headers["authorization"] = "Basic " + base64.b64encode(f"{self.user}:{self.password}".encode()).decode()
+            self._connection.log_in_as(self.user, self.password)
         try:
-            self._connection.request("GET" if body is None else "POST", path, body, headers)
-            reply = self._connection.getresponse()
-            text = reply.read().decode(errors="replace")
-        except (OSError, http.client.HTTPException) as error:
-            self.close()
-            raise RequestFailed(f"no answer from {self._connection.host}:{self._connection.port}: {error}") from error
+            reply = self._connection.request(path, body, {"Content-Type": JSON}, statement=statement)
+        except ConnectionFailed as error:
+            raise RequestFailed(f"no answer from {self._connection.url}: {error.__cause__}") from error
+        except SqlError as error:
+            raise RequestFailed(error.message, error.code // 10) from error
+        text = reply.body.decode(errors="replace")
+        if not reply.is_complete:
+            failure = _LATE_FAILURE.fullmatch(text.rstrip().rpartition("\n")[2])
+            raise RequestFailed(failure[1] if failure else "the result broke off before its last row")
         try:
             answer = json.loads(text, parse_float=Decimal)
         except ValueError as error:

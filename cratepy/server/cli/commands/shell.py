@@ -219,7 +219,7 @@ def _show_progress(client: NodeClient, statement: str) -> Iterator[None]:
         yield
     except KeyboardInterrupt:
         client.close()
-        print("\nCancelled. A new session starts, so earlier SET statements no longer apply.", file=sys.stderr)
+        print("\nCancelled.", file=sys.stderr)
         raise
     finally:
         is_over.set()
