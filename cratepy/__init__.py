@@ -12,10 +12,20 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from cratepy.library.database import Database, connect, start
-    from cratepy.library.exceptions import ConnectionFailed, Error, SqlError, StartFailed
+    from cratepy.library.exceptions import ConnectionFailed, DataError, Error, SqlError, StartFailed
     from cratepy.library.results import Result
 
-__all__ = ["ConnectionFailed", "Database", "Error", "Result", "SqlError", "StartFailed", "connect", "start"]
+__all__ = [
+    "ConnectionFailed",
+    "DataError",
+    "Database",
+    "Error",
+    "Result",
+    "SqlError",
+    "StartFailed",
+    "connect",
+    "start",
+]
 __version__ = "0.2.0.dev0"
 
 #: The CrateDB version whose SQL, tables and HTTP replies this release follows. Clients branch on it

@@ -152,8 +152,10 @@ class Connection:
         connection = self._get_channel().http
         self._close_if_stale()
         if self._may_have_settings and (connection.sock is None or connection.sock is not self._session_socket):
-            # An older node would ignore the state, so an empty statement goes first.
-            trial = self._exchange("/_sql", b'{"stmt":""}', {"Content-Type": JSON, _SESSION_HEADER: self._state})
+            # An older node would ignore the state, so a harmless statement goes first.
+            trial = self._exchange(
+                "/_sql", b'{"stmt":"SELECT 1"}', {"Content-Type": JSON, _SESSION_HEADER: self._state}
+            )
             if trial.status != 200:
                 raise _decode_error(trial)
             if _SESSION_HEADER not in trial.headers:

@@ -6,6 +6,7 @@ import atexit
 import functools
 import json
 import os
+import re
 import ssl
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -17,7 +18,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.library.connection import ARROW, JSON, Connection, Reply
 from cratepy.library.directories import prepare_cluster
-from cratepy.library.exceptions import Error, StartFailed
+from cratepy.library.exceptions import Error, SqlError, StartFailed
 from cratepy.library.frames import encode_streams
 from cratepy.library.launcher import Cluster
 from cratepy.library.parameters import encode_statement
@@ -28,6 +29,8 @@ _RESERVED_SETTINGS: Final = (
     *("path.data", "node.name", "network.", "discovery.", "cluster.initial_master_nodes"),
     *("http.port", "psql.port", "psql.enabled", "transport.port", "transport.tcp.port", "ssl.http.enabled"),
 )
+#: The number of a refused row in the error of an upload.
+_ROW_NUMBER: Final = re.compile(r"(?<=[:;] row )\d+(?=[:,])")
 
 
 def start(
@@ -116,21 +119,26 @@ class Database:
 
         ``data`` is a data frame of pandas or Polars, anything that exports an Arrow stream, a dict of columns or a list
         of dicts. A row whose primary key exists is an error, unless ``on_conflict`` skips it or merges it into that
-        row. Raises SqlError or ConnectionFailed, and some rows may have been written then.
+        row. Raises DataError for values that no type holds unchanged. After SqlError or ConnectionFailed, some rows may
+        have been written.
         """
         options = {"refresh": str(self._is_refreshing).lower()} | ({"on_conflict": on_conflict} if on_conflict else {})
         path = f"/_upload/{quote(table, safe='')}?{urlencode(options)}"
-        rowcount, warnings = 0, dict[str, None]()
-        for body in encode_streams(data):
+        rowcount, sent, warnings = 0, 0, list[str]()
+        with self._connection.lock:  # Another thread's SET must not send the remaining rows to another table.
             try:
-                part = decode_reply(self._send(path, body, {"Content-Type": ARROW}))
+                for body, count in encode_streams(data, warnings):
+                    try:
+                        part = decode_reply(self._send(path, body, {"Content-Type": ARROW}))
+                    except SqlError as error:
+                        raise _renumber_rows(error, sent) from None
+                    rowcount, sent = rowcount + part.rowcount, sent + count
+                    warnings += part.warnings
             except Error as error:
                 if rowcount:
                     error.add_note(f"Earlier requests of this insert have written {rowcount:,} rows.")
                 raise
-            rowcount += part.rowcount
-            warnings |= dict.fromkeys(part.warnings)
-        return Result(pa.table({}), rowcount, list(warnings))
+        return Result(pa.table({}), rowcount, list(dict.fromkeys(warnings)))
 
     def close(self) -> None:
         """End the session, and stop the cluster if :func:`start` has started it in this process."""
@@ -155,6 +163,12 @@ class Database:
         if self._is_closed:
             raise Error("The database is closed")
         return self._connection.send(path, body, headers, statement=statement)
+
+
+def _renumber_rows(error: SqlError, rows_before: int) -> SqlError:
+    """Return the error of one request of an insert, with its rows counted from the start of the data."""
+    message = _ROW_NUMBER.sub(lambda number: str(int(number[0]) + rows_before), error.message)
+    return SqlError(message, error.code, error.sqlstate)
 
 
 def _format_setting(name: str, value: Any) -> str:

@@ -21,6 +21,18 @@ class SqlError(Error):
         return f"{self.message} (code {self.code}, SQLSTATE {self.sqlstate})"
 
 
+class DataError(Error, ValueError, TypeError):
+    """A column cannot be inserted without changing a value. ``row`` counts from 1, or is None for the whole column."""
+
+    def __init__(self, reason: str, column: str, row: int | None = None) -> None:
+        super().__init__(reason, column, row)
+        self.reason, self.column, self.row = reason, column, row
+
+    def __str__(self) -> str:
+        where = "" if self.row is None else f", row {self.row}"
+        return f'Cannot insert column "{self.column}"{where}: {self.reason}'
+
+
 class ConnectionFailed(Error, ConnectionError):
     """The node cannot be reached, or has not answered in full. A write that was sent may have been applied."""
 

@@ -1,29 +1,41 @@
-"""Encodes data frames and other tables as Arrow IPC streams that are small enough for one request each."""
+"""Encodes data frames and other tables as Arrow IPC streams that are small enough for one request each.
+
+Whatever is in memory is converted before the first stream is made, so a value that is refused here writes no row.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import sys
-from collections.abc import Iterator, Mapping
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.library.arrow_columns import simplify_batch
+from cratepy.library.exceptions import DataError
+from cratepy.library.python_values import CONVERSION_ERRORS, convert_objects
 
 
-def encode_streams(data: Any) -> Iterator[bytes]:
-    """Yield streams that together hold the rows of the data. Raises TypeError if it is no table.
+def encode_streams(data: Any, warnings: list[str]) -> Iterator[tuple[bytes, int]]:
+    """Yield streams that together hold the rows of the data, each with its number of rows, and add to ``warnings``.
 
     Columns without rows give one stream, which creates their table. An empty list has no columns, and gives none.
+    Raises DataError, or TypeError if the data is no table.
     """
-    reader = _open_reader(data)
+    reader = _open_reader(data, warnings)
     if isinstance(data, list) and not data:
         return
-    schema = pa.schema([field.with_type(_expand_type(field.type)) for field in reader.schema])
+    _check_names(reader.schema.names)
+    empty = pa.record_batch([pa.nulls(0, field.type) for field in reader.schema], schema=reader.schema)
+    schema = simplify_batch(empty, warnings).schema
     batches: list[pa.RecordBatch] = []
     size = 0
     for batch in reader:
-        for part in _split_batch(batch.cast(schema)):
+        for part in _split_batch(simplify_batch(batch, warnings)):
             if batches and size + part.nbytes > limits.LIBRARY_INSERT_BYTES:
                 yield _encode_stream(schema, batches)
                 batches, size = [], 0
@@ -32,17 +44,19 @@ def encode_streams(data: Any) -> Iterator[bytes]:
     yield _encode_stream(schema, batches)
 
 
-def _open_reader(data: Any) -> pa.RecordBatchReader:
+def _open_reader(data: Any, warnings: list[str]) -> pa.RecordBatchReader:
     """Return the rows of a data frame, an Arrow object, a dict of columns or a list of dicts as Arrow batches."""
-    pandas = sys.modules.get("pandas")
-    if pandas is not None and isinstance(data, pandas.DataFrame):
-        is_row_number = data.index.names == [None] and data.index.dtype.kind in "iu"
-        data = pa.Table.from_pandas(data if is_row_number else data.reset_index(), preserve_index=False)
+    if _is_instance(data, "polars", "LazyFrame"):
+        data = data.collect()
+    if _is_instance(data, "pandas", "DataFrame"):
+        data = _build_table([*_find_index_columns(data, warnings), *data.items()], warnings)
+    elif _is_instance(data, "polars", "DataFrame"):
+        data = _build_table(((series.name, series) for series in data.get_columns()), warnings)
     elif isinstance(data, Mapping):
-        data = pa.table(dict(data))
+        data = _build_table(data.items(), warnings)
     elif isinstance(data, list) and all(isinstance(row, Mapping) for row in data):
         names = dict.fromkeys(name for row in data for name in row)
-        data = pa.table({name: [row.get(name) for row in data] for name in names})
+        data = _build_table(((name, [row.get(name) for row in data]) for name in names), warnings)
     if not hasattr(data, "__arrow_c_stream__"):
         raise TypeError(
             "insert takes a data frame of pandas or Polars, an Arrow table, a dict of columns or a list of dicts, "
@@ -51,17 +65,110 @@ def _open_reader(data: Any) -> pa.RecordBatchReader:
     return pa.RecordBatchReader.from_stream(data)
 
 
-def _expand_type(kind: pa.DataType) -> pa.DataType:
-    """Return the type without views and dictionaries, because each slice of those would carry all of their values."""
-    if pa.types.is_dictionary(kind):
-        return _expand_type(kind.value_type)
-    if pa.types.is_list(kind) or pa.types.is_large_list(kind):
-        return pa.large_list(_expand_type(kind.value_type))
-    if pa.types.is_struct(kind):
-        return pa.struct([field.with_type(_expand_type(field.type)) for field in kind])
-    if pa.types.is_string_view(kind):
-        return pa.large_string()
-    return pa.large_binary() if pa.types.is_binary_view(kind) else kind
+def _is_instance(value: Any, module: str, name: str) -> bool:
+    """Return True if the value has a class of a package, without importing that package."""
+    return isinstance(value, getattr(sys.modules.get(module), name, ()))
+
+
+def _find_index_columns(frame: Any, warnings: list[str]) -> list[tuple[Any, Any]]:
+    """Return the levels of the index of a pandas frame, except row numbers and copies of a column.
+
+    Filtering leaves gaps in the row numbers, which then look like ids. They are left out with a warning.
+    """
+    index = frame.index
+    if index.names == [None] and not len(index):
+        return []
+    if index.names == [None] and index.dtype.kind in "iu" and not index.hasnans:
+        if index.min() >= 0 and index.max() < limits.LIBRARY_ROW_NUMBER_MAX:
+            if index.min() > 0 or index.max() + 1 != index.nunique():
+                warnings.append(
+                    "The index is taken for row numbers and left out. To store it, name it with rename_axis"
+                )
+            return []
+    levels = []
+    for number, name in enumerate(index.names):
+        level = index.get_level_values(number).to_series(index=index)
+        if name is None:  # These are the names that reset_index gives.
+            levels.append(("index" if index.nlevels == 1 and "index" not in frame else f"level_{number}", level))
+        elif name not in frame or not level.equals(frame[name]):
+            levels.append((name, level))
+    return levels
+
+
+def _build_table(columns: Iterable[tuple[Any, Any]], warnings: list[str]) -> pa.Table:
+    """Convert pairs of a name and the values of a column. Raises DataError."""
+    names, arrays = list[str](), list[Any]()
+    for label, values in columns:
+        names.append(name := _format_name(label))
+        try:
+            arrays.append(_convert_column(name, values, warnings))
+        except DataError:
+            raise
+        except CONVERSION_ERRORS as error:
+            raise DataError(str(error), name) from error
+        if len(arrays[-1]) != len(arrays[0]):
+            raise DataError(f'it has {len(arrays[-1]):,} values, but "{names[0]}" has {len(arrays[0]):,}', name)
+    return pa.table(arrays, names=names)
+
+
+def _format_name(label: Any) -> str:
+    """Return the name for the label of a column, as pyarrow writes it."""
+    if isinstance(label, tuple):
+        return str(tuple(map(_format_name, label)))
+    return label.decode() if isinstance(label, bytes) else str.__str__(label) if isinstance(label, str) else str(label)
+
+
+def _check_names(names: list[str]) -> None:
+    for name, count in Counter(names).items():
+        if count > 1:
+            raise DataError(f"{count} columns have this name", name)
+
+
+def _convert_column(name: str, values: Any, warnings: list[str]) -> pa.Array | pa.ChunkedArray:
+    """Convert a column as a whole if it has a type, and otherwise by the classes of its values."""
+    is_pandas = any(_is_instance(values, "pandas", one) for one in ("Series", "Index", "Categorical"))
+    if is_pandas:
+        values = _prepare_series(values)
+        if values.dtype != object:
+            return pa.array(values, from_pandas=True)
+    elif _is_instance(values, "polars", "Series"):
+        if (array := _export_series(values)) is not None:
+            return array
+    elif isinstance(values, np.ndarray):
+        if values.ndim == 1 and values.dtype != object:
+            return pa.array(values)
+        values = values.tolist() if values.ndim == 1 else values
+    elif isinstance(values, pa.Array | pa.ChunkedArray):
+        return values
+    elif hasattr(values, "__arrow_array__") or hasattr(values, "__arrow_c_array__"):
+        return pa.array(values)
+    elif isinstance(values, str | bytes | Mapping) or not isinstance(values, Iterable):
+        raise TypeError(f"a column has to be a list or an array of values, not a {type(values).__name__}")
+    objects = values.to_list() if hasattr(values, "to_list") else list(values)
+    return convert_objects(name, objects, is_nan_null=is_pandas, warnings=warnings)
+
+
+def _prepare_series(values: Any) -> Any:
+    """Return a column of pandas as a series that pyarrow reads exactly, or as one of objects."""
+    pandas = sys.modules["pandas"]
+    series = pandas.Series(values, dtype=values.dtype, copy=False)
+    if isinstance(series.dtype, pandas.SparseDtype):
+        return series.sparse.to_dense()
+    if isinstance(series.dtype, pandas.CategoricalDtype) and series.dtype.categories.dtype == object:
+        return series.astype(object)
+    # Arrow has no name for some zones, and the node stores only the instant.
+    return series.dt.tz_convert("UTC") if isinstance(series.dtype, pandas.DatetimeTZDtype) else series
+
+
+def _export_series(series: Any) -> pa.ChunkedArray | None:
+    """Return a column of Polars as Arrow, or None if Arrow has no type for it. Objects would come as addresses."""
+    polars = sys.modules["polars"]
+    if series.dtype == polars.Object:
+        return None
+    with contextlib.suppress(pa.ArrowInvalid, polars.exceptions.PolarsError):
+        is_wide = str(series.dtype) in ("Int128", "UInt128")
+        return pa.chunked_array(series.cast(polars.Decimal(38, 0)) if is_wide else series)
+    return None
 
 
 def _split_batch(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
@@ -73,8 +180,8 @@ def _split_batch(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
         yield from _split_batch(batch[batch.num_rows // 2 :])
 
 
-def _encode_stream(schema: pa.Schema, batches: list[pa.RecordBatch]) -> bytes:
-    sink = pa.BufferOutputStream()
+def _encode_stream(schema: pa.Schema, batches: list[pa.RecordBatch]) -> tuple[bytes, int]:
+    sink, table = pa.BufferOutputStream(), pa.Table.from_batches(batches, schema).combine_chunks()
     with pa.ipc.new_stream(sink, schema) as writer:
-        writer.write_table(pa.Table.from_batches(batches, schema).combine_chunks())
-    return sink.getvalue().to_pybytes()
+        writer.write_table(table)
+    return sink.getvalue().to_pybytes(), table.num_rows

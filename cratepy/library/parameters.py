@@ -8,30 +8,35 @@ import math
 import uuid
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
-from typing import Any
+from typing import Any, Final
 
 import orjson
+
+#: The names of the classes of pandas' missing values.
+MISSING_VALUE_CLASSES: Final = ("NAType", "NaTType")
 
 
 def encode_statement(statement: str, parameters: Sequence[Any]) -> bytes:
     """Return the request body. Raises TypeError for a value that has no counterpart in SQL."""
     if isinstance(parameters, str | bytes | Mapping):
         raise TypeError("The parameters have to be a list or a tuple, with one value for each ? or $n")
-    return orjson.dumps({"stmt": statement, "args": list(map(_convert_value, parameters))})
+    return orjson.dumps({"stmt": statement, "args": list(map(convert_to_json, parameters))})
 
 
-def _convert_value(value: Any) -> Any:
-    """Convert a value to what orjson writes as the argument. Values that JSON lacks become strings that SQL casts."""
+def convert_to_json(value: Any, *, is_nan_null: bool = False) -> Any:
+    """Convert a value to what orjson writes for it. Values that JSON lacks become strings that SQL casts."""
     match value:
         case None | bool() | str():
             return value
         case int():
             return orjson.Fragment(b"%d" % value)
+        case float() if is_nan_null and math.isnan(value):
+            return None
         case float():
             return float(value) if math.isfinite(value) else str(Decimal(value))
         case Decimal():
             return orjson.Fragment(format(value, "f")) if value.is_finite() else str(value)
-        case _ if type(value).__name__ in ("NAType", "NaTType"):  # These are the missing values of pandas.
+        case _ if type(value).__name__ in MISSING_VALUE_CLASSES:
             return None
         case datetime.date() | datetime.time():
             return value.isoformat()
@@ -43,14 +48,14 @@ def _convert_value(value: Any) -> Any:
         case uuid.UUID() | ipaddress.IPv4Address() | ipaddress.IPv6Address():
             return str(value)
         case Mapping():
-            return {key: _convert_value(item) for key, item in value.items()}
+            return {key: convert_to_json(item, is_nan_null=is_nan_null) for key, item in value.items()}
         case list() | tuple():
-            return list(map(_convert_value, value))
+            return [convert_to_json(item, is_nan_null=is_nan_null) for item in value]
         case _ if hasattr(value, "tolist"):
             # NumPy turns times in nanoseconds into integers, which SQL would take for milliseconds.
             unit = {"M": "datetime64[us]", "m": "timedelta64[us]"}.get(
                 getattr(getattr(value, "dtype", None), "kind", "")
             )
-            return _convert_value((value.astype(unit) if unit else value).tolist())
+            return convert_to_json((value.astype(unit) if unit else value).tolist(), is_nan_null=is_nan_null)
         case _:
-            raise TypeError(f"A value of type {type(value).__name__} cannot be a parameter")
+            raise TypeError(f"A value of type {type(value).__name__} has no counterpart in SQL")

@@ -1,4 +1,4 @@
-"""Tests the public Python interface against real nodes. pandas and Polars are in ``tests/packages``."""
+"""Tests the public Python interface against real nodes. Sessions and the types of frames have their own files."""
 
 from __future__ import annotations
 
@@ -132,6 +132,7 @@ def test_inserts_take_tables_of_every_shape_in_several_requests(db, monkeypatch)
     assert db.insert('"Mä+T"', [{"id": 300}, {"id": 301, "name": "last"}]).rowcount == 2
     with pytest.raises(cratepy.SqlError) as refused:
         db.insert('"Mä+T"', {"id": range(1000, 0, -1)})
+    assert "row 700: " in refused.value.message  # Rows count from the start of the data, not of the request.
     assert refused.value.__notes__ == ["Earlier requests of this insert have written 500 rows."]
     db.insert('"Mä+T"', {"id": [1], "name": pa.array(["new"]).dictionary_encode()}, on_conflict="merge")
     rows = db.sql('SELECT id, name, {n = id} AS o FROM "Mä+T" WHERE id IN (1, 299, 301) ORDER BY id')
@@ -167,7 +168,7 @@ def test_errors_have_their_codes_even_after_the_first_rows(db):
     assert db.sql("SHOW application_name").rows() == [("kept",)]
     with pytest.raises(cratepy.SqlError, match="SQLSTATE 22012"):
         db.sql("SELECT n, 1 / (n - 1500000) FROM generate_series(1, 2000000) g(n)")
-    assert db.sql("SHOW application_name").rows() != [("kept",)]  # The node has cut the stream, and so the session.
+    assert db.sql("SHOW application_name").rows() == [("kept",)]
 
 
 def test_bad_addresses_logins_and_options_are_refused(db):

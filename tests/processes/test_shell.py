@@ -1,5 +1,7 @@
 """Tests ``cratepy shell`` against a real node, at a pseudo-terminal and in pipes, and errors of the CLI."""
 
+import contextlib
+import http.client
 import json
 import os
 import re
@@ -11,7 +13,9 @@ import sys
 import pytest
 
 from cratepy import limits
+from cratepy.server.cli.commands.client import NodeClient
 from cratepy.server.cli.commands.line_editor import StatementHistory
+from cratepy.server.cli.commands.shell import Shell
 from harness.processes import Cluster
 
 
@@ -62,6 +66,30 @@ def test_the_shell_has_help_completion_and_a_history_without_secrets(shell, tmp_
     assert "sesame" not in history.read_text()
     assert history.stat().st_mode & 0o777 == 0o600
     converse(shell, tmp_path, ("\x12m.temp", "measurements"), ("\r\r", "-\r\n1234.*cratepy>"))
+
+
+def test_the_shell_names_a_late_error_and_keeps_its_settings(shell, tmp_path):
+    converse(
+        shell,
+        tmp_path,
+        ("SET search_path = 'sta' || 'ging';\r", " ms.*cratepy>"),
+        ("SELECT 1 / (1000000 - x) FROM generate_series(1, 2000000) g(x);\r", "zero.*cratepy>"),
+        ("SELECT current_schema;\r", "staging.*cratepy>"),
+    )
+
+
+def test_the_shell_keeps_its_settings_after_ctrl_c(shell, capsys, monkeypatch):
+    def interrupt(_connection):
+        raise KeyboardInterrupt
+
+    with contextlib.closing(NodeClient(shell[-1], None, "")) as client:
+        session = Shell(client, is_json=False, is_expanded=False)
+        session.run("SET search_path = staging")
+        with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+            patch.setattr(http.client.HTTPConnection, "getresponse", interrupt)
+            session._execute("SELECT pg_sleep(1000)")
+        session.run("SELECT current_schema")
+    assert "staging" in capsys.readouterr().out
 
 
 def test_the_history_file_is_bounded_and_may_be_damaged_or_unwritable(tmp_path):
