@@ -46,7 +46,7 @@ from cratepy.model.plan.walk import subexpressions
 from cratepy.protocols.http import json_numbers
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import INTERVAL, OBJECT, TEXT, DataType, TypeKind, is_undetermined
+from cratepy.types.data_types import INTERVAL, OBJECT, TEXT, TIME, DataType, TypeKind, array_of, is_undetermined
 
 _OPTIONS: Final = parse_copy_options({}, None)
 
@@ -147,12 +147,31 @@ def infer_column_type(array: pa.Array) -> DataType:
     """Return the type of a new column for these values, or an undetermined type if they can only be NULL."""
     if _is_json(array.type):
         texts = (array.dictionary if pa.types.is_dictionary(array.type) else array).storage.cast(pa.large_string())
-        return TEXT if pc.all(pc.starts_with(texts, "{")).as_py() is False else OBJECT
+        return _infer_json_type(texts)
+    if pa.types.is_time(array.type):
+        return TIME
+    if pa.types.is_large_list(array.type) or pa.types.is_list(array.type):
+        return array_of(infer_column_type(array.flatten()))
     if pa.types.is_duration(array.type) or pa.types.is_interval(array.type):
         return INTERVAL
     seen = ParquetValueStats(has_bytes=True, narrows_decimals=True)
     seen.observe(array)
     return column_type(array.type, seen)
+
+
+def _infer_json_type(texts: pa.Array) -> DataType:
+    """Return OBJECT for the JSON texts of objects, an array type for those of arrays of objects, and otherwise TEXT."""
+    if pc.all(pc.starts_with(texts, "{")).as_py() is not False:
+        return OBJECT
+    examples = texts.filter(pc.match_substring_regex(texts, r"^\[(?:[\[\],]|null)*\{"))
+    if not len(examples) or not pc.all(pc.starts_with(texts, "[")).as_py():
+        return TEXT
+    opening, kind = examples[0].as_py().partition("{")[0], OBJECT
+    if (depth := opening.count("[") - opening.count("]")) > limits.LIBRARY_NESTING_MAX:
+        return TEXT
+    for _ in range(depth):
+        kind = array_of(kind)
+    return kind
 
 
 async def _add_columns(plan: InsertPlan, types: dict[str, DataType], cluster: ClusterService) -> None:
