@@ -41,6 +41,8 @@ class CrateError(Exception):
     sqlstate: ClassVar[str] = "XX000"
     #: The class name CrateDB prints in ``Name[message]``.
     label: ClassVar[str] = "InternalError"
+    #: The column whose value has failed a row, if that is known. It is not sent to other nodes.
+    column: str | None = None
 
     def __init__(self, message: str, *, position: int | None = None, obstacle: Obstacle | None = None) -> None:
         super().__init__(message)

@@ -74,6 +74,7 @@ class _Converter:
     def __init__(self, *, is_nan_null: bool) -> None:
         self._is_nan_null = is_nan_null
         self.has_cut_nanoseconds = False
+        self._has_wide_integers = False
 
     def convert_column(self, values: list[Any]) -> pa.Array:
         """Convert dicts to JSON texts, which keep the keys of each. Only times, decimals and the like need a struct."""
@@ -87,7 +88,9 @@ class _Converter:
             if list(map(orjson.loads, texts)) == values:
                 return _wrap_json(texts)
         with contextlib.suppress(*CONVERSION_ERRORS):
-            return self._convert(values, kinds, 0)
+            structs = self._convert(values, kinds, 0)
+            if not self._has_wide_integers:  # As decimals, they would be stored as strings in JSON.
+                return structs
         self.has_cut_nanoseconds = False
         return _wrap_json([orjson.dumps(convert_to_json(one, is_nan_null=self._is_nan_null)) for one in values])
 
@@ -113,6 +116,7 @@ class _Converter:
             case ["int"]:
                 with contextlib.suppress(*CONVERSION_ERRORS):
                     return pa.array(values, None if len(set(map(type, values)) - {type(None)}) == 1 else pa.int64())
+                self._has_wide_integers = True
                 return _convert_decimals(values)
             case ["float"] if len(set(map(type, values)) - {type(None)}) == 1:
                 return pa.array(values)

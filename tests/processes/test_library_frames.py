@@ -110,7 +110,7 @@ def test_arrow_columns_become_what_the_manual_says(db):
             [{"a": "x"}, None],
         ),
         "json": (pa.ExtensionArray.from_storage(pa.json_(views.type), pa.array(["{}", None], views.type)), [{}, None]),
-        "list": typed(pa.list_(pa.duration("us")), [SPAN, None]),
+        "list": (pa.array([[datetime.timedelta(seconds=1)], None]), [[pa.MonthDayNano([0, 0, 10**9])], None]),
         "list_view": (pa.ListViewArray.from_arrays([1, 0], [2, 2], [1, 2, 3]), [[2, 3], [1, 2]]),
         "fixed_shape_tensor": (tensors[1:], tensors.to_numpy_ndarray()[1:].tolist()),
         "null": typed(pa.null(), None),
@@ -185,6 +185,24 @@ def test_values_arrive_unchanged_in_a_declared_column(db, kind, values):
     db.sql("DROP TABLE IF EXISTS t")
     db.sql(f"CREATE TABLE t (n INT, v {kind}) CLUSTERED INTO 1 SHARDS")
     db.insert("t", [{"n": number, "v": value} for number, value in enumerate(values)])
+    assert [value for (value,) in db.sql("SELECT v FROM t ORDER BY n").rows()] == values
+
+
+@pytest.mark.parametrize("values", [[1, 2**40], ["1", "x"], [None, {"a": 1}], [1.0, math.inf]])
+def test_a_value_that_a_column_cannot_hold_is_refused_by_column_and_row(db, values):
+    db.sql("CREATE TABLE IF NOT EXISTS t (n INT, v INT) CLUSTERED INTO 1 SHARDS")
+    with pytest.raises(cratepy.SqlError, match='row 2: column "v": '):
+        db.insert("t", {"n": [1, 2], "v": values})
+
+
+def test_a_frame_of_nulls_is_refused_with_its_columns(db):
+    with pytest.raises(cratepy.SqlError, match=r'only NULLs.*: "text"\. Create'):
+        db.insert("t", {"text": [None]})
+
+
+def test_nested_lists_of_dicts_keep_their_depth(db):
+    values = [[], [[], [None, {"a": 1}]], [[{"b": 2}]]]
+    db.insert("t", {"n": range(3), "v": values})
     assert [value for (value,) in db.sql("SELECT v FROM t ORDER BY n").rows()] == values
 
 

@@ -213,6 +213,8 @@ class _ColumnReader:
         parsed = parse_parquet(batch, batch.schema.names, self.layout, 1, unknown="ignored")
         undo_parquet_casts(parsed, batch, self.layout)
         convert_strings(parsed, self.layout, _OPTIONS, is_csv=False, may_widen=True)
+        for row, name in parsed.failed_columns.items():
+            parsed.errors[row].column = name
         errors.update(parsed.errors)
         self.warnings.update(parsed.warnings)
         return dict(zip(parsed.targets, parsed.columns, strict=True))

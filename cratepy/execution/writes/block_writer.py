@@ -303,7 +303,11 @@ class BlockWriter:
         grown: dict[str, DataType] = {}
         planned_types = {field.name: field.type for field in program.new_columns}
         for name, values in zip(program.targets, read(block), strict=True):
+            known = len(block.errors)
             coerce_column(block, name, values, planned_types.get(name), grown, is_raw=is_raw)
+            if len(block.errors) > known:
+                for error in list(block.errors.values())[known:]:
+                    error.column = name
         if not grown:
             add_sequence_values(block, dict(program.numbered), numbers)
             self._choose_ids(block, context)

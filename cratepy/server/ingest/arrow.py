@@ -22,7 +22,7 @@ from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.http.statements import has_query_flag
 from cratepy.protocols.ingest.arrow_streams import find_nanoseconds, read_stream
-from cratepy.protocols.ingest.batches import OnDuplicate, TableBatch, TableTemplate
+from cratepy.protocols.ingest.batches import OnDuplicate, TableBatch, TableTemplate, shorten
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply
 from cratepy.server.ingest.tables import check_may_write, find_table, session_catalog
@@ -57,11 +57,22 @@ async def _insert(call: Call) -> Reply:
     if has_query_flag(call.request.query, "refresh") and (table := find_table(session, name)) is not None:
         await session.services.execution.refresh_best_effort([table.uuid])
     if outcome.errors:
+        outcome.errors = [(row, _name_column(error)) for row, error in outcome.errors]
         error = type(outcome.errors[0][1])(outcome.describe("row"))
         return _describe_error(call.request, error.http_status if error.http_status < 500 else 400, error)
+    if (table := find_table(session, name)) is not None:
+        known = {column.name for column in table.columns}
+        warnings += [
+            f'Column "{one}" has no value, so it is not added' for one in rows.schema.names if one not in known
+        ]
     count, duration_ms = outcome.written - outcome.skipped, (clock.monotonic() - started) * 1000
     body = replies.count_body(count, duration_ms, with_types=False, warnings=(*warnings, *outcome.warnings))
     return Reply(200, body, _JSON)
+
+
+def _name_column(error: CrateError) -> CrateError:
+    """Return the error of a row with the name of the column that has caused it, if that is known."""
+    return error if error.column is None else type(error)(f'column "{error.column}": {error.message}')
 
 
 def _decode(body: bytes, *, call: Call) -> tuple[pa.RecordBatch, list[str]]:
@@ -86,7 +97,11 @@ def _build_template(rows: pa.RecordBatch, time_column: str | None) -> TableTempl
             paths = msgspec.json.encode([keys for keys, _ in types_by_keys(kind)]).decode()
             definitions.append(f"{quoted_name(name)} {format_dumped_type(kind)}{format_hint('guessed', paths)}")
     if not definitions:
-        raise BadRequest("A table cannot be created for a stream whose columns hold only NULLs and empty lists")
+        names = shorten(", ".join(map(quoted_name, rows.schema.names)))
+        raise BadRequest(
+            f"A table cannot be created for a stream whose columns hold only NULLs and empty lists: {names}. "
+            "Create the table first, or give the columns types"
+        )
     return TableTemplate(columns=", ".join(definitions), time_column=time_column)
 
 
