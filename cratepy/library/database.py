@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import functools
+import itertools
 import json
 import os
 import re
@@ -125,9 +126,11 @@ class Database:
         options = {"refresh": str(self._is_refreshing).lower()} | ({"on_conflict": on_conflict} if on_conflict else {})
         path = f"/_upload/{quote(table, safe='')}?{urlencode(options)}"
         rowcount, sent, warnings = 0, 0, list[str]()
+        streams = encode_streams(data, warnings)
+        first = list(itertools.islice(streams, 1))  # This converts the data, for which other threads need not wait.
         with self._connection.lock:  # Another thread's SET must not send the remaining rows to another table.
             try:
-                for body, count in encode_streams(data, warnings):
+                for body, count in itertools.chain(first, streams):
                     try:
                         part = decode_reply(self._send(path, body, {"Content-Type": ARROW}))
                     except SqlError as error:

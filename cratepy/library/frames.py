@@ -6,6 +6,7 @@ Whatever is in memory is converted before the first stream is made, so a value t
 from __future__ import annotations
 
 import contextlib
+import itertools
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
@@ -54,8 +55,8 @@ def _open_reader(data: Any, warnings: list[str]) -> pa.RecordBatchReader:
         data = _build_table(((series.name, series) for series in data.get_columns()), warnings)
     elif isinstance(data, Mapping):
         data = _build_table(data.items(), warnings)
-    elif isinstance(data, list) and all(isinstance(row, Mapping) for row in data):
-        names = dict.fromkeys(name for row in data for name in row)
+    elif isinstance(data, list) and all(issubclass(one, Mapping) for one in set(map(type, data))):
+        names = dict.fromkeys(itertools.chain.from_iterable(data))
         data = _build_table(((name, [row.get(name) for row in data]) for name in names), warnings)
     if not hasattr(data, "__arrow_c_stream__"):
         raise TypeError(
@@ -76,7 +77,7 @@ def _find_index_columns(frame: Any, warnings: list[str]) -> list[tuple[Any, Any]
     Filtering leaves gaps in the row numbers, which then look like ids. They are left out with a warning.
     """
     index = frame.index
-    if index.names == [None] and not len(index):
+    if index.names == [None] and not len(index) and index.dtype.kind in "iuO":
         return []
     if index.names == [None] and index.dtype.kind in "iu" and not index.hasnans:
         if index.min() >= 0 and index.max() < limits.LIBRARY_ROW_NUMBER_MAX:
@@ -135,7 +136,7 @@ def _convert_column(name: str, values: Any, warnings: list[str]) -> pa.Array | p
         if (array := _export_series(values)) is not None:
             return array
     elif isinstance(values, np.ndarray):
-        if values.ndim == 1 and values.dtype != object:
+        if values.ndim == 1 and values.dtype.kind not in "OSU":  # pyarrow would cut strings at their first NUL.
             return pa.array(values)
         values = values.tolist() if values.ndim == 1 else values
     elif isinstance(values, pa.Array | pa.ChunkedArray):

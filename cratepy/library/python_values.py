@@ -11,6 +11,7 @@ import contextlib
 import datetime
 import ipaddress
 import itertools
+import operator
 import uuid
 from collections.abc import Mapping
 from decimal import Decimal
@@ -85,7 +86,7 @@ class _Converter:
             raise _mixed(kinds)
         with contextlib.suppress(TypeError):
             texts = list(map(orjson.dumps, values))
-            if list(map(orjson.loads, texts)) == values:
+            if all(map(operator.eq, map(orjson.loads, texts), values)):
                 return _wrap_json(texts)
         with contextlib.suppress(*CONVERSION_ERRORS):
             structs = self._convert(values, kinds, 0)
@@ -160,16 +161,14 @@ class _Converter:
 
     def _convert_datetimes(self, values: list[Any]) -> pa.Array:
         """Convert datetimes, among which a date stands for its midnight."""
-        values = [
-            value
-            if value is None or isinstance(value, datetime.datetime)
-            else datetime.datetime.combine(value, datetime.time())
-            for value in values
-        ]
-        are_naive = {value.utcoffset() is None for value in values if value is not None}
+        classes = set(map(type, values)) - {type(None), datetime.datetime}
+        if days := {one for one in classes if not issubclass(one, datetime.datetime)}:
+            midnight = datetime.time()
+            values = [datetime.datetime.combine(one, midnight) if type(one) in days else one for one in values]
+        are_naive = {value.tzinfo is None for value in values if value is not None}
         if len(are_naive) > 1:
             raise ValueError("the column has times with a zone and times without one")
-        self.has_cut_nanoseconds |= any(getattr(value, "nanosecond", 0) for value in values)
+        self.has_cut_nanoseconds |= classes != days and any(getattr(value, "nanosecond", 0) for value in values)
         return pa.array(values, pa.timestamp("us", None if True in are_naive else "UTC"))
 
 

@@ -101,6 +101,7 @@ def check_indexes_and_names(db):
     cases = [
         (frame[::-1], ["k", "v"], 0),
         (frame[:0], ["k", "v"], 0),
+        (frame.set_axis([NAIVE] * 3)[:0], ["index", "k", "v"], 0),
         (pd.concat([frame, frame]), ["k", "v"], 0),
         (frame[frame.v != 2], ["k", "v"], 1),
         (frame.rename_axis("id"), ["id", "k", "v"], 0),

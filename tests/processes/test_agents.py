@@ -248,7 +248,8 @@ def test_a_stream_creates_its_table_and_is_read_back(node: Node) -> None:
     assert upload(node, "types", table[:0])[1]["rowcount"] == 0
     for _ in range(2):  # The second time, the objects are known.
         status, reply = upload(node, "types", pa.concat_tables([table, table]))
-        assert (status, reply.get("rowcount"), reply.get("warnings")) == (200, 4, None), reply
+        assert (status, reply.get("rowcount")) == (200, 4), reply
+        assert reply["warnings"] == ['Column "nothing" has no value, so it is not added']
     expected = [[shown for _, _, shown in columns.values()]] * 4 + [[None] * len(columns)] * 4
     assert query(node, "SELECT * FROM agents.types ORDER BY i8") == expected
 

@@ -178,13 +178,14 @@ def test_a_column_is_refused_by_name(data):
         ("object as (f double)", [{"f": 0.5}, {"g": 1}]),
         ("geo_shape", [{"type": "Point", "coordinates": [1.0, 2.0]}]),
         ("numeric(30)", [2**64, -1]),
+        ("text", ["a\0b"]),
         ("float_vector(2)", [[0.5, 1]]),
     ],
 )
 def test_values_arrive_unchanged_in_a_declared_column(db, kind, values):
     db.sql("DROP TABLE IF EXISTS t")
     db.sql(f"CREATE TABLE t (n INT, v {kind}) CLUSTERED INTO 1 SHARDS")
-    db.insert("t", [{"n": number, "v": value} for number, value in enumerate(values)])
+    db.insert("t", {"n": range(len(values)), "v": np.array(values) if kind == "text" else values})
     assert [value for (value,) in db.sql("SELECT v FROM t ORDER BY n").rows()] == values
 
 

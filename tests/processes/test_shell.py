@@ -68,6 +68,28 @@ def test_the_shell_has_help_completion_and_a_history_without_secrets(shell, tmp_
     converse(shell, tmp_path, ("\x12m.temp", "measurements"), ("\r\r", "-\r\n1234.*cratepy>"))
 
 
+def test_the_history_file_is_bounded_and_may_be_damaged_or_unwritable(tmp_path):
+    path = tmp_path / "history"
+    path.write_text("".join(json.dumps(f"SELECT\n{n}") + "\n" for n in range(2 * limits.SHELL_HISTORY_MAX)) + '"torn')
+    assert StatementHistory(path).load_history_strings()[0] == f"SELECT\n{2 * limits.SHELL_HISTORY_MAX - 1}"
+    assert len(path.read_text().splitlines()) == limits.SHELL_HISTORY_MAX
+    unwritable = StatementHistory(path / "below_a_file")
+    unwritable.append_string("SELECT 1")
+    assert unwritable.get_strings() == ["SELECT 1"]
+
+
+def test_expanded_output_shows_which_timestamps_have_a_time_zone(shell):
+    query = "SELECT '2026-03-01 13:00+01'::timestamptz AS zoned, 0::timestamp t, [0::timestamptz, NULL] a, e'x\\ny' s"
+    assert subprocess.check_output([*shell, "-x", "-c", query], text=True).splitlines()[:-1] == [
+        "-[ row 1 ]-",
+        "zoned  2026-03-01 12:00:00+00",
+        "t      1970-01-01 00:00:00",
+        'a      ["1970-01-01 00:00:00+00",null]',
+        "s      x",
+        "       y",
+    ]
+
+
 def test_the_shell_names_a_late_error_and_keeps_its_settings(shell, tmp_path):
     converse(
         shell,
@@ -90,28 +112,6 @@ def test_the_shell_keeps_its_settings_after_ctrl_c(shell, capsys, monkeypatch):
             session._execute("SELECT pg_sleep(1000)")
         session.run("SELECT current_schema")
     assert "staging" in capsys.readouterr().out
-
-
-def test_the_history_file_is_bounded_and_may_be_damaged_or_unwritable(tmp_path):
-    path = tmp_path / "history"
-    path.write_text("".join(json.dumps(f"SELECT\n{n}") + "\n" for n in range(2 * limits.SHELL_HISTORY_MAX)) + '"torn')
-    assert StatementHistory(path).load_history_strings()[0] == f"SELECT\n{2 * limits.SHELL_HISTORY_MAX - 1}"
-    assert len(path.read_text().splitlines()) == limits.SHELL_HISTORY_MAX
-    unwritable = StatementHistory(path / "below_a_file")
-    unwritable.append_string("SELECT 1")
-    assert unwritable.get_strings() == ["SELECT 1"]
-
-
-def test_expanded_output_shows_which_timestamps_have_a_time_zone(shell):
-    query = "SELECT '2026-03-01 13:00+01'::timestamptz AS zoned, 0::timestamp t, [0::timestamptz, NULL] a, e'x\\ny' s"
-    assert subprocess.check_output([*shell, "-x", "-c", query], text=True).splitlines()[:-1] == [
-        "-[ row 1 ]-",
-        "zoned  2026-03-01 12:00:00+00",
-        "t      1970-01-01 00:00:00",
-        'a      ["1970-01-01 00:00:00+00",null]',
-        "s      x",
-        "       y",
-    ]
 
 
 @pytest.mark.parametrize("rows", [1, 20_000])
