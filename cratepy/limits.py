@@ -1018,6 +1018,11 @@ RESIZE_SEALS_MAX: Final = 20
 EARLIER_WRITES_POLL_S: Final = 0.02
 #: How long a cancelled or failed ALTER TABLE tries to take back what it has begun.
 ALTER_UNDO_S: Final = 5.0
+#: The largest encoded default that ADD COLUMN records for existing rows. Every write of the table carries it, and a
+#: scan repeats it for a whole block. A larger one is stored in the rows by a rewrite.
+MISSING_VALUE_BYTES_MAX: Final = 2 * KIB
+#: The most rows of a table whose primary key an UPDATE may change, which copies all of them.
+KEY_UPDATE_TABLE_ROWS_MAX: Final = 100_000
 #: The primary terms of the new shards start this far above the old ones, so that a pair of ``_seq_no`` and
 #: ``_primary_term`` never identifies two row versions.
 RESIZE_TERM_GAP: Final = 1_000

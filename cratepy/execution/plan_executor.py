@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import contextlib
+from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Any, Protocol, assert_never
 
 import msgspec
@@ -10,12 +11,13 @@ import trio
 
 from cratepy.clock import Clock
 from cratepy.cluster.service import lowest_protocol_level
-from cratepy.errors import StaleRouting, UnsupportedFeature, VersionConflict
+from cratepy.errors import CrateError, StaleRouting, VersionConflict
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
+from cratepy.execution.commands.key_updates import run_key_update
 from cratepy.execution.commands.passwords import run_role_command
 from cratepy.execution.commands.resizes import run_resize, run_rewrite
 from cratepy.execution.commands.snapshots import SnapshotStatements
-from cratepy.execution.commands.statements import KillExecutor, explain, run_command, table_required_empty
+from cratepy.execution.commands.statements import KillExecutor, explain, find_error_if_rows, run_command
 from cratepy.execution.distributed.distributed_copy import DistributedCopy
 from cratepy.execution.distributed.profiles import Profiles
 from cratepy.execution.external.files.copy_to import CopyToExecutor
@@ -25,10 +27,12 @@ from cratepy.execution.results import Result
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.model.catalog.roles import Access
-from cratepy.model.cluster.commands import CreateTable, EnableSubscription, PutObjects
+from cratepy.model.cluster.commands import AddColumns, CreateTable, EnableSubscription, PutObjects
+from cratepy.model.cluster.partitions import check_all_blocks
 from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import (
+    AddColumnsPlan,
     ClosePlan,
     ClusterPlan,
     CommandPlan,
@@ -49,6 +53,7 @@ from cratepy.model.plan.plans import (
     FetchPlan,
     ImportSchemaPlan,
     InsertPlan,
+    KeyUpdatePlan,
     KillPlan,
     MultiStepPlan,
     NoOperationPlan,
@@ -147,6 +152,10 @@ class PlanExecutor:
                 return await self._writes.insert(plan, context)
             case UpdatePlan():
                 return await self._writes.update(plan, context)
+            case KeyUpdatePlan():
+                return await run_key_update(
+                    plan, context, cluster=self._cluster, clock=self._clock, writes=self._writes, count=self._count
+                )
             case DeletePlan():
                 return await (self._truncate if plan.refreshes else self._writes.delete)(plan, context)
             case MultiStepPlan():
@@ -171,13 +180,11 @@ class PlanExecutor:
             case CommandPlan(command=EnableSubscription(name=name, is_enabled=is_enabled)):
                 command = EnableSubscription(name=name, is_enabled=is_enabled, now_ms=context.now_ms)
                 return await run_command(command, self._cluster)
-            case CommandPlan() if plan.awaits_writes_to:
-                return await self._add_constraint(plan)
             case CommandPlan():
-                table_uuid = table_required_empty(plan.command)
-                if table_uuid is not None:
-                    await self._check_empty(table_uuid, context)
-                return await run_command(plan.command, self._cluster)
+                if isinstance(plan.command, AddColumns) and (error := find_error_if_rows(plan)) is not None:
+                    await self._check_empty(plan.command.table_uuid, error)
+                with _conflict_if_stale(compiled):
+                    return await self._run_command(plan)
             case CreateTableAsPlan():
                 return await self._create_table_as(plan, context)
             case CreateMaterializedViewPlan():
@@ -199,7 +206,8 @@ class PlanExecutor:
             case ResizePlan():
                 return await run_resize(plan, self._cluster, self._clock)
             case RewritePlan():
-                return await run_rewrite(plan, context, self._cluster, self._clock)
+                with _conflict_if_stale(compiled):
+                    return await run_rewrite(plan, context, self._cluster, self._clock)
             case SubscribePlan():
                 connection = self._value_of(plan.connection, context) or ""
                 warnings = await self._mirrors.subscriber.subscribe(plan, connection, context.user)
@@ -240,6 +248,7 @@ class PlanExecutor:
                 | SessionCallsPlan()
                 | ScriptPlan()
                 | ConstraintPlan()
+                | AddColumnsPlan()
                 | PreparePlan()
                 | ExecutePlan()
             ):
@@ -283,27 +292,34 @@ class PlanExecutor:
         await self._writes.refresh(refresh)
         return result
 
-    async def _add_constraint(self, plan: CommandPlan) -> Result:
-        """Run a command that adds a constraint, and wait for the writes that began without it.
-
-        Raise VersionConflict if another statement has changed the table first. The constraint was then not added.
-        """
-        try:
-            result = await run_command(plan.command, self._cluster)
-        except StaleRouting as stale:
-            raise VersionConflict(str(stale)) from stale
-        if lowest_protocol_level(self._cluster) >= Capability.TABLE_REWRITES:
+    async def _run_command(self, plan: CommandPlan) -> Result:
+        """Run a command. If it adds a constraint, wait for the writes that began without it."""
+        result = await run_command(plan.command, self._cluster)
+        if plan.awaits_writes_to and lowest_protocol_level(self._cluster) >= Capability.TABLE_REWRITES:
             await wait_for_earlier_writes(self._cluster, plan.awaits_writes_to)
         return result
 
-    async def _check_empty(self, table_uuid: str, context: StatementContext) -> None:
-        """Refresh the table, and raise UnsupportedFeature about adding a generated column if it has rows.
+    async def _check_empty(self, table_uuid: str, error: CrateError) -> None:
+        """Refresh the table, and raise the error if it has rows, or another if some of them cannot be counted.
 
         Do nothing if the table does not exist. A concurrent write may still add rows after the check.
         """
-        table = self._cluster.state.current(table_uuid)
+        state = self._cluster.state
+        table = state.current(table_uuid)
         if table is None:
             return
         await self._writes.refresh(RefreshPlan(tables=(table_uuid,)))
         if await self._count(RowCount(table_uuid=table_uuid, table=table.definition.name, columns=())) > 0:
-            raise UnsupportedFeature("Cannot add a generated column to a table that isn't empty")
+            raise error
+        check_all_blocks(state, table.definition, "READ")  # The count leaves out closed partitions.
+
+
+@contextlib.contextmanager
+def _conflict_if_stale(compiled: CompiledStatement) -> Iterator[None]:
+    """Turn StaleRouting into VersionConflict for a step of a statement, which its session has to plan again."""
+    try:
+        yield
+    except StaleRouting as stale:
+        if compiled.may_recompile:
+            raise
+        raise VersionConflict(str(stale)) from stale

@@ -15,6 +15,7 @@ from cratepy.execution.distributed.unroutable import Unroutable, unroutable_erro
 from cratepy.execution.jobs import Job
 from cratepy.model.plan.plans import (
     CompiledStatement,
+    KeyUpdatePlan,
     OptimizePlan,
     QueryPlan,
     RefreshPlan,
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 #: The plans that may run again however far they have got.
-_REPEATABLE_PLANS: Final = (QueryPlan, RefreshPlan, OptimizePlan, ResizePlan)
+_REPEATABLE_PLANS: Final = (QueryPlan, RefreshPlan, OptimizePlan, ResizePlan, KeyUpdatePlan)
 
 #: Recompiles a statement against the latest cluster state, avoiding the given nodes. Compilation errors propagate.
 Recompile = Callable[[CompiledStatement, StatementContext, Collection[str]], Awaitable[CompiledStatement]]

@@ -31,6 +31,7 @@ from cratepy.errors import (
     TooManyRequests,
 )
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
+from cratepy.execution.commands.key_updates import refuse_bulk_key_update
 from cratepy.execution.commands.statements import KillExecutor, classify_plan
 from cratepy.execution.commands.verifications import Verifications
 from cratepy.execution.distributed.distributed_copy import DistributedCopy
@@ -70,6 +71,7 @@ from cratepy.model.plan.plans import (
     CopyToPlan,
     DeletePlan,
     InsertPlan,
+    KeyUpdatePlan,
     MultiStepPlan,
     Plan,
     QueryPlan,
@@ -342,6 +344,7 @@ class ExecutionService:
         done: list[BulkItem] = []
 
         async def write(current: CompiledStatement) -> list[BulkItem]:
+            refuse_bulk_key_update(current.plan)  # The table may have got its key since the first attempt.
             rows = parameter_rows[len(done) :] if done else parameter_rows
             with job.scope():
                 await self._admission.admit(job, current)
@@ -412,7 +415,7 @@ class ExecutionService:
         if self._cluster.has_master:
             return
         match plan:
-            case InsertPlan() | UpdatePlan() | DeletePlan() | CopyFromPlan() | MultiStepPlan():
+            case InsertPlan() | UpdatePlan() | KeyUpdatePlan() | DeletePlan() | CopyFromPlan() | MultiStepPlan():
                 await self._cluster.require_master()
             case CopyToPlan() if self._cluster.refuses_reads:
                 await self._cluster.require_master()

@@ -26,6 +26,7 @@ from cratepy.model.plan.plans import (
     Plan,
 )
 from cratepy.model.plan.relations import Item, OutputColumn, Relation
+from cratepy.model.plan.row_conversions import RowUpdate
 from cratepy.types.data_types import BIGINT, BOOLEAN, DataType
 
 #: CrateDB's messages (``VersioningValidationException``) for misuse of version columns in an UPDATE or DELETE.
@@ -88,6 +89,8 @@ class AnalyzedUpdate(msgspec.Struct, frozen=True, kw_only=True):
     returning: tuple[Item, ...]
     expects_version: bool
     columns: tuple[OutputColumn, ...] | None
+    #: Set if the statement changes primary keys, which a rewrite of the table has to do.
+    key_update: RowUpdate | None = None
 
 
 class AnalyzedDelete(msgspec.Struct, frozen=True, kw_only=True):

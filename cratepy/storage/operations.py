@@ -28,8 +28,8 @@ class WriteBatch:
     #: ``insert`` refuses a row whose id exists. ``index`` replaces the existing row entirely.
     kind: Literal["insert", "index", "delete"]
     ids: Sequence[str]
-    #: One row per id, in storage representation (columns ``c<oid>``, text as utf8), or None for a delete. Missing
-    #: columns are NULL.
+    #: One row per id, in storage representation (columns ``c<oid>``, text as utf8), or None for a delete. A column
+    #: that is left out has its missing value.
     rows: pa.RecordBatch | TupleRow | None
     primary_term: int
     #: The (seq_no, primary_term) that each row must currently have, or None for a row without a condition.

@@ -466,7 +466,7 @@ class Shard:
         core.layout.type_of(source)
         of_segments = []
         for live in self._scanned_segments():
-            if (found := live.segment.bounds(source)) is None:
+            if (found := live.segment.bounds(source, core.layout)) is None:
                 return None
             of_segments.append(found)
         return combine_bounds(of_segments)

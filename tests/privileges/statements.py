@@ -139,6 +139,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "DROP SEQUENCE [IF EXISTS] own.numbers CASCADE",
         "ALTER TABLE [IF EXISTS] vault.wages [RENAME TO other|CLOSE|SET (number_of_shards = 2)]",
         "ALTER TABLE vault.wages [ADD COLUMN|ADD COLUMN IF NOT EXISTS] extra int [, ADD CHECK (id < 9)]",
+        "ALTER TABLE vault.wages ADD COLUMN extra double DEFAULT [1|random()]",
         "ALTER TABLE vault.wages DROP [COLUMN wages_spare|COLUMN IF EXISTS wages_spare|CONSTRAINT wages_check]",
         "ALTER TABLE vault.wages DROP CONSTRAINT IF EXISTS wages_check",
         "ALTER TABLE vault.wages ALTER wages_spare [SET DEFAULT 2|DROP DEFAULT|DROP NOT NULL]",

@@ -47,8 +47,12 @@ def _find_differences(saved: TableDefinition, existing: TableDefinition, *, is_s
             yield f"the rows have no value of generated column '{column.name}'"
         if before is not None and not _can_read_as(column.type, before.type, before, ()):
             yield f"column '{column.name}' has another type"
-        # ADD COLUMN leaves NULL in the table's old rows even if the column is NOT NULL.
-        may_be_null = not is_same_table if before is None else before.is_nullable
+        if before is None and column.missing_value == b"":
+            yield f"the rows have no value of column '{column.name}', which a rewrite has filled"
+        if before is not None and (before.missing_value or None) != (column.missing_value or None):
+            yield f"column '{column.name}' has another value for the rows that are older than it"
+        # Earlier versions left NULL in the table's old rows even if they added a NOT NULL column.
+        may_be_null = not (is_same_table or column.missing_value) if before is None else before.is_nullable
         if may_be_null and not column.is_nullable:
             yield f"the rows may violate NOT NULL of column '{column.name}'"
     old_columns = [column for column in existing.columns if column.oid in saved_columns]

@@ -11,6 +11,7 @@ from typing import Final
 
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.model.catalog.roles import has_agent_credentials
+from cratepy.model.catalog.schema import has_missing_values
 from cratepy.model.cluster.new_types import find_new_type
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import has_materialized_views
@@ -45,6 +46,11 @@ FEATURES: Final = (
         "rewrites of tables, and one is under way",
         lambda state: any(table.definition.rewrite for table in state.tables.values()),
         marks_log=False,
+    ),
+    StateFeature(
+        Capability.MISSING_VALUES,
+        "defaults that ADD COLUMN has given to existing rows",
+        lambda state: has_missing_values(table.definition for table in state.tables.values()),
     ),
     StateFeature(
         Capability.AGENT_CREDENTIALS,

@@ -26,6 +26,7 @@ from cratepy.errors import (
 )
 from cratepy.execution.results import Result
 from cratepy.model.catalog.roles import has_agent_credentials
+from cratepy.model.catalog.schema import has_missing_values
 from cratepy.model.cluster.commands import AbortSnapshot, BeginRestore, BeginSnapshot, EndSnapshot, PutRepository
 from cratepy.model.cluster.repositories import REPOSITORY_TYPES
 from cratepy.model.cluster.snapshots import RunningSnapshot
@@ -200,6 +201,9 @@ class SnapshotStatements:
         )
         if has_agent_credentials(command.roles) and lowest_protocol_level(self._cluster) < Capability.AGENT_CREDENTIALS:
             raise upgrade_needed("The tokens, limits and privileges of the snapshot's users")
+        needs_upgrade = lowest_protocol_level(self._cluster) < Capability.MISSING_VALUES
+        if needs_upgrade and has_missing_values(table.definition for table in command.tables):
+            raise upgrade_needed("The defaults that ADD COLUMN has given to the snapshot's rows")
         await self._cluster.submit(command)
         if plan.waits:
             await self._wait_restored(command)

@@ -20,6 +20,7 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.metadata.resizes import is_being_replaced
 from cratepy.errors import (
+    CrateError,
     Obstacle,
     PeerUnavailable,
     RequestTimeout,
@@ -28,6 +29,7 @@ from cratepy.errors import (
     StaleRouting,
     UnsupportedFeature,
     VersionConflict,
+    error_from_wire,
 )
 from cratepy.execution.distributed import messages
 from cratepy.execution.distributed.messages import Killed, KillJobs
@@ -125,6 +127,7 @@ from cratepy.model.plan.plans import (
     DropSnapshotPlan,
     ExplainPlan,
     InsertPlan,
+    KeyUpdatePlan,
     KillPlan,
     MultiStepPlan,
     Plan,
@@ -265,14 +268,14 @@ def _replica_count_warnings(table: TableState, state: ClusterState) -> tuple[str
     )
 
 
-def table_required_empty(command: Command) -> str | None:
-    """Return the uuid of the table that must be empty for the command to run, or None.
-
-    Adding a generated or identity column needs an empty table, because existing rows would have no value for it.
-    """
-    if isinstance(command, AddColumns) and any(column.generated_sql or column.identity for column in command.columns):
-        return command.table_uuid
-    return None
+def find_error_if_rows(plan: CommandPlan) -> CrateError | None:
+    """Return the error that adding the plan's columns gives if the table has rows, or None if it may have rows."""
+    if plan.error_if_rows is not None:
+        return error_from_wire(*plan.error_if_rows)
+    if not isinstance(plan.command, AddColumns) or not plan.command.needs_empty_table:
+        return None
+    hint = "Add an ordinary column and fill it with UPDATE, or copy the rows to a new table"
+    return UnsupportedFeature(f"Cannot add a generated column to a table that isn't empty. {hint}")
 
 
 async def _wait_started(table_uuid: str, cluster: ClusterService) -> None:
@@ -477,7 +480,7 @@ def classify_plan(plan: Plan) -> str:
             return "SELECT"
         case InsertPlan():
             return "INSERT"
-        case UpdatePlan() | MultiStepPlan():
+        case UpdatePlan() | KeyUpdatePlan() | MultiStepPlan():
             return "UPDATE"
         case DeletePlan():
             return "DELETE"

@@ -134,7 +134,7 @@ class BlockRows(msgspec.Struct, frozen=True):
 
     def may_match(self, wanted: ColumnRange) -> bool:
         """Return False if the block's statistics prove that no row is in the range."""
-        return self.block.live.segment.may_match(self.block.index, (wanted,))
+        return self.block.live.segment.may_match(self.block.index, (wanted,), self.block.layout)
 
 
 @dataclass(frozen=True, slots=True)

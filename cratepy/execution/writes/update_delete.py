@@ -126,6 +126,10 @@ class UpdateDeleteExecutor:
             )
         return Result(rowcount=changed)
 
+    async def count_matches(self, plan: UpdatePlan, context: StatementContext) -> int:
+        """Return the number of rows that an UPDATE would change."""
+        return sum([len(found.ids) async for found in self._find_rows(plan, context)])
+
     def update_nowait(self, plan: UpdatePlan, context: StatementContext) -> PendingWrite | None:
         """Start a single-row UPDATE by key without waiting.
 

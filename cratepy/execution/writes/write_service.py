@@ -192,6 +192,10 @@ class WriteService:
         """Execute an UPDATE, and return the number of changed rows or the rows of RETURNING."""
         return await self._update_delete.update(plan, context)
 
+    async def count_matches(self, plan: UpdatePlan, context: StatementContext) -> int:
+        """Return the number of rows that an UPDATE would change."""
+        return await self._update_delete.count_matches(plan, context)
+
     async def delete(self, plan: DeletePlan, context: StatementContext) -> Result:
         """Execute a DELETE, and return the number of deleted rows or the rows of RETURNING."""
         return await self._update_delete.delete(plan, context)

@@ -38,6 +38,7 @@ def apply_rewrite(table: TableDefinition) -> TableDefinition:
         required_parts=target.required_parts,
         part_defaults=target.part_defaults,
         indexes=target.indexes,
+        analyzers=target.analyzers,
     )
 
 

@@ -6,6 +6,7 @@ SHOW CREATE TABLE prints that text, and it stays valid when the expression class
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -75,6 +76,9 @@ class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit
     #: For strings without a length, True if they were declared as ``varchar`` and False if as ``text``. Only the
     #: catalogs tell the two apart. It is None for other types, and in columns of earlier versions.
     is_varchar: bool | None = None
+    #: The value of the rows that are older than the column, as :mod:`cratepy.storage.rows.missing_values` encodes it.
+    #: None means NULL. It is empty if a rewrite has given each of those rows a value of its own.
+    missing_value: bytes | None = None
 
     @property
     def declared_type(self) -> DataType:
@@ -305,6 +309,11 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
             if column.name == name:
                 return column
         return None
+
+
+def has_missing_values(tables: Iterable[TableDefinition]) -> bool:
+    """Return True if one of the tables has a column whose value for older rows is only in its definition."""
+    return any(column.missing_value for table in tables for column in table.columns)
 
 
 def column_paths(columns: tuple[ColumnDefinition, ...]) -> list[str]:

@@ -98,6 +98,11 @@ class AddColumns(msgspec.Struct, frozen=True, tag_field="$", tag="add_columns", 
     widened: tuple[tuple[str, tuple[str, ...]], ...] = ()
     large_integers: tuple[tuple[str, tuple[str, ...]], ...] = ()
 
+    @property
+    def needs_empty_table(self) -> bool:
+        """True if a column is generated or has a sequence of its own, so that existing rows would have no value."""
+        return any(column.generated_sql or column.identity for column in self.columns)
+
 
 class ChangeTable(msgspec.Struct, frozen=True, tag_field="$", tag="change_table", kw_only=True):
     """Replaces a table's definition, to drop or rename columns or to change constraints or defaults.

@@ -54,6 +54,8 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
         case plans.UpdatePlan() | plans.DeletePlan():
             if not _owns_view(access, state, plan.table_uuid):
                 _require(access, "DML", plan.table)
+        case plans.KeyUpdatePlan():
+            authorize_plan(plan.update, state, access)
         case plans.MultiStepPlan():
             for step in plan.steps:
                 authorize_plan(step, state, access)
@@ -70,6 +72,7 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             | plans.RolePlan()
             | plans.CreateTableAsPlan()
             | plans.ConstraintPlan()
+            | plans.AddColumnsPlan()
             | plans.CreateMaterializedViewPlan()
         ):
             authorize_command(plan.command, state, access)
@@ -83,7 +86,8 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             _require_on_tables(access, "DDL", state, (plan.table_uuid,))
         case plans.RewritePlan():
             _require(access, "DDL", plan.target.name)
-            _require(access, "DQL", plan.target.name)  # Its errors quote the values of rows.
+            if not plan.conversion.new_values:
+                _require(access, "DQL", plan.target.name)  # Its errors quote the values of rows.
             _authorize_changed_table(plan.target, state, access)
         case plans.PutRepositoryPlan() | plans.DropSnapshotPlan() | plans.VerifySnapshotPlan():
             access.require("DDL")

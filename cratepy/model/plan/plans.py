@@ -27,6 +27,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, SettingValue, TableDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.cluster.commands import (
+    AddColumns,
     AlterRole,
     ChangeTable,
     Command,
@@ -343,6 +344,8 @@ class CommandPlan(msgspec.Struct, frozen=True, tag_field="$", tag="command", kw_
     command: Command
     #: The uuid of a table whose running writes have to end before the statement does. They may not know of the change.
     awaits_writes_to: str = ""
+    #: The class name and message of the error if the table to which the command adds columns has rows.
+    error_if_rows: tuple[str, str] | None = None
 
 
 class RolePlan(msgspec.Struct, frozen=True, tag_field="$", tag="role", kw_only=True):
@@ -379,6 +382,28 @@ class RewritePlan(msgspec.Struct, frozen=True, tag_field="$", tag="rewrite", kw_
     used_columns: tuple[ColumnDefinition, ...]
     moves_rows: bool
     changes_values: bool = False
+
+
+class AddColumnsPlan(msgspec.Struct, frozen=True, tag_field="$", tag="add_columns_plan", kw_only=True):
+    """The plan of an ADD COLUMN whose defaults or constraints concern the existing rows."""
+
+    command: AddColumns
+    table: RelationName
+    #: The command's columns, with the oids by which ``conversion`` refers to them.
+    columns: tuple[ColumnDefinition, ...]
+    #: Their values for existing rows, and the CHECK constraints on those.
+    conversion: RowConversion
+    #: The rewrite that has the same effect, or None if the table cannot be rewritten now.
+    rewrite: RewritePlan | None
+    #: True if each row has to store its values. Otherwise the rewrite is used only if a value is very large.
+    needs_rewrite: bool
+
+
+class KeyUpdatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="key_update", kw_only=True):
+    """The plan of an UPDATE of a primary key. ``rewrite`` changes the rows, and ``update`` serves to count them."""
+
+    update: UpdatePlan
+    rewrite: RewritePlan
 
 
 class SubscribePlan(msgspec.Struct, frozen=True, tag_field="$", tag="subscribe", kw_only=True):
@@ -673,6 +698,7 @@ Plan = (
     QueryPlan
     | InsertPlan
     | UpdatePlan
+    | KeyUpdatePlan
     | DeletePlan
     | CopyFromPlan
     | CopyToPlan
@@ -708,6 +734,7 @@ Plan = (
     | MultiStepPlan
     | ScriptPlan
     | ConstraintPlan
+    | AddColumnsPlan
     | PreparePlan
     | ExecutePlan
     | SessionCallsPlan

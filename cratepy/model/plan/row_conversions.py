@@ -38,9 +38,21 @@ class KeyChange(msgspec.Struct, frozen=True, kw_only=True):
     new_name: str | None = None
 
 
+class RowUpdate(msgspec.Struct, frozen=True, kw_only=True):
+    """An UPDATE of the rows for which ``condition`` is true. The other fields are those of ``UpdatePlan``."""
+
+    condition: Item
+    assignments: tuple[Item, ...]
+    generated: tuple[Item, ...]
+    checks: tuple[Item, ...]
+
+
 class RowConversion(msgspec.Struct, frozen=True, kw_only=True):
     """The changes to each row, and the CHECK constraints that the new row has to be tested against."""
 
     type_change: TypeChange | None = None
     key_changes: tuple[KeyChange, ...] = ()
+    #: The values of columns that the rewrite adds. The id of each item is its column's oid.
+    new_values: tuple[Item, ...] = ()
+    update: RowUpdate | None = None
     checks: tuple[Item, ...] = ()

@@ -35,6 +35,8 @@ class Capability(IntEnum):
     DECLARED_VARCHAR = 7  # Keeps ``ColumnDefinition.is_varchar`` in the cluster state.
     STAGED_SUBSCRIPTIONS = 8  # Knows the staging tables that replace subscribed tables and partitions.
     CONSTRAINT_VERIFICATIONS = 8  # Keeps ``TableDefinition.unverified``, and applies ``EndVerification`` as master.
+    MISSING_VALUES = 8  # Gives the default of an added column to older rows, in place or by a rewrite.
+    KEY_UPDATES = 8  # Applies an UPDATE of a primary key in a rewrite.
     REPOSITORY_WAITS = 8  # Applies ``ReportRepositoryWait`` as master, and answers ``snapshot/verified``.
     AGENT_CREDENTIALS = 8  # Knows the privilege INSERT, named tokens and the limits of users.
     SNAPSHOT_POLICIES = 8  # Knows snapshot policies, and keeps the outcomes of backups and of retention.

@@ -16,6 +16,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError, ParsingError, UnsupportedFeature
 from cratepy.execution.batches import batch_of_rows
+from cratepy.execution.commands.key_updates import refuse_bulk_key_update
 from cratepy.execution.results import BulkItem, Result, run_length_encode
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.statements import SqlRequest
@@ -107,6 +108,7 @@ class SqlReply:
         compiled = await session.compile(text, arguments.types)
         if compiled.columns is not None:
             raise UnsupportedFeature("Bulk operations for statements that return result sets is not supported")
+        refuse_bulk_key_update(compiled.plan)
         if not isinstance(compiled.plan, BULK_PLANS):
             raise UnsupportedFeature(f"Bulk operation not supported for {type(compiled.plan).__name__}")
         if arguments.needs_decoding(compiled):

@@ -20,6 +20,7 @@ from cratepy.execution.results import Result
 from cratepy.model.catalog.temporary_schemas import DISCARD_TEMPORARY
 from cratepy.model.plan.expressions import Cast, Expression, Literal
 from cratepy.model.plan.plans import (
+    AddColumnsPlan,
     ClosePlan,
     CompiledStatement,
     ConstraintPlan,
@@ -39,7 +40,7 @@ from cratepy.model.plan.plans import (
     TransactionPlan,
 )
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.server.session import nested_statements
+from cratepy.server.session import nested_statements, new_columns
 from cratepy.server.session.cursors import Cursor
 from cratepy.server.session.session_calls import run_session_calls
 from cratepy.server.session.transactions import run_transaction_statement
@@ -234,6 +235,7 @@ SESSION_PLANS: Final[dict[type, Handler]] = {
     ExecutePlan: nested_statements.execute,
     ScriptPlan: nested_statements.run_script,
     ConstraintPlan: nested_statements.add_constraint,
+    AddColumnsPlan: new_columns.add_columns,
     DeclarePlan: _declare,
     CopyStreamPlan: _reject_copy_stream,
     FetchPlan: _fetch,

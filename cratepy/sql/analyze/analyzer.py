@@ -127,7 +127,7 @@ def _analyze_statement(
         case statement_tree.InsertNode():
             return inserts.analyze_insert(context, node), "INSERT 0"
         case statement_tree.UpdateNode():
-            return update_delete.analyze_update(context, node), "UPDATE"
+            return update_delete.analyze_update(context, node, may_change_key=True), "UPDATE"
         case statement_tree.DeleteNode():
             return update_delete.analyze_delete(context, node), "TRUNCATE TABLE" if node.is_truncate else "DELETE"
         case statement_tree.MergeNode() | statement_tree.WithNode():

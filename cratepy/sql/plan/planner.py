@@ -28,16 +28,19 @@ from cratepy.model.plan.plans import (
     DeletePlan,
     ExplainPlan,
     InsertPlan,
+    KeyUpdatePlan,
     MultiStepPlan,
     Phase,
     Plan,
     QueryPlan,
+    RewritePlan,
     SessionCallsPlan,
     UpdatePlan,
     direct_leaf,
 )
 from cratepy.model.plan.relations import OutputColumn, Project, Relation, Scan, output_columns
 from cratepy.model.plan.rollup_reads import RollupRead
+from cratepy.model.plan.row_conversions import RowConversion, RowUpdate
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.sql.analyzed_statements import (
@@ -148,6 +151,8 @@ def _dispatch_statement(statement: AnalyzedStatement, context: PlannerContext) -
         case AnalyzedCreateTableAs():
             plan = CreateTableAsPlan(command=statement.command, insert=_plan_insert(statement.insert, context))
             return PlannedStatement(plan, statement.insert.columns)
+        case AnalyzedUpdate(key_update=RowUpdate() as change):
+            return PlannedStatement(_plan_key_update(statement, change, context), None)
         case AnalyzedUpdate():
             return PlannedStatement(_plan_update(statement, context), statement.columns)
         case AnalyzedDelete():
@@ -289,6 +294,19 @@ def _plan_update(statement: AnalyzedUpdate, context: PlannerContext) -> UpdatePl
         returning=statement.returning,
         expects_version=statement.expects_version,
     )
+
+
+def _plan_key_update(statement: AnalyzedUpdate, change: RowUpdate, context: PlannerContext) -> KeyUpdatePlan:
+    """Plan an UPDATE of a primary key, as a rewrite that leaves the table's definition as it is."""
+    table = context.state.tables[statement.table_uuid].definition
+    rewrite = RewritePlan(
+        target=table,
+        conversion=RowConversion(update=change),
+        used_columns=tuple(column for column in table.columns if column.name in table.primary_key),
+        moves_rows=True,
+        changes_values=True,
+    )
+    return KeyUpdatePlan(update=_plan_update(statement, context), rewrite=rewrite)
 
 
 def _plan_delete(statement: AnalyzedDelete, context: PlannerContext) -> DeletePlan:

@@ -424,7 +424,7 @@ class WriteBuffer:
     def table(self, live: np.ndarray, schema: pa.Schema) -> pa.Table:
         """Return the rows ``live`` as a table with ``schema`` (table columns, then system columns).
 
-        Missing columns are NULL.
+        Rows that lack a column get its missing value.
         """
         columns = pa.schema([schema.field(i) for i in range(len(schema) - len(SYSTEM_FIELDS))])
         rows = pa.Table.from_batches(

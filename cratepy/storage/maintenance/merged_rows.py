@@ -14,6 +14,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.records import dataclass
+from cratepy.storage.rows.missing_values import fill_missing, has_missing_value
 from cratepy.storage.segment.blocks import ID, Layout, conform_to_schema
 from cratepy.storage.segment.column_cache import live_rows
 from cratepy.storage.segment.dictionary_arrays import concatenate, expanded_bytes
@@ -113,6 +114,9 @@ def _read_rows(block: StoredBlock, live: np.ndarray | None, schema: pa.Schema, l
     batch = batch if live is None else batch.take(pa.array(live))
     if is_same:
         return batch
+    for field in schema:
+        if has_missing_value(field) and not block.has(field.name):  # Its sub-columns are extracted from that value.
+            batch = batch.append_column(field, fill_missing(field, batch.num_rows))
     leaves = [layout.subcolumns[name] for name in schema.names if name in layout.subcolumns]
     return conform_to_schema(with_subcolumns(batch, leaves) if leaves else batch, schema)
 

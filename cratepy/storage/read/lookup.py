@@ -28,6 +28,7 @@ from cratepy.storage.segment.blocks import (
     VERSION,
     Block,
     Layout,
+    column_reader,
     read_document,
     to_raw_json,
 )
@@ -185,8 +186,7 @@ def _read_system_column(segment: Segment, source: str, rows: np.ndarray) -> np.n
     if numbers is not None:
         return numbers
     # The column is compressed. Avoid reading blocks in which all rows have the same value.
-    statistics = segment.statistics(source)
-    assert statistics is not None
+    statistics = segment.stored_statistics(source)
     numbers = np.empty(len(rows), dtype=np.int64)
     for index, start, end in segment.group_by_block(rows.tolist()):
         known, block = statistics[index], segment.blocks[index]
@@ -334,8 +334,8 @@ def _reader(block: Block | TupleBlock | StoredBlock, source: str, layout: Layout
     """
     leaf = layout.subcolumns.get(source)
     if leaf is None:
-        return block.reader(source, layout.type_of(source))
-    return subcolumn_reader(leaf, block.reader(leaf.base, layout.types[leaf.base]))
+        return column_reader(block, source, layout)
+    return subcolumn_reader(leaf, column_reader(block, leaf.base, layout))
 
 
 def _system_value(

@@ -22,6 +22,7 @@ from cratepy.errors import ShardFailed
 from cratepy.functions.exact_values import has_large_integer, holds_large_integers
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.lookup import ShardState
+from cratepy.storage.rows.missing_values import repeat_value
 from cratepy.storage.segment.blocks import ID, Layout, make_batch
 from cratepy.storage.segment.column_cache import ColumnCache, live_rows, take_rows
 from cratepy.storage.segment.dictionary_codes import Codes
@@ -212,7 +213,7 @@ def live_blocks(
     first = 0
     for live in segments:
         starts, deletes = live.segment.starts, live.deletes
-        for index in live.segment.matching_blocks(ranges):
+        for index in live.segment.matching_blocks(ranges, layout):
             selection, start = _selection(live, index, cache), starts[index]
             count = starts[index + 1] - start if selection is None else len(selection)
             if count:
@@ -261,6 +262,9 @@ def _column(
     generation = 0 if selection is None else live.generation
     # Scans from before and after a widening read the same stored column as different types.
     key = (live.segment.key, source, index, generation, innermost(data_type).kind)
+    if source in layout.missing and not block.has(source if leaf is None else leaf.base):
+        filled: pa.Array = cache.get(key, lambda: _repeat_missing_value(source, layout, count))
+        return filled
     if leaf is not None and not block.has(source):
         made: pa.Array = cache.get(key, lambda: extract_subcolumn(block, leaf, selection))
         return made
@@ -268,6 +272,12 @@ def _column(
         return pa.nulls(count, arrow_type(data_type))
     column: pa.Array = cache.get(key, lambda: block.execution_column(source, data_type, selection))
     return column
+
+
+def _repeat_missing_value(source: str, layout: Layout, count: int) -> tuple[pa.Array, int]:
+    """Return a column's missing value ``count`` times in execution representation, and the size of that in bytes."""
+    array = layout.fill_missing(source, count)
+    return array, array.get_total_buffer_size() + _ENTRY_BYTES
 
 
 def _documents(live: LiveSegment, index: int, selection: np.ndarray | None, layout: Layout) -> pa.Array:
@@ -278,6 +288,8 @@ def _documents(live: LiveSegment, index: int, selection: np.ndarray | None, layo
     has_nulls = False
     for name, source in layout.columns:
         array = block.column(source)
+        if array is None and source in layout.missing:
+            array = repeat_value(layout.missing[source], block.row_count)
         if array is not None:
             array = array if selection is None else array.take(pa.array(selection))
             has_nulls = has_nulls or array.null_count > 0

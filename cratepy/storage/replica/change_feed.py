@@ -27,9 +27,11 @@ from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.row_routing import routing_texts
+from cratepy.storage.rows.missing_values import stored_field
 from cratepy.storage.segment.blocks import ID, SEQ_NO, VERSION, Layout, conform_to_schema
 from cratepy.storage.segment.column_cache import live_rows
 from cratepy.storage.segment.segment import LiveSegment
+from cratepy.storage.segment.statistics import may_match
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.storage.translog.log_batches import HistoryTrimmed
 from cratepy.types.arrow import stored_type
@@ -179,10 +181,11 @@ def _blocks_after(segments: Sequence[LiveSegment], after: int) -> Iterator[tuple
     """Yield each block that has live rows with a seq_no above ``after``, with the positions and seq_nos
     of those rows.
     """
-    newer = (ColumnRange(SEQ_NO, minimum=after + 1),)
+    newer = ColumnRange(SEQ_NO, minimum=after + 1)
     for live in segments:
+        statistics = live.segment.stored_statistics(SEQ_NO)
         for index, block in enumerate(live.segment.blocks):
-            if not live.segment.may_match(index, newer):
+            if not may_match(statistics[index], newer):
                 continue
             column = block.column(SEQ_NO)
             assert column is not None
@@ -201,8 +204,9 @@ def _rows_after(
     The page is None if it has no rows, and the seq_no is None if no rows remain after it. If ``wanted`` is given, only
     rows whose routing hash is in that range are included.
     """
-    names = [*(source for _, source in layout.columns), ID, VERSION]
-    schema = pa.schema([pa.field(name, stored_type(layout.types[name])) for name in names])
+    system = (pa.field(name, stored_type(layout.types[name])) for name in (ID, VERSION))
+    schema = pa.schema([*map(stored_field, layout.definition.columns), *system])
+    names = schema.names
     if leaves := sorted(layout.guessed_doubles.difference(names)):
         schema = schema.with_metadata({DOUBLE_SUBCOLUMNS: msgspec.json.encode(leaves)})
     batches: list[pa.RecordBatch] = []

@@ -21,11 +21,13 @@ from cratepy.storage.repository.object_store import ObjectDamaged
 T = TypeVar("T")
 
 #: The later formats differ from the first only in what the content may have, and are written only if it does. Earlier
-#: versions would restore materialized views as ordinary tables, and users without their limits and tokens.
+#: versions would restore materialized views as ordinary tables, users without their limits and tokens, and rows
+#: without the defaults of columns that were added later.
 FORMAT_WITH_VIEWS: Final = 2
 FORMAT_WITH_CREDENTIALS: Final = 3
+FORMAT_WITH_MISSING_VALUES: Final = 4
 #: The newest format.
-FORMAT: Final = FORMAT_WITH_CREDENTIALS
+FORMAT: Final = FORMAT_WITH_MISSING_VALUES
 _HEADER: Final = struct.Struct("<8sIIQ")
 _CHECKSUM: Final = struct.Struct("<I")
 

@@ -116,6 +116,10 @@ class TupleBlock:
         """Build a record batch of the current rows. The result is not cached."""
         return tuples_to_batch(self.schema, self.rows)
 
+    def has(self, source: str) -> bool:
+        """Return True if the block stores the column ``source``."""
+        return source in self._column_indexes
+
     def reader(self, source: str, data_type: DataType) -> CellReader:
         """Return a cached function from row position to the column's value. An absent column reads as NULL."""
         reader = self.readers.get(source)

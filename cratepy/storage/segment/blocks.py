@@ -18,7 +18,9 @@ from cratepy.errors import StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source, subcolumns_of
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
-from cratepy.types.arrow import stored_type
+from cratepy.storage.rows.missing_values import fill_missing, repeat_value, stored_field
+from cratepy.storage.segment.shredding import shred
+from cratepy.types.arrow import arrow_type
 from cratepy.types.casts import to_document_value
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, DataType, innermost
 
@@ -53,6 +55,17 @@ def _find_guessed_doubles(definition: TableDefinition) -> frozenset[str]:
     return frozenset(found)
 
 
+def _find_missing_values(definition: TableDefinition) -> dict[str, pa.Array]:
+    """Return a stored array of one value for each column and sub-column that has a missing value, by source."""
+    found = {}
+    for column in definition.columns:
+        if column.missing_value:
+            value = found[f"c{column.oid}"] = fill_missing(stored_field(column), 1)
+            leaves = list(subcolumns_of(column))
+            found.update(zip((leaf.source for leaf in leaves), shred(value, leaves), strict=True))
+    return found
+
+
 class _ColumnLayout:
     """The part of a layout that depends only on the columns. All shards of a table and of its partitions share it."""
 
@@ -70,6 +83,8 @@ class _ColumnLayout:
         }
         #: The double precision columns and sub-columns whose older rows may have been stored as integers.
         self.guessed_doubles = _find_guessed_doubles(definition)
+        #: The value, in an array of one, that a column has in blocks that lack it. It is NULL for any other source.
+        self.missing: Mapping[str, pa.Array] = _find_missing_values(definition)
         #: The sources for which a column index may be built.
         self.indexed = frozenset(
             source
@@ -96,6 +111,7 @@ class Layout:
         "indexed",
         "is_sealed",
         "is_synchronous",
+        "missing",
         "subcolumns",
         "types",
     )
@@ -111,7 +127,7 @@ class Layout:
             shared = _COLUMN_LAYOUTS[id(definition.columns)] = _ColumnLayout(definition)
         self._shared = shared
         self.subcolumns, self.types, self.columns = shared.subcolumns, shared.types, shared.columns
-        self.guessed_doubles, self.indexed = shared.guessed_doubles, shared.indexed
+        self.guessed_doubles, self.indexed, self.missing = shared.guessed_doubles, shared.indexed, shared.missing
 
     @property
     def is_compacted(self) -> bool:
@@ -154,6 +170,11 @@ class Layout:
             raise StaleRouting(f"table {self.definition.name} has no column {source} on this node")
         return found
 
+    def fill_missing(self, source: str, count: int) -> pa.Array:
+        """Return a column in execution representation for ``count`` rows that lack it."""
+        wanted, value = arrow_type(self.type_of(source)), self.missing.get(source)
+        return pa.nulls(count, wanted) if value is None else cast_stored_column(repeat_value(value, count), wanted)
+
     def stored_schema(self, schemas: Iterable[pa.Schema]) -> pa.Schema:
         """Return the schema for a segment built from batches with these schemas: the union of their columns, then the
         system columns.
@@ -168,10 +189,7 @@ class Layout:
                     fields.setdefault(field.name, field)
         for field in SYSTEM_FIELDS:
             fields.pop(field.name, None)
-        known = []
-        for _, source in self.columns:
-            if fields.pop(source, None) is not None:
-                known.append(pa.field(source, stored_type(self.types[source])))
+        known = [stored_field(one) for one in self.definition.columns if fields.pop(f"c{one.oid}", None) is not None]
         return pa.schema([*known, *fields.values(), *SYSTEM_FIELDS])
 
 
@@ -187,7 +205,7 @@ class Block:
         self.readers: dict[str, CellReader] = {}
 
     def column(self, source: str) -> pa.Array | None:
-        """Return a column in storage representation, or None if it was added later and so is all NULL in this block."""
+        """Return a column in storage representation, or None if it was added later."""
         index = self.batch.schema.get_field_index(source)
         return self.batch.column(index) if index >= 0 else None
 
@@ -199,6 +217,10 @@ class Block:
     def row_count(self) -> int:
         rows: int = self.batch.num_rows
         return rows
+
+    def has(self, source: str) -> bool:
+        """Return True if the block stores the column ``source``."""
+        return bool(self.batch.schema.get_field_index(source) >= 0)
 
     def reader(self, source: str, data_type: DataType) -> CellReader:
         """Return a cached function that maps a row position to the column's SQL value."""
@@ -213,17 +235,28 @@ class Block:
 class ReadableBlock(Protocol):
     """A block of rows, in memory or in a segment, whose cells can be read one at a time."""
 
+    def has(self, source: str, /) -> bool:
+        """Return True if the block stores the column ``source``."""
+
     def reader(self, source: str, data_type: DataType, /) -> CellReader:
         """Return a function from a row's position in the block to its SQL value of the column ``source``."""
+
+
+def column_reader(block: ReadableBlock, source: str, layout: Layout) -> CellReader:
+    """Return a cell reader for a column of the layout, which gives its missing value if the block lacks the column."""
+    data_type = layout.type_of(source)
+    if source not in layout.missing or block.has(source):
+        return block.reader(source, data_type)
+    read = cell_reader(layout.missing[source], data_type)
+    return lambda _row: read(0)
 
 
 def read_document(block: ReadableBlock, row: int, layout: Layout) -> dict[str, Any]:
     """Return a row as a dict of its non-NULL columns, which is the value of ``_doc``."""
     document = {}
     for name, source in layout.columns:
-        data_type = layout.types[source]
-        if (value := block.reader(source, data_type)(row)) is not None:
-            document[name] = to_document_value(value, data_type)
+        if (value := column_reader(block, source, layout)(row)) is not None:
+            document[name] = to_document_value(value, layout.types[source])
     return document
 
 
@@ -233,13 +266,13 @@ def to_raw_json(document: dict[str, Any]) -> str:
 
 
 def conform_to_schema(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
-    """Cast a batch to ``schema``, filling missing columns with NULL."""
+    """Cast a batch to ``schema``, and fill the columns that it lacks with their missing values."""
     if batch.schema.equals(schema):
         return batch
     arrays = []
     for field in schema:
         index = batch.schema.get_field_index(field.name)
-        column = batch.column(index) if index >= 0 else pa.nulls(batch.num_rows, field.type)
+        column = batch.column(index) if index >= 0 else fill_missing(field, batch.num_rows)
         arrays.append(column if column.type == field.type else cast_stored_column(column, field.type))
     return pa.RecordBatch.from_arrays(arrays, schema=schema)
 

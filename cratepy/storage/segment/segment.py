@@ -39,11 +39,11 @@ from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.rows.ids import IdArray
-from cratepy.storage.segment.blocks import ID
+from cratepy.storage.segment.blocks import ID, Layout
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.numeric_take import BlockPositions, NumberColumn
-from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match
+from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match, value_bounds
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock, StoredColumns
 from cratepy.types.data_types import TEXT
 from cratepy.types.fixed_width import is_fixed_width
@@ -183,7 +183,7 @@ class Segment:
         self._numbers: dict[str, tuple[NumberColumn, np.ndarray] | None] = {}
         #: The results of :meth:`statistics` and of :meth:`bounds` so far, by source.
         self._statistics: dict[str, list[BlockStatistics] | None] = {}
-        self._bounds: dict[str, Bounds | None] = {}
+        self._bounds: dict[str, Bounds] = {}
         #: The numeric column whose values, as strings, are the ids of all rows, if there is one.
         self.key_source = self._key_source()
         #: A lower and an upper bound of the ids in string order, or None if unknown.
@@ -239,44 +239,57 @@ class Segment:
 
     # --- statistics --------------------------------------------------------------------------------------------------
 
-    def statistics(self, source: str) -> Sequence[BlockStatistics] | None:
+    def statistics(self, source: str, layout: Layout) -> Sequence[BlockStatistics] | None:
         """Return a column's min/max and NULL count for each block, or None if they are unknown."""
         if source not in self._statistics:
-            self._statistics[source] = self._read_statistics(source)
+            if source in self._columns.column_indexes:
+                self._statistics[source] = self.stored_statistics(source)
+            elif source not in layout.types:
+                return None  # This is not remembered, because a newer layout may give the column a missing value.
+            else:
+                self._statistics[source] = self._missing_statistics(source, layout)
         return self._statistics[source]
 
-    def _read_statistics(self, source: str) -> list[BlockStatistics] | None:
-        position = self._columns.column_indexes.get(source)
-        if position is not None:
-            chunks = [(block.chunks[position], block.row_count) for block in self.blocks]
-            return [BlockStatistics(p.minimum, p.maximum, p.null_count, rows) for p, rows in chunks]
-        if _IS_TABLE_COLUMN(source):
-            # The column was added later.
-            return [BlockStatistics(None, None, block.row_count, block.row_count) for block in self.blocks]
-        return None
+    def stored_statistics(self, source: str) -> list[BlockStatistics]:
+        """Return the min/max and NULL count for each block of a column that the segment stores."""
+        position = self._columns.column_indexes[source]
+        chunks = [(block.chunks[position], block.row_count) for block in self.blocks]
+        return [BlockStatistics(p.minimum, p.maximum, p.null_count, rows) for p, rows in chunks]
 
-    def bounds(self, source: str) -> Bounds | None:
+    def _missing_statistics(self, source: str, layout: Layout) -> list[BlockStatistics] | None:
+        """Return the statistics of a column that was added later, or None for a sub-column."""
+        if not _IS_TABLE_COLUMN(source):
+            return None
+        if (value := layout.missing.get(source)) is None:
+            return [BlockStatistics(None, None, block.row_count, block.row_count) for block in self.blocks]
+        minimum, maximum = value_bounds(value)
+        return [BlockStatistics(minimum, maximum, 0, block.row_count) for block in self.blocks]
+
+    def bounds(self, source: str, layout: Layout) -> Bounds | None:
         """Return a column's min/max and NULL count over all blocks, or None if they are unknown.
 
         Deleted rows count, and the bounds of long strings are shortened, so the range may be wider than the live
         values.
         """
         if source not in self._bounds:
-            blocks = self.statistics(source)
-            self._bounds[source] = None if blocks is None else combine_bounds(blocks)
+            if (blocks := self.statistics(source, layout)) is None:
+                return None
+            self._bounds[source] = combine_bounds(blocks)
         return self._bounds[source]
 
-    def matching_blocks(self, ranges: Iterable[ColumnRange], among: Sequence[int] | None = None) -> Sequence[int]:
+    def matching_blocks(
+        self, ranges: Iterable[ColumnRange], layout: Layout, among: Sequence[int] | None = None
+    ) -> Sequence[int]:
         """Return the indexes of the blocks, all or those in ``among``, whose statistics do not rule out the ranges."""
         found = range(len(self.blocks)) if among is None else among
         for wanted in ranges:
-            if found and (blocks := self.statistics(wanted.source)) is not None:
+            if found and (blocks := self.statistics(wanted.source, layout)) is not None:
                 found = [index for index in found if may_match(blocks[index], wanted)]
         return found
 
-    def may_match(self, index: int, ranges: Iterable[ColumnRange]) -> bool:
+    def may_match(self, index: int, ranges: Iterable[ColumnRange], layout: Layout) -> bool:
         """Return False if the statistics prove that no row of block ``index`` is in all the ranges, otherwise True."""
-        return bool(self.matching_blocks(ranges, (index,)))
+        return bool(self.matching_blocks(ranges, layout, (index,)))
 
     # --- rows by id --------------------------------------------------------------------------------------------------
 
@@ -410,9 +423,9 @@ class Segment:
 
         This works for non-negative keys with the same number of digits, whose numeric and string orders agree.
         """
-        known = None if self.key_source is None else self.statistics(self.key_source)
-        if known is None:
+        if self.key_source is None:
             return None
+        known = self.stored_statistics(self.key_source)
         low, high = known[0].minimum, known[0].maximum
         for block in known[1:]:
             if type(low) is int and type(high) is int and type(block.minimum) is int and type(block.maximum) is int:

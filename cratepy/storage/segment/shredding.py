@@ -72,7 +72,7 @@ class StoredRows(Protocol):
     @property
     def schema(self) -> pa.Schema: ...
     def column(self, source: str) -> pa.Array | None:
-        """Return a column in storage representation, or None if it was added later and so is all NULL."""
+        """Return a column in storage representation, or None if it was added later."""
 
     def reader(self, source: str, data_type: DataType) -> CellReader:
         """Return a function that maps a row position to the column's SQL value."""

@@ -154,7 +154,7 @@ class StoredBlock:
     def column(self, source: str) -> pa.Array | None:
         """Decode a column in storage representation, without caching.
 
-        Return None if it was added later and so is all NULL.
+        Return None if it was added later.
         """
         column_index = self._columns.column_indexes.get(source)
         return None if column_index is None else self._decode_column(column_index)

@@ -11,9 +11,9 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.storage.segment.blocks import ID, Layout, read_document, to_raw_json
+from cratepy.storage.segment.blocks import ID, Layout, column_reader, read_document, to_raw_json
 from cratepy.storage.segment.segment import LiveSegment
-from cratepy.types.arrow import arrow_type, to_arrow
+from cratepy.types.arrow import to_arrow
 
 #: Up to this many rows of a block are read cell by cell. Selecting from a block's column costs 20 to 200 µs.
 _CELLWISE_ROWS_MAX: Final = 64
@@ -36,7 +36,7 @@ class ColumnFetcher:
         block = segment.blocks[index]
         data_type = self._layout.type_of(source)
         if not block.has(source):
-            return pa.nulls(len(rows), arrow_type(data_type))
+            return self._layout.fill_missing(source, len(rows))
         positions: np.ndarray = rows - segment.starts[index]
         array, _ = block.execution_column(source, data_type, None if len(positions) == block.row_count else positions)
         return array
@@ -88,5 +88,4 @@ class Cells:
             return [self._gatherer.docid(ordinal, row) for ordinal, row in self._rows]
         if source in ("_doc", "_raw"):
             return [to_raw_json(read_document(block, position, self._layout)) for block, position in self._positions]
-        data_type = self._layout.type_of(source)
-        return [block.reader(source, data_type)(position) for block, position in self._positions]
+        return [column_reader(block, source, self._layout)(position) for block, position in self._positions]

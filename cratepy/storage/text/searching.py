@@ -225,7 +225,7 @@ class _Search:
             bounds: list[int] = np.searchsorted(hits.rows, np.array(segment.starts)).tolist()  # type: ignore[assignment]
             for index in range(len(segment.blocks)):
                 first, end = bounds[index], bounds[index + 1]
-                if first == end or not segment.may_match(index, request.ranges):
+                if first == end or not segment.may_match(index, request.ranges, self._layout):
                     continue
                 rows = hits.rows[first:end]
                 columns = []

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from cratepy.storage.operations import SearchRequest
-from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.blocks import Layout, column_reader
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.failures import translating_errors
@@ -76,8 +76,9 @@ def read_hit_values(
             columns.append([score for score, _ in hits])
             continue
         source = "_id" if source == "_uid" else source
-        kind = layout.type_of(source)
-        columns.append([(block.readers.get(source) or block.reader(source, kind))(row) for block, row in cells])
+        columns.append(
+            [(block.readers.get(source) or column_reader(block, source, layout))(row) for block, row in cells]
+        )
     return list(zip(*columns, strict=True)) if columns else [()] * len(hits)
 
 

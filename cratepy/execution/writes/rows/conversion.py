@@ -14,22 +14,25 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.decoders import make_json_decoder, make_msgpack_decoder
-from cratepy.errors import CheckViolation, ColumnValidation, NotNullViolation, UnsupportedFeature
+from cratepy.errors import ColumnValidation, UnsupportedFeature
 from cratepy.execution.column_values import to_storage_array
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.writes.rows.added_columns import null_values_error, violated_check_error
+from cratepy.execution.writes.rows.assignments import apply_changes
 from cratepy.execution.writes.rows.coercion import coerce_column
 from cratepy.execution.writes.rows.identity import key_column, set_ids
 from cratepy.execution.writes.rows.layout import make_layout
+from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import RowBlock, encode_json, make_string_array
 from cratepy.execution.writes.rows.row_expressions import evaluate
-from cratepy.execution.writes.rows.steps import check_columns
+from cratepy.execution.writes.rows.steps import add_defaults, check_columns
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.rewrites import ORIGIN_COLUMN, build_mirror_schema
 from cratepy.model.catalog.schema import Keys, TableDefinition
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
-from cratepy.model.plan.row_conversions import UNCAST_VALUE_ID, KeyChange, RowConversion, TypeChange
+from cratepy.model.plan.row_conversions import UNCAST_VALUE_ID, KeyChange, RowConversion, RowUpdate, TypeChange
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.blocks import ID, VERSION
 from cratepy.types import lazy_compute as pc
@@ -58,7 +61,7 @@ def convert_rows(engine: Engine, table: TableDefinition, rows: pa.RecordBatch) -
     """
     assert table.rewrite is not None
     conversion, context = _decode_conversion(table.rewrite.conversion)
-    layout, ids = make_layout(build_mirror_schema(table)), rows.column(ID)
+    layout, ids, versions = make_layout(build_mirror_schema(table)), rows.column(ID), rows.column(VERSION)
     names = set(rows.schema.names)
     columns = {column.oid: rows.column(f"c{column.oid}") for column in table.columns if f"c{column.oid}" in names}
     block = RowBlock(layout, rows.num_rows, columns)
@@ -66,17 +69,57 @@ def convert_rows(engine: Engine, table: TableDefinition, rows: pa.RecordBatch) -
         _change_type(block, conversion.type_change, engine, context)
     for change in conversion.key_changes:
         _change_key(block, change)
-    _check_not_null(block, table)
+    if conversion.new_values:
+        _add_values(block, conversion.new_values, engine, context)
+    if conversion.update is not None:
+        is_changed = _apply_update(block, table, conversion.update, engine, context)
+        versions = pa.array(versions.to_numpy() + is_changed)
+    _check_not_null(block, table, conversion)
     holding = evaluate(engine, conversion.checks, block.columns, block.count, context, None)
     for check, holds in zip(conversion.checks, holding, strict=True):
         if holds.type == pa.bool_() and holds.false_count:
-            raise CheckViolation(f'check constraint "{check.name}" of relation "{table.name}" is violated by some row')
+            raise violated_check_error(table.name, check.name)
     if table.rewrite.moves_rows:
         block.columns[ORIGIN_COLUMN.oid] = ids
         if layout.key:
             set_ids(block, lambda _count: [])
             ids = IdArray.of(block.ids).array
-    return block.batch().append_column(ID, ids).append_column(VERSION, rows.column(VERSION))
+    return block.batch().append_column(ID, ids).append_column(VERSION, versions)
+
+
+def _add_values(block: RowBlock, items: tuple[Item, ...], engine: Engine, context: StatementContext) -> None:
+    """Add new columns to the block, as an INSERT adds defaults. Raises a CrateError if a value does not fit."""
+    new = RowBlock(replace(block.layout, required=()), block.count, {})
+    add_defaults(new, items, engine, context)
+    check_columns(new)
+    if new.errors:
+        raise new.errors[min(new.errors)]
+    block.columns.update(new.columns)
+
+
+def _apply_update(
+    block: RowBlock, table: TableDefinition, update: RowUpdate, engine: Engine, context: StatementContext
+) -> np.ndarray:
+    """Change the rows of the block that an UPDATE matches, and return their mask. Raises the error of a new row."""
+    (holds,) = evaluate(engine, (update.condition,), block.columns, block.count, context, None)
+    is_changed: np.ndarray = pc.fill_null(holds.cast(pa.bool_()), False).to_numpy(zero_copy_only=False)
+    rows = np.flatnonzero(is_changed)
+    if not len(rows):
+        return is_changed
+    old = {oid: array.take(rows) for oid, array in block.columns.items()}
+    changes = Changes(update.assignments, update.generated, update.checks)
+    new, grown = apply_changes(make_layout(table), old, len(rows), changes, engine, context)
+    if grown:
+        raise ColumnValidation(
+            f'An UPDATE of a primary key cannot add or widen column "{next(iter(grown))}". Set it in another statement'
+        )
+    if new.errors:
+        raise new.errors[min(new.errors)]
+    order = np.arange(block.count)
+    order[rows] = block.count + np.arange(len(rows))
+    for oid, array in block.columns.items():
+        block.columns[oid] = pa.concat_arrays([array, new.columns[oid]]).take(order)
+    return is_changed
 
 
 def _change_type(block: RowBlock, change: TypeChange, engine: Engine, context: StatementContext) -> None:
@@ -150,10 +193,11 @@ def _change_key(block: RowBlock, change: KeyChange) -> None:
     block.columns[column.oid] = edit_all(block.columns[column.oid])
 
 
-def _check_not_null(block: RowBlock, table: TableDefinition) -> None:
+def _check_not_null(block: RowBlock, table: TableDefinition, conversion: RowConversion) -> None:
     """Raise NotNullViolation for a NULL in the new key, or in a NOT NULL column that the rewrite of ``table`` uses."""
     assert table.rewrite is not None
     layout, used = block.layout, {column.oid for column in table.rewrite.used_columns}
+    used.update(item.id for item in conversion.new_values)
     required = [
         *zip(layout.definition.primary_key, layout.key, layout.key_leaves, strict=True),
         *((column.name, column.oid, None) for column in layout.required if column.oid in used),
@@ -163,4 +207,4 @@ def _check_not_null(block: RowBlock, table: TableDefinition) -> None:
         if values is None:
             raise UnsupportedFeature("Cannot add a primary key column to a table that isn't empty")
         if values.null_count:
-            raise NotNullViolation(f'column "{name}" of relation "{table.name}" contains null values')
+            raise null_values_error(table.name, name)

@@ -15,8 +15,8 @@ from cratepy.model.catalog.subcolumns import KeyColumn, Subcolumn, get_key_colum
 from cratepy.model.cluster.partitions import partition_columns
 from cratepy.model.cluster.routing import clustered_position, routing_column, shard_router
 from cratepy.records import dataclass
+from cratepy.storage.rows.missing_values import stored_field
 from cratepy.storage.text.fields import costly_fields
-from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType
 
 
@@ -86,7 +86,7 @@ _LAYOUTS_MAX: Final = limits.PLAN_CACHE_ENTRIES_MAX
 def make_layout(definition: TableDefinition) -> TableLayout:
     """Precompute the Arrow schema, column lookups, key columns and routing that writes to the table need."""
     columns = definition.columns
-    schema = pa.schema([pa.field(f"c{column.oid}", stored_type(column.type)) for column in columns])
+    schema = pa.schema(map(stored_field, columns))
     key = tuple(get_key_column(definition, name) for name in definition.primary_key)
     clustered = routing_column(definition)
     return TableLayout(

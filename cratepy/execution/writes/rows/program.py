@@ -58,6 +58,7 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
+from cratepy.storage.rows.missing_values import fill_missing, stored_field
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind
 from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop
@@ -157,6 +158,16 @@ class WriteProgram:
             self.table_columns, layout, computed=self.generated, targets=targets, defaults=self.defaults
         )
 
+    def list_added_defaults(self, layout: TableLayout) -> list[ColumnDefinition]:
+        """Return the columns that were added with a default after the insert was compiled.
+
+        Its rows count as older than those columns, and get their missing values.
+        """
+        if layout.columns is self.table_columns or not self.table_columns:
+            return []
+        known = {column.oid for column in self.table_columns}
+        return [column for column in layout.columns if column.missing_value and column.oid not in known]
+
     def complete(self, block: RowBlock, engine: Engine, context: StatementContext, take_ids: TakeIds) -> None:
         """Turn a block's target columns into writable rows: add defaults and generated columns, check constraints, and
         set ids.
@@ -165,6 +176,8 @@ class WriteProgram:
         """
         check_utf8(block)
         add_defaults(block, self.defaults, engine, context)
+        for column in self.list_added_defaults(block.layout):
+            block.columns.setdefault(column.oid, fill_missing(stored_field(column), block.count))
         given = {block.layout.by_oid[oid].name for oid in block.columns}
         add_generated(block, self.generated, given, engine, context)
         check_key(block)
@@ -329,7 +342,7 @@ def compile_row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | Non
     if not supports_single_row_routing(layout) or any(layout.key_leaves) or layout.has_costly_analyzers:
         return None
     program = insert_program(plan)
-    if program.find_conflict(layout) is not None:
+    if program.find_conflict(layout) is not None or program.list_added_defaults(layout):
         return None
     values = dict(zip(plan.targets, plan.rows[0], strict=True))
     for item in plan.defaults:

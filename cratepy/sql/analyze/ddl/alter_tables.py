@@ -32,7 +32,7 @@ from cratepy.model.cluster.commands import (
     RerouteShard,
     SwapTables,
 )
-from cratepy.model.plan.plans import ConstraintPlan, NoOperationPlan, ResizePlan, RewritePlan
+from cratepy.model.plan.plans import AddColumnsPlan, ConstraintPlan, NoOperationPlan, ResizePlan, RewritePlan
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.sql.analyze.admin.settings import (
     check_changeable,
@@ -47,6 +47,7 @@ from cratepy.sql.analyze.ddl import alter_columns, rewrites, table_definitions
 from cratepy.sql.analyze.ddl.column_definitions import resolve_column_type
 from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
 from cratepy.sql.analyze.ddl.indexes import custom_analyzers, nested_indexes, subcolumn_indexes
+from cratepy.sql.analyze.ddl.new_columns import plan_new_columns
 from cratepy.sql.analyze.ddl.subcolumn_constraints import refuse_subcolumn_constraints
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
 from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
@@ -57,7 +58,7 @@ from cratepy.types.data_types import DataType, Field, TypeKind, array_of, object
 
 def alter_table(
     context: Context, node: statement_tree.AlterTableNode
-) -> Command | ResizePlan | RewritePlan | ConstraintPlan | NoOperationPlan:
+) -> Command | ResizePlan | RewritePlan | ConstraintPlan | AddColumnsPlan | NoOperationPlan:
     """Return the command for an ALTER TABLE, or a plan if it has to copy rows, check rows or do nothing."""
     if node.if_table_exists and context.catalog.find(node.name) is None:
         return NoOperationPlan(notice=f'relation "{node.name[-1]}" does not exist, skipping')
@@ -82,7 +83,11 @@ def alter_table(
             node = msgspec.structs.replace(node, columns=tuple(new))
             command = _add_columns(context, node, table)
             key = tuple(written.name for written in node.columns if written.is_primary_key)
-            return rewrites.add_key_columns(context, table, command, key) if key else command
+            return (
+                rewrites.add_key_columns(context, table, command, key)
+                if key
+                else plan_new_columns(context, table, command)
+            )
         case "unenforced":
             return NoOperationPlan()
         case "add_check" | "set_not_null":

@@ -35,6 +35,7 @@ from cratepy.model.cluster.commands import (
     DropView,
 )
 from cratepy.model.plan.plans import (
+    AddColumnsPlan,
     CommandPlan,
     ConstraintPlan,
     NoOperationPlan,
@@ -119,7 +120,7 @@ def analyze_ddl(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
             altered = alter_table(context, node)
             return (
                 wrap_plan(altered, "ALTER")
-                if isinstance(altered, ResizePlan | RewritePlan | ConstraintPlan | NoOperationPlan)
+                if isinstance(altered, ResizePlan | RewritePlan | ConstraintPlan | AddColumnsPlan | NoOperationPlan)
                 else _wrap_command(altered, "ALTER")
             )
         case statement_tree.FunctionNode():

@@ -58,6 +58,7 @@ def _copy_column(column: ColumnDefinition, including: frozenset[str]) -> ColumnD
     return replace(
         column,
         identity=column.identity if including & {"identity", "defaults"} else None,
+        missing_value=None,
         comment=column.comment if "comments" in including else "",
         default_sql=column.default_sql if "defaults" in including else None,
         generated_sql=column.generated_sql if "generated" in including else None,

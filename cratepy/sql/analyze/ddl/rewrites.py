@@ -76,12 +76,37 @@ def plan_rewrite(
     context.require(Capability.TABLE_REWRITES, "A change of the schema that rewrites the table")
     check_blocks(table, "READ")
     oids = set(used)
+    # The missing value of a converted column is not converted, and no row needs it afterwards.
+    converted = {change.oid for change in (conversion.type_change, *conversion.key_changes) if change is not None}
+    columns = (replace(c, missing_value=b"") if c.missing_value and c.oid in converted else c for c in target.columns)
     return RewritePlan(
-        target=target,
+        target=replace(target, columns=tuple(columns)),
         conversion=conversion,
         used_columns=tuple(column for column in table.columns if column.oid in oids),
         moves_rows=moves_rows,
     )
+
+
+def with_added_columns(table: TableDefinition, added: AddColumns) -> TableDefinition:
+    """Return the definition with what an ADD COLUMN adds, as the target of a rewrite.
+
+    Raise SQLParseError if it has too many columns.
+    """
+    first = table.next_column_oid or max(column.oid for column in table.columns) + 1
+    columns = tuple(replace(column, oid=oid) for oid, column in enumerate(added.columns, first))
+    indexes = tuple(replace(index, oid=oid) for oid, index in enumerate(added.indexes, first + len(columns)))
+    grown = {column.oid: column for column in added.object_fields}
+    known_analyzers = {analyzer.name for analyzer in table.analyzers}
+    target = replace(
+        table,
+        columns=(*(grown.get(column.oid, column) for column in table.columns), *columns),
+        indexes=(*table.indexes, *indexes),
+        analyzers=(*table.analyzers, *(one for one in added.analyzers if one.name not in known_analyzers)),
+        checks=(*table.checks, *added.checks),
+        next_column_oid=first + len(columns) + len(indexes),
+    )
+    check_total_columns(target)
+    return target
 
 
 # --- ADD PRIMARY KEY -------------------------------------------------------------------------------------------------
@@ -109,14 +134,7 @@ def add_key_columns(context: Context, table: TableDefinition, added: AddColumns,
     """Analyze ADD COLUMN … PRIMARY KEY, which extends the primary key of an empty table by the new columns ``key``."""
     if added.object_fields or added.indexes or added.analyzers:
         raise UnsupportedFeature("Add the primary key column in a statement without parts of objects and indexes")
-    numbered = tuple(replace(column, oid=oid) for oid, column in enumerate(added.columns, table.next_column_oid))
-    target = replace(
-        table,
-        columns=(*table.columns, *numbered),
-        checks=(*table.checks, *added.checks),
-        next_column_oid=table.next_column_oid + len(numbered),
-    )
-    check_total_columns(target)
+    target = with_added_columns(table, added)
     for name in key:
         check_key_column(target, name)
     return _plan_new_key(context, table, target, (*table.primary_key, *key))

@@ -241,16 +241,25 @@ def _keys_of(target: tree.Node) -> Keys:
 
 
 def analyze_assignment(
-    context: Context, table: TableDefinition, a: ExpressionAnalyzer, target: tree.Node, node: tree.Node
+    context: Context,
+    table: TableDefinition,
+    a: ExpressionAnalyzer,
+    target: tree.Node,
+    node: tree.Node,
+    *,
+    may_change_key: bool = False,
 ) -> Item:
     """Analyze ``column = value`` or ``o['a'] = value`` into an item that is named by the assigned path.
 
     The value is cast to the target's declared type. It is not cast to a type that was inferred from data, and a new
-    column or key takes its type from the value. Raise an error if the target may not be updated.
+    column or key takes its type from the value. Raise an error if the target may not be updated. With
+    ``may_change_key``, a whole column of the primary key may.
     """
     name, kind, column = _resolve_assignment_target(context, table, target)
     if column is not None:
-        _check_updatable(table, column.name, name)
+        if not (may_change_key and name == column.name and name in table.primary_key):
+            _check_stays_on_shard(table, column.name, name)
+        _check_stays_in_partition(table, column.name, name)
         if column.identity is not None and column.identity.kind == "always":
             raise GeneratedAlways(f'Column "{name}" is GENERATED ALWAYS, and cannot be updated')
         if column.identity is not None and isinstance(node, tree.DefaultKeyword):
@@ -287,16 +296,22 @@ def analyze_assignment(
     return Item(context.next_id(), name, cast)
 
 
-def _check_updatable(table: TableDefinition, name: str, shown: str) -> None:
-    """Raise ColumnValidation if the assignment would change a primary key, routing or partition column.
+def _check_stays_on_shard(table: TableDefinition, name: str, shown: str) -> None:
+    """Raise ColumnValidation if the assignment would change a primary key or routing column.
 
-    That includes a column from which a partition column is generated. ``name`` is the top-level column, and ``shown``
-    is the assigned path: that column or one of its sub-columns.
+    ``name`` is the top-level column, and ``shown`` is the assigned path: that column or one of its sub-columns.
     """
     if any(_assignment_changes_key(name, shown, key) for key in table.primary_key):
-        raise ColumnValidation(f"Validation failed for {name}: Updating a primary key is not supported")
+        raise ColumnValidation(
+            f"Validation failed for {name}: Updating a primary key is not supported in ON CONFLICT, MERGE or WITH, or "
+            "inside an object. Insert the row with its new key and delete the old one"
+        )
     if table.clustered_by is not None and _assignment_changes_key(name, shown, table.clustered_by):
         raise ColumnValidation(f"Validation failed for {name}: Updating a clustered-by column is not supported")
+
+
+def _check_stays_in_partition(table: TableDefinition, name: str, shown: str) -> None:
+    """Raise ColumnValidation if the assignment would change a partition column, or one that it is generated from."""
     if any(_assignment_changes_key(name, shown, key) for key in table.partitioned_by):
         raise ColumnValidation(f"Validation failed for {name}: Updating a partitioned-by column is not supported")
     for key in table.partitioned_by:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
+
 from cratepy.errors import (
     SQLParseError,
     VersioningValidation,
@@ -14,6 +16,7 @@ from cratepy.model.plan.expressions import Call, Cast, Column, Expression, conju
 from cratepy.model.plan.relations import Filter, Item, OutputColumn, Project, WindowCalculation, output_columns
 from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.dml.key_updates import analyze_key_update
 from cratepy.sql.analyze.dml.targets import analyze_assignment, highest_oid, returned_columns, returning_items
 from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -35,7 +38,10 @@ _VERSION_COLUMNS = ("_id", "_seq_no", "_primary_term")
 _VERSIONING = frozenset({"_version", "_seq_no", "_primary_term"})
 
 
-def analyze_update(context: Context, node: statement_tree.UpdateNode) -> AnalyzedUpdate:
+def analyze_update(
+    context: Context, node: statement_tree.UpdateNode, *, may_change_key: bool = False
+) -> AnalyzedUpdate:
+    """Analyze an UPDATE. Only one that is a statement of its own, and no step of another, ``may_change_key``."""
     table = context.catalog.table(node.name, "UPDATE")
     context.start_ids_above(highest_oid(table))
     scope, source = stored_expressions.table_scope(context, table, node.alias)
@@ -43,7 +49,7 @@ def analyze_update(context: Context, node: statement_tree.UpdateNode) -> Analyze
     assignments: list[Item] = []
     a = ExpressionAnalyzer(context, scope, clause="SET")
     for target, value in node.assignments:
-        item = analyze_assignment(context, table, a, target, value)
+        item = analyze_assignment(context, table, a, target, value, may_change_key=may_change_key)
         if any(known.name == item.name for known in assignments):
             raise SQLParseError(f"Target expression repeated: {item.name}")
         assignments.append(item)
@@ -58,7 +64,7 @@ def analyze_update(context: Context, node: statement_tree.UpdateNode) -> Analyze
         if "[" in item.name and table.column(item.name) is None:
             source.find(item.name[: item.name.index("[")])
     find = _build_find_query(context, table, source, join, where, a, needed)
-    return AnalyzedUpdate(
+    update = AnalyzedUpdate(
         table_uuid=table.uuid,
         table=table.name,
         find=find,
@@ -69,6 +75,8 @@ def analyze_update(context: Context, node: statement_tree.UpdateNode) -> Analyze
         expects_version=_expects_version(where[0] if where else None),
         columns=returned_columns(returning),
     )
+    key_update = analyze_key_update(context, table, update, where[0] if where else None, has_join=join is not None)
+    return update if key_update is None else msgspec.structs.replace(update, key_update=key_update)
 
 
 def analyze_delete(context: Context, node: statement_tree.DeleteNode) -> AnalyzedDelete:

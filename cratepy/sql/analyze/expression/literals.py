@@ -17,6 +17,8 @@ from cratepy.errors import (
     SQLParseError,
     UnsupportedFeature,
 )
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import (
     Expression,
     Literal,
@@ -169,6 +171,13 @@ def analyze_column_name(a: ExpressionAnalyzer, node: tree.Name) -> Expression:
     try:
         return a.scope.resolve(parts)
     except ColumnUnknown:
+        # The catalog names a sub-column by its path. A table's stored expressions have to show which columns they read.
+        base, keys = split_path(parts[-1])
+        if keys and subcolumn_path(base, *keys) == parts[-1] and a.clause not in ("CHECK", "a generated column"):
+            subscript: tree.Node = tree.Name((*parts[:-1], base))
+            for key in keys:
+                subscript = tree.Subscript(subscript, tree.StringLiteral(key))
+            return a.analyze(subscript)
         # These words are not reserved, so that columns may have them as names.
         if parts not in (("localtimestamp",), ("localtime",)):
             raise

@@ -1,0 +1,53 @@
+"""Executes an UPDATE of a primary key as a rewrite of its table. See :mod:`cratepy.sql.analyze.dml.key_updates`."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import ColumnValidation, DuplicateKey
+from cratepy.execution.commands.resizes import run_rewrite
+from cratepy.execution.results import Result
+from cratepy.execution.writes.block_writer import DUPLICATE_KEY_MESSAGE
+from cratepy.execution.writes.write_service import WriteService
+from cratepy.model.plan.plans import KeyUpdatePlan, Plan, RefreshPlan, StatementContext
+from cratepy.model.plan.relations import RowCount
+
+
+async def run_key_update(
+    plan: KeyUpdatePlan,
+    context: StatementContext,
+    *,
+    cluster: ClusterService,
+    clock: Clock,
+    writes: WriteService,
+    count: Callable[[RowCount], Awaitable[int]],
+) -> Result:
+    """Change all matching rows at once, or none, and return how many matched when the statement began.
+
+    Raise ColumnValidation if the table is too large, and the error of a new row that is invalid or a duplicate.
+    """
+    update = plan.update
+    await writes.refresh(RefreshPlan(tables=(update.table_uuid,)))
+    rows = await count(RowCount(table_uuid=update.table_uuid, table=update.table, columns=()))
+    if rows > limits.KEY_UPDATE_TABLE_ROWS_MAX:
+        raise ColumnValidation(
+            f"Updating a primary key is not supported in a table of more than {limits.KEY_UPDATE_TABLE_ROWS_MAX} rows, "
+            f"because it copies all of them, and {update.table} has {rows}. Insert the row with its new key and delete "
+            "the old one"
+        )
+    matching = await writes.count_matches(update, context)
+    if matching:
+        try:
+            await run_rewrite(plan.rewrite, context, cluster, clock)
+        except DuplicateKey as error:
+            raise DuplicateKey(DUPLICATE_KEY_MESSAGE) from error
+    return Result(rowcount=matching)
+
+
+def refuse_bulk_key_update(plan: Plan) -> None:
+    """Raise ColumnValidation if the plan of a bulk request updates a primary key."""
+    if isinstance(plan, KeyUpdatePlan):
+        raise ColumnValidation("Updating a primary key is not supported in a bulk request. Send single statements")

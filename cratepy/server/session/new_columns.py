@@ -1,0 +1,93 @@
+"""Runs an ADD COLUMN whose defaults or constraints concern the rows that the table already has."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import trio
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.errors import MissingPrivilege, UnsupportedFeature, VersionConflict, error_to_wire
+from cratepy.execution.multi_step import collect_rows
+from cratepy.execution.results import Result
+from cratepy.execution.writes.rows.added_columns import (
+    AddedValues,
+    compute_added_values,
+    null_values_error,
+    violated_check_error,
+)
+from cratepy.model.catalog.names import quoted_name
+from cratepy.model.plan.plans import AddColumnsPlan, CommandPlan, CompiledStatement
+from cratepy.server.session.nested_statements import run_text
+
+if TYPE_CHECKING:
+    from cratepy.server.session.session import Session
+
+
+async def add_columns(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
+    """Add columns and give their defaults to the existing rows. Raise the error of a constraint that those violate."""
+    for _ in range(limits.ROUTING_RETRIES_MAX):
+        with contextlib.suppress(VersionConflict):
+            return await _try_to_add(session, compiled)
+        compiled = await session.compile(compiled.text)
+        if not isinstance(compiled.plan, AddColumnsPlan):
+            return await session.execute(compiled)
+    raise VersionConflict("The table was changed by other statements again and again")
+
+
+async def _try_to_add(session: Session, compiled: CompiledStatement) -> Result:
+    """Add the columns. Raise VersionConflict, having done nothing, if the plan is outdated."""
+    plan, compiled = compiled.plan, replace(compiled, may_recompile=False)
+    assert isinstance(plan, AddColumnsPlan)
+    if not plan.needs_rewrite:
+        context = session.make_context(compiled, ())
+        added = await trio.to_thread.run_sync(compute_added_values, plan, context, abandon_on_cancel=True)
+        if all(len(value) <= limits.MISSING_VALUE_BYTES_MAX for value in added.missing_values.values()):
+            result = await session.execute(replace(compiled, plan=_plan_command(plan, added)))
+            await _check_concurrent_rows(session, plan, added)
+            return result
+    if plan.rewrite is None:
+        raise UnsupportedFeature(f"So large a default takes a rewrite of {plan.table}. Open its partitions first")
+    return await session.execute(replace(compiled, plan=plan.rewrite))
+
+
+def _plan_command(plan: AddColumnsPlan, added: AddedValues) -> CommandPlan:
+    """Return the plan that adds the columns with their missing values, and only to an empty table if one is invalid."""
+    columns = tuple(replace(one, missing_value=added.missing_values.get(one.name)) for one in plan.command.columns)
+    command = replace(plan.command, columns=columns)
+    if added.error is None:
+        return CommandPlan(command=command)
+    return CommandPlan(command=command, awaits_writes_to=command.table_uuid, error_if_rows=error_to_wire(added.error))
+
+
+async def _check_concurrent_rows(session: Session, plan: AddColumnsPlan, added: AddedValues) -> None:
+    """Remove each new constraint that is violated by a row which arrived after the table was found empty, and raise.
+
+    The columns stay, because other clients may have written to them. A user who may not read the table is not checked.
+    """
+    name, texts = quoted_name(plan.table.schema, plan.table.name), {one.name: one.sql for one in plan.command.checks}
+    constraints = [
+        *(
+            (f"{column} IS NOT NULL", f"ALTER COLUMN {column} DROP NOT NULL", null_values_error(plan.table, one))
+            for one, column in ((one, quoted_name(one)) for one in added.null_columns)
+        ),
+        *(
+            (texts[one], f"DROP CONSTRAINT {quoted_name(one)}", violated_check_error(plan.table, one))
+            for one in added.failed_checks
+        ),
+    ]
+    errors = []
+    with contextlib.suppress(MissingPrivilege):
+        for condition, undo, error in constraints:
+            await run_text(session, f"REFRESH TABLE {name}")
+            if await collect_rows(await run_text(session, f"SELECT 1 FROM {name} WHERE NOT ({condition}\n) LIMIT 1")):
+                await run_text(session, f"ALTER TABLE {name} {undo}")
+                errors.append(error)
+    if errors:
+        raise type(errors[0])(
+            f"{errors[0].message}. Rows were written during the statement, so the column was added without this "
+            "constraint"
+        )
