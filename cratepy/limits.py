@@ -1022,7 +1022,7 @@ ALTER_UNDO_S: Final = 5.0
 #: scan repeats it for a whole block. A larger one is stored in the rows by a rewrite.
 MISSING_VALUE_BYTES_MAX: Final = 2 * KIB
 #: The most rows of a table whose primary key an UPDATE may change, which copies all of them.
-KEY_UPDATE_TABLE_ROWS_MAX: Final = 100_000
+KEY_UPDATE_TABLE_ROWS_MAX: Final = 1_000
 #: The primary terms of the new shards start this far above the old ones, so that a pair of ``_seq_no`` and
 #: ``_primary_term`` never identifies two row versions.
 RESIZE_TERM_GAP: Final = 1_000

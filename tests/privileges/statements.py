@@ -115,6 +115,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
     "DML vault.wages": (
         "INSERT INTO vault.wages (id) VALUES (1) ON CONFLICT (id) DO UPDATE SET wages_spare = 2 [RETURNING *]",
         "UPDATE vault.wages SET wages_spare = 2 [WHERE id = 1] [RETURNING *]",
+        "UPDATE vault.wages SET id = 77 WHERE id = 1",
         "DELETE FROM vault.wages [WHERE id = 1] [RETURNING *]",
         "TRUNCATE [own.decoy,] vault.wages [RESTART IDENTITY|CASCADE|]",
         "WITH gone AS (DELETE FROM vault.wages RETURNING *) SELECT * FROM gone",

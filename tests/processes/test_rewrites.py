@@ -111,6 +111,28 @@ def test_no_write_fails_or_is_lost_during_rewrites(nodes):
     writers.check(nodes[0])
 
 
+def test_killing_the_node_of_a_key_update_loses_and_doubles_no_row(tmp_path):
+    query, moved = "SELECT k, n FROM moved ORDER BY n", [[k + 100, k] for k in range(1, 21)]
+    with Cluster(tmp_path) as cluster, ThreadPoolExecutor() as threads:
+        master = cluster.master()
+        other = next(node for node in cluster.nodes if node is not master)
+        other.sql("CREATE TABLE moved (k INT PRIMARY KEY, n INT) CLUSTERED INTO 3 SHARDS WITH (number_of_replicas = 1)")
+        other.sql("INSERT INTO moved SELECT x, x FROM generate_series(1, 20) s(x)")
+        wait_until_green(other)
+        # The rewrite cannot end as long as its new shards get no replicas.
+        other.sql("ALTER TABLE moved SET (\"routing.allocation.enable\" = 'primaries')")
+        statement = threads.submit(master.sql, "UPDATE moved SET k = k + 100")
+        wait_for(other, "SELECT percent > 0 FROM sys.resizes WHERE table_name = 'moved'", [[True]])
+        master.kill()
+        with pytest.raises(OSError):
+            statement.result()
+        wait_for(other, query, [[k, k] for k in range(1, 21)])
+        master.start()
+        cluster.wait_ready()
+        other.sql('ALTER TABLE moved RESET ("routing.allocation.enable")')
+        wait_for(other, query, moved)
+
+
 def test_a_prepared_statement_keeps_the_types_that_its_client_was_given(nodes):
     nodes[0].sql("CREATE TABLE rewritten (k INT PRIMARY KEY, n INT) CLUSTERED INTO 1 SHARDS")
     with psycopg.connect(nodes[0].dsn, autocommit=True) as connection:

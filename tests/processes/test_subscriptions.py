@@ -64,6 +64,22 @@ def test_the_steps_of_the_guide_work(nodes):
     wait_for(subscriber, "SELECT id FROM orders ORDER BY id", [[1], [7]])
 
 
+def test_the_default_of_an_added_column_and_a_new_key_reach_the_subscriber(nodes):
+    publisher, subscriber = nodes
+    publisher.sql("CREATE TABLE t (id INT PRIMARY KEY) CLUSTERED INTO 1 SHARDS")
+    publisher.sql("INSERT INTO t VALUES (1), (2)")
+    publisher.sql("ALTER TABLE t ADD early INT DEFAULT 5")
+    publisher.sql("CREATE PUBLICATION p FOR TABLE t")
+    subscribe(subscriber, publisher)
+    wait_for(subscriber, STATES, [["t", "r"]])
+    wait_same(publisher, subscriber, "t")
+    publisher.sql("ALTER TABLE t ADD late INT DEFAULT 7")
+    publisher.sql("INSERT INTO t VALUES (3, NULL, NULL)")
+    wait_for(subscriber, "SELECT * FROM t ORDER BY id", [[1, 5, 7], [2, 5, 7], [3, None, None]])
+    publisher.sql("UPDATE t SET id = 4 WHERE id = 1")
+    wait_for(subscriber, "SELECT * FROM t ORDER BY id", [[2, 5, 7], [3, None, None], [4, 5, 7]])
+
+
 def test_rows_columns_partitions_and_tables_are_replicated(nodes):
     publisher, subscriber = nodes
     publisher.sql("CREATE TABLE t (id INT PRIMARY KEY, o OBJECT, s TEXT) WITH (column_policy = 'dynamic')")

@@ -65,6 +65,7 @@ from cratepy.model.plan.plans import (
     FetchPlan,
     ImportSchemaPlan,
     InsertPlan,
+    KeyUpdatePlan,
     MultiStepPlan,
     NoOperationPlan,
     Plan,
@@ -124,6 +125,7 @@ BULK_PLANS: Final = (InsertPlan, UpdatePlan, DeletePlan)
 _WRITE_PLANS: Final = (
     InsertPlan,
     UpdatePlan,
+    KeyUpdatePlan,
     DeletePlan,
     CopyFromPlan,
     CommandPlan,

@@ -19,7 +19,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source, subcolumns_of
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.rows.missing_values import fill_missing, repeat_value, stored_field
-from cratepy.storage.segment.shredding import shred
+from cratepy.storage.segment.shredding import shred, subcolumn_reader
 from cratepy.types.arrow import arrow_type
 from cratepy.types.casts import to_document_value
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, DataType, innermost
@@ -245,6 +245,9 @@ class ReadableBlock(Protocol):
 def column_reader(block: ReadableBlock, source: str, layout: Layout) -> CellReader:
     """Return a cell reader for a column of the layout, which gives its missing value if the block lacks the column."""
     data_type = layout.type_of(source)
+    leaf = layout.subcolumns.get(source)
+    if leaf is not None and not block.has(source):
+        return subcolumn_reader(leaf, column_reader(block, leaf.base, layout))
     if source not in layout.missing or block.has(source):
         return block.reader(source, data_type)
     read = cell_reader(layout.missing[source], data_type)

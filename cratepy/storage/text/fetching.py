@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from cratepy.storage.segment.blocks import ID, Layout, column_reader, read_document, to_raw_json
 from cratepy.storage.segment.segment import LiveSegment
+from cratepy.storage.segment.shredding import extract_subcolumn
 from cratepy.types.arrow import to_arrow
 
 #: Up to this many rows of a block are read cell by cell. Selecting from a block's column costs 20 to 200 µs.
@@ -35,9 +36,12 @@ class ColumnFetcher:
         segment = self._segments[ordinal].segment
         block = segment.blocks[index]
         data_type = self._layout.type_of(source)
-        if not block.has(source):
-            return self._layout.fill_missing(source, len(rows))
         positions: np.ndarray = rows - segment.starts[index]
+        if not block.has(source):
+            leaf = self._layout.subcolumns.get(source)
+            if leaf is not None and block.has(leaf.base):
+                return extract_subcolumn(block, leaf, positions)[0]
+            return self._layout.fill_missing(source, len(rows))
         array, _ = block.execution_column(source, data_type, None if len(positions) == block.row_count else positions)
         return array
 

@@ -66,7 +66,7 @@ def _analyze_default(context: Context, column: ColumnDefinition) -> Expression |
     if column.default_sql is None:
         return Literal(None, column.type)
     if has_sequence_default(column):
-        return None
+        return None if column.is_nullable else Literal(None, column.type)
     value = default_expression(context, column.default_sql, column.type)
     return value if _is_null(value) or context.all_nodes_have(Capability.MISSING_VALUES) else None
 
