@@ -7,7 +7,6 @@ from typing import Any
 from unittest import mock
 
 import pytest
-import trio
 
 from cratepy.errors import (
     CheckViolation,
@@ -21,8 +20,7 @@ from cratepy.execution.plan_executor import PlanExecutor
 from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.model.catalog.names import RelationName
 from cratepy.server.session.session import Session
-from tests.simulation.nodes.node import Process
-from tests.simulation.nodes.scripts import LocalNode, fetch, lagging, run_local_script, run_script
+from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 from tests.simulation.test_rewrites import rewriting, run
 
 DEFAULTS = {
@@ -288,30 +286,3 @@ def test_restored_tables_and_older_partitions_have_the_value(tmp_path: Path) -> 
             await node.sql(f"RESTORE SNAPSHOT r.after TABLE t PARTITION (d = 0) {waits}")
 
     run_local_script(script, tmp_path)
-
-
-def test_a_replica_that_does_not_know_the_column_yet_stores_the_value() -> None:
-    async def script(*nodes: Process) -> None:
-        master, other = sorted(nodes, key=lambda node: not node.cluster.is_master)
-        await master.sql(
-            "CREATE TABLE t (k INT PRIMARY KEY) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 0, "
-            f"refresh_interval = 0, \"routing.allocation.require._name\" = '{master.name}')"
-        )
-        await master.sql('ALTER TABLE t RESET ("routing.allocation.require._name")')
-        await master.sql("ALTER TABLE t SET (number_of_replicas = 1)")
-        await trio.sleep(5)
-        await master.sql("INSERT INTO t VALUES (1)")
-        await master.sql("REFRESH TABLE t")
-        await master.sql("INSERT INTO t VALUES (2)")
-        (replica,) = other.statements.store.shards()
-        with lagging(other), mock.patch.object(other.statements.store, "update_definition"):
-            await master.sql("ALTER TABLE t ADD v INT DEFAULT 7")
-            await master.sql("INSERT INTO t VALUES (3, NULL)")
-            await trio.sleep(2)
-            assert replica.definition.column("v") is None
-            replica.refresh()
-            replica.optimize(max_num_segments=1)
-        (segment,) = replica.segments()
-        assert segment.blocks[0].batch.column("c2").to_pylist() == [7, 7, None]
-
-    run_script(script, nodes=2)

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
 import pytest
+from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.storage.operations import WriteBatch
+from cratepy.storage.rows.missing_values import encode_missing_value, stored_field
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -180,6 +183,24 @@ def test_a_column_added_later_is_null_in_older_rows(tmp_path: Path) -> None:
     shard.close()
     again = open_shard(tmp_path / "s", definition=table(wider, version=2), create=False)
     assert scanned(again, ("_id", "c3")) == [("a", None), ("b", None), ("c", 1.5)]
+
+
+def test_a_copy_that_replays_its_log_with_an_outdated_definition_keeps_missing_values(tmp_path: Path) -> None:
+    seven = encode_missing_value(pa.array([7]))
+    added = ColumnDefinition(oid=3, name="added", type=BIGINT, missing_value=seven)
+    wider = replace(table(version=2), columns=(*table().columns, added))
+    shard = open_shard(tmp_path / "s")
+    shard.write(insert({"segment": (1, "x")}))
+    shard.flush()
+    shard.write(insert({"log": (2, "y")}))
+    shard.update_definition(wider)
+    new = pa.record_batch([[3], ["z"], [None]], schema=pa.schema(map(stored_field, wider.columns)))
+    shard.write(WriteBatch(kind="insert", ids=["new"], rows=new, primary_term=1))
+    shutil.copytree(tmp_path / "s", tmp_path / "crashed")
+    again = open_shard(tmp_path / "crashed", create=False)
+    again.optimize(max_num_segments=1)
+    again.update_definition(wider)
+    assert scanned(again, ("_id", "c3")) == [("segment", 7), ("log", 7), ("new", None)]
 
 
 EVERY_TYPE: list[tuple[DataType, Any, Any]] = [

@@ -84,7 +84,7 @@ def test_a_partition_is_restored_into_its_own_table_after_schema_changes(tmp_pat
             "ALTER TABLE t ALTER COLUMN s TYPE VARCHAR(9)",
             "ALTER TABLE t RENAME COLUMN a TO renamed",
             "ALTER TABLE t DROP COLUMN gone",
-            "ALTER TABLE t ADD COLUMN gone TEXT NOT NULL INDEX USING FULLTEXT",
+            "ALTER TABLE t ADD COLUMN gone TEXT INDEX USING FULLTEXT",
             "REFRESH TABLE t",
         ):
             await node.sql(statement)

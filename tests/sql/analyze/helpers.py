@@ -26,7 +26,7 @@ from cratepy.model.plan.expressions import (
     SubqueryValue,
     Window,
 )
-from cratepy.model.plan.plans import CommandPlan, CreateMaterializedViewPlan
+from cratepy.model.plan.plans import AddColumnsPlan, CommandPlan, CreateMaterializedViewPlan
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
@@ -86,7 +86,7 @@ def with_tables(*texts: str, state: ClusterState = EMPTY) -> ClusterState:
     for text in texts:
         statement = analysis(text, state).statement
         assert isinstance(statement, AnalyzedDirect)
-        assert isinstance(statement.plan, CommandPlan | CreateMaterializedViewPlan)
+        assert isinstance(statement.plan, CommandPlan | AddColumnsPlan | CreateMaterializedViewPlan)
         command = statement.plan.command
         if isinstance(command, CreateTable):
             command = msgspec.structs.replace(

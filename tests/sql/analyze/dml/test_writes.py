@@ -132,14 +132,23 @@ def test_many_literal_rows_are_checked_like_few() -> None:
         ),
         (
             ("insert into w (id) values (1) on conflict (id) do update set id = 5"),
-            "Validation failed for id: Updating a primary key is not supported",
+            (
+                "Validation failed for id: Updating a primary key is not supported in ON CONFLICT, MERGE or WITH, or "
+                "inside an object. Insert the row with its new key and delete the old one"
+            ),
         ),
         ("insert into w (id) values (1) on conflict (id) do update set a = other.a", "Relation 'doc.other' unknown"),
         (
             "insert into sys.nodes (id) values ('x')",
             ('The relation "sys.nodes" doesn\'t support or allow INSERT operations'),
         ),
-        ("update w set id = 1", "Validation failed for id: Updating a primary key is not supported"),
+        (
+            "update w set id = 1 returning id",
+            (
+                "Validation failed for id: Updating a primary key is not supported with RETURNING. Insert the row with "
+                "its new key and delete the old one"
+            ),
+        ),
         ("update w set nosuch = 1", "Column nosuch unknown"),
         ("update w set n = 'x'", "Validation failed for n: Cannot cast expression `'x'` of type `text` to `bigint`"),
         ("update w set n = count(*)", "Function count is not a scalar function: it cannot be used in SET"),
