@@ -183,7 +183,7 @@ class Segment:
         self._numbers: dict[str, tuple[NumberColumn, np.ndarray] | None] = {}
         #: The results of :meth:`statistics` and of :meth:`bounds` so far, by source.
         self._statistics: dict[str, list[BlockStatistics] | None] = {}
-        self._bounds: dict[str, Bounds] = {}
+        self._bounds: dict[str, Bounds | None] = {}
         #: The numeric column whose values, as strings, are the ids of all rows, if there is one.
         self.key_source = self._key_source()
         #: A lower and an upper bound of the ids in string order, or None if unknown.

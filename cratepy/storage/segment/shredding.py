@@ -11,7 +11,7 @@ objects are not supported yet.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
@@ -28,7 +28,6 @@ from cratepy.types.temporal import MICROS
 
 if TYPE_CHECKING:
     from cratepy.storage.rows.cells import CellReader
-    from cratepy.storage.segment.blocks import Layout
 
 #: The type kinds that Arrow's JSON reader parses exactly like the subscript operator, and the Arrow type to parse each
 #: as.
@@ -81,14 +80,14 @@ class StoredRows(Protocol):
 # --- segments --------------------------------------------------------------------------------------------------------
 
 
-def with_subcolumn_fields(schema: pa.Schema, layout: Layout) -> pa.Schema:
+def with_subcolumn_fields(schema: pa.Schema, subcolumns: Mapping[str, Subcolumn]) -> pa.Schema:
     """Return a segment schema with a field for each sub-column of its object columns, placed before the
     system columns.
     """
     names = set(schema.names)
     fields = [
         pa.field(subcolumn.source, stored_type(subcolumn.type))
-        for subcolumn in layout.subcolumns.values()
+        for subcolumn in subcolumns.values()
         if subcolumn.base in names
     ]
     if not fields:
@@ -97,12 +96,14 @@ def with_subcolumn_fields(schema: pa.Schema, layout: Layout) -> pa.Schema:
     return pa.schema([*own, *fields, *(field for field in schema if field.name.startswith("_"))])
 
 
-def shred_batches(batches: Iterable[pa.RecordBatch], schema: pa.Schema, layout: Layout) -> Iterator[pa.RecordBatch]:
+def shred_batches(
+    batches: Iterable[pa.RecordBatch], schema: pa.Schema, subcolumns: Mapping[str, Subcolumn]
+) -> Iterator[pa.RecordBatch]:
     """Yield the batches with any missing sub-columns of ``schema`` added, for writing them to a segment.
 
     Repeated objects and their strings are dictionary arrays, so that the writer need not hash them again.
     """
-    wanted = [layout.subcolumns[name] for name in schema.names if is_subcolumn_source(name)]
+    wanted = [subcolumns[name] for name in schema.names if is_subcolumn_source(name)]
     for batch in batches:
         yield with_subcolumns(batch, wanted, as_dictionaries=True) if wanted else batch
 

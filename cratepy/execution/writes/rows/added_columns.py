@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from msgspec.structs import replace
 
 from cratepy.errors import CheckViolation, CrateError, NotNullViolation
@@ -35,7 +37,8 @@ class AddedValues:
 def compute_added_values(plan: AddColumnsPlan, context: StatementContext) -> AddedValues:
     """Evaluate each default once. Call on a worker thread, because a constraint may call a user's function."""
     columns = {column.oid: column for column in plan.columns}
-    encoded, values = {}, {}
+    encoded: dict[str, bytes] = {}
+    values: dict[int, Any] = {}
     errors: list[CrateError] = []
     null_columns, failed_checks = [], []
     for item in plan.conversion.new_values:
