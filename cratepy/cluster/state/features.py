@@ -13,7 +13,7 @@ from cratepy.cluster.state.diff import StateDiff
 from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.catalog.schema import has_missing_values
 from cratepy.model.cluster.new_types import find_new_type
-from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.view_dependencies import has_materialized_views
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
@@ -74,5 +74,9 @@ def find_unknown_feature(state: ClusterState, protocol_level: int) -> StateFeatu
 def find_reader_level(record: ClusterState | StateDiff) -> int:
     """Return the protocol level that a node needs to read a state or a diff from its log, or 0 if any node can."""
     if isinstance(record, StateDiff):
-        record = ClusterState(tables=record.new_tables, roles=record.roles, snapshot_policies=record.snapshot_policies)
+        changed = {
+            uuid: TableState(one.definition, ()) for uuid, one in record.changed_tables.items() if one.definition
+        }
+        tables = record.new_tables | changed
+        record = ClusterState(tables=tables, roles=record.roles, snapshot_policies=record.snapshot_policies)
     return max((int(one.capability) for one in FEATURES if one.marks_log and one.is_in(record)), default=0)
