@@ -152,6 +152,15 @@ def test_results_are_shown_as_exact_plain_text(page, node):
     expect(page.get_by_role("textbox", name="Statements")).to_contain_text("CREATE TABLE notes")
 
 
+def test_times_are_shown_with_their_microseconds(page, node):
+    page.goto(f"{node.url}/#sql")
+    times = ("1969-12-31T23:59:59.999999Z", "2024-01-01T00:00:00.123456Z", "9999-01-01T00:00:00.000001Z")
+    first, *others = (f"'{time}'::timestamptz(6)" for time in times)
+    run(page, f"SELECT {first} AS a, [{', '.join(others)}] AS b")
+    sees(page, times[0])
+    sees(page, f'["{times[1]}","{times[2]}"]')
+
+
 def test_the_console_shows_a_million_rows_a_chart_and_a_plan(page, node):
     page.goto(f"{node.url}/#sql")
     press(page, "Switch theme")

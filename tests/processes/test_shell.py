@@ -68,6 +68,23 @@ def test_the_shell_has_help_completion_and_a_history_without_secrets(shell, tmp_
     converse(shell, tmp_path, ("\x12m.temp", "measurements"), ("\r\r", "-\r\n1234.*cratepy>"))
 
 
+@pytest.mark.parametrize("flags", [[], ["--expanded"]])
+def test_the_shell_prints_all_digits_of_times(shell, flags):
+    shown = {
+        "'2024-01-01 00:00:00.123456Z'::timestamptz(6)": "2024-01-01 00:00:00.123456+00",
+        "'1969-12-31 23:59:59.999999'::timestamp(6)": "1969-12-31 23:59:59.999999",
+        "'9999-01-01 10:00:00.0001'::timestamp(6)": "9999-01-01 10:00:00.000100",
+        "'2024-01-02 00:00:00.12Z'::timestamptz": "2024-01-02 00:00:00.120+00",
+        "'2024-01-03 00:00Z'::timestamptz": "2024-01-03 00:00:00+00",
+        "[['2024-01-04 00:00:00.000001'::timestamp(6), NULL]]": '[["2024-01-04 00:00:00.000001",null]]',
+        "{at = '2024-01-01 00:00:00.000002'::timestamp(6)}": '{"at":1704067200000.002}',
+        "INTERVAL '3 microseconds'": "00:00:00.000003",
+    }
+    script = ";".join(f"SELECT {expression} AS v" for expression in shown)
+    printed = subprocess.run([*shell, *flags, "-c", script], capture_output=True, text=True, check=True).stdout
+    assert [text for text in shown.values() if text not in printed] == []
+
+
 def test_the_history_file_is_bounded_and_may_be_damaged_or_unwritable(tmp_path):
     path = tmp_path / "history"
     path.write_text("".join(json.dumps(f"SELECT\n{n}") + "\n" for n in range(2 * limits.SHELL_HISTORY_MAX)) + '"torn')

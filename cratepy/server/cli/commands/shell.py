@@ -35,8 +35,8 @@ _HELP: Final = r"""A statement ends with a semicolon and may span several lines.
   Ctrl-D     leave the shell"""
 _COMMANDS: Final = ("\\dt", "\\d", "\\x", "\\?", "\\q")
 _COMMAND_WORDS: Final = {"help": "\\?", "exit": "\\q", "quit": "\\q"}
-#: For CrateDB's id of each time type, the number of characters of the ISO text that are shown, and the suffix.
-_TIME_FORMATS: Final = {11: (23, "+00"), 15: (23, ""), 24: (10, "")}
+#: CrateDB's ids of the time types.
+_TIMESTAMPTZ_ID, _TIMESTAMP_ID, _DATE_ID = 11, 15, 24
 _TABLES_QUERY: Final = (
     "SELECT table_schema, table_name FROM information_schema.tables "
     "WHERE table_schema NOT IN ('sys', 'information_schema', 'pg_catalog') ORDER BY 1, 2"
@@ -187,11 +187,17 @@ def _format_times(value: Any, type_id: Any) -> Any:
     """Replace the milliseconds of a time value, or of those in an array, by text. Return other values unchanged."""
     if isinstance(type_id, list):
         return value and [_format_times(element, type_id[1]) for element in value]
-    if value is not None and type_id in _TIME_FORMATS:
-        length, suffix = _TIME_FORMATS[type_id]
-        with contextlib.suppress(OverflowError):  # Outside the years 1 to 9999 the number is shown.
-            return str(datetime.datetime(1970, 1, 1) + datetime.timedelta(milliseconds=value))[:length] + suffix
-    return value
+    if value is None or type_id not in (_TIMESTAMPTZ_ID, _TIMESTAMP_ID, _DATE_ID):
+        return value
+    try:
+        # Milliseconds with a fraction arrive as a Decimal, so the product is exact.
+        time = datetime.datetime(1970, 1, 1) + datetime.timedelta(microseconds=int(value * 1000))
+    except OverflowError:
+        return value  # Outside the years 1 to 9999 the number is shown.
+    if type_id == _DATE_ID:
+        return str(time.date())
+    text = str(time).removesuffix("000")
+    return f"{text}+00" if type_id == _TIMESTAMPTZ_ID else text
 
 
 @contextlib.contextmanager

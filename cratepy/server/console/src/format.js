@@ -56,9 +56,24 @@ export function formatBytes(size) {
   return size == null ? "" : `${formatNumber(size / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
 }
 
-export function formatValue(value, type) {
-  if (isTime(type) && Math.abs(value) <= 8.64e15)
-    return new Date(+value).toISOString().replace(type == 24 ? /T.*/ : "", "");
+/** Formats milliseconds since 1970 in ISO 8601. A fraction is read from its digits, because a Date would cut it off. */
+function formatTimestamp(value) {
+  const [whole, fraction = ""] = String(value).split(".");
+  const micros = BigInt(whole + fraction.padEnd(3, "0").slice(0, 3));
+  const rest = ((micros % 1000n) + 1000n) % 1000n;
+  const text = new Date(Number((micros - rest) / 1000n)).toISOString();
+  return rest ? text.replace("Z", `${String(rest).padStart(3, "0")}Z`) : text;
+}
+
+/** Replaces a time, or the times in an array, by text. Other values are returned unchanged. */
+function formatTimes(value, type) {
+  if (Array.isArray(type) && Array.isArray(value)) return value.map((element) => formatTimes(element, type[1]));
+  if (value == null || !isTime(type) || !(Math.abs(value) <= 8.64e15)) return value;
+  return formatTimestamp(value).replace(type == 24 ? /T.*/ : "", "");
+}
+
+export function formatValue(given, type) {
+  const value = formatTimes(given, type);
   return typeof value == "object" && !(value instanceof ExactNumber) ? JSON.stringify(value) : String(value);
 }
 
