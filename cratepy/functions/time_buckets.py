@@ -16,7 +16,7 @@ from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.model.plan.walk import has_columns
 from cratepy.records import dataclass
 from cratepy.types import intervals
-from cratepy.types.data_types import DATETIME_KINDS, TypeKind
+from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind
 from cratepy.types.temporal import (
     MICROS,
 )
@@ -98,7 +98,7 @@ def as_time_bucket(expression: Expression) -> TimeBucket | None:
         case Call("_date_trunc_in_zone", (Literal(str(unit)), argument, Literal())):
             width, has_zone = _UNIT_MICROS.get(unit.lower(), 0), True
         case Call("_cast_in_zone", (argument, *_)) if inner.type.kind in DATETIME_KINDS:
-            width, has_zone = MICROS.per_day if inner.type.kind == TypeKind.DATE else MICROS.per_millisecond, True
+            width, has_zone = MICROS.per_day if inner.type.kind == TypeKind.DATE else _rounding_micros(inner.type), True
         case Call("timezone", (Literal(), argument)):
             width, has_zone = MICROS.per_millisecond, True
         case Call("date_bin", (Literal([0, *_] as step), argument, Literal(int()))):
@@ -118,7 +118,7 @@ def as_time_bucket(expression: Expression) -> TimeBucket | None:
             width = inner.type.unit.micros
             linear = (unit_micros, intervals.length_micros(shift) * (1 if sign == "op_+" else -1))
         case Cast(argument, is_try=False) if inner.type.is_timestamp and argument.type.has_micros:
-            width, linear = MICROS.per_millisecond, (unit_micros, 0)
+            width, linear = _rounding_micros(inner.type), (unit_micros, 0)
         case Column() if inner.type.unit is not expression.type.unit:
             argument, width, linear = inner, 1, (1, 0)
         case _:
@@ -129,11 +129,16 @@ def as_time_bucket(expression: Expression) -> TimeBucket | None:
     return TimeBucket(expression, column, width, has_zone, linear)
 
 
+def _rounding_micros(target: DataType) -> int:
+    """Return an upper bound for the microseconds by which a cast to this timestamp type moves a time."""
+    return max(MICROS.per_millisecond, MICROS.per_second // int(10**target.second_digits))
+
+
 def strip_widening(expression: Expression) -> Expression:
     """Remove the casts from a timestamp or a date to a timestamp, which keep the time."""
     while isinstance(expression, Cast) and expression.type.is_timestamp:
         source = expression.argument.type
-        if source.kind not in DATETIME_KINDS or (source.precision or 0) > (expression.type.precision or 0):
+        if source.kind not in DATETIME_KINDS or source.second_digits > expression.type.second_digits:
             break
         expression = expression.argument
     return expression

@@ -103,7 +103,7 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     kind: TypeKind
     #: varchar(n), char(n), bit(n): characters or bits; None is unbounded.
     length: int | None = None
-    #: numeric(p, s), where None is unconstrained; and timestamp(4) to timestamp(6), where None is milliseconds.
+    #: numeric(p, s), where None is unconstrained; and timestamp(p), where None is milliseconds.
     precision: int | None = None
     scale: int | None = None
     #: numeric without precision: digits and scale of a decimal that holds every value, if known. Users never see this.
@@ -177,8 +177,13 @@ class DataType(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     @property
     def has_micros(self) -> bool:
-        """True for ``timestamp(4)`` to ``timestamp(6)``, with or without a zone, whose values count microseconds."""
+        """True for a timestamp type that has a precision, with or without a zone. Its values count microseconds."""
         return self.precision is not None and self.kind in TIMESTAMP_KINDS
+
+    @property
+    def second_digits(self) -> int:
+        """The number of digits after the point in the seconds of a timestamp."""
+        return MILLIS.digits if self.precision is None else self.precision
 
     @property
     def unit(self) -> TimeUnit:

@@ -94,7 +94,7 @@ def type_modifier(data_type: DataType) -> int:
         return data_type.length
     if data_type.kind == TypeKind.NUMERIC and data_type.precision is not None:
         return (data_type.precision << 16 | (data_type.scale or 0)) + 4
-    return (data_type.precision or -1) if data_type.is_timestamp else -1
+    return data_type.second_digits if data_type.has_micros else -1
 
 
 def _typmod_text(oid: int, typmod: int | None) -> str:

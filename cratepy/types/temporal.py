@@ -1,7 +1,7 @@
 """Defines the two units of time, and converts between them and the calendar.
 
 A timestamp is a number of *ticks* since 1970-01-01T00:00:00Z. A tick is a millisecond, as in CrateDB, except in
-``timestamp(4)`` to ``timestamp(6)``, where it is a microsecond. ``DataType.unit`` is the :class:`TimeUnit` of a type.
+a type that has a precision, where it is a microsecond. ``DataType.unit`` is the :class:`TimeUnit` of a type.
 A date is always the milliseconds of its midnight, and the ``TICKS_PER_`` constants are for milliseconds too. The
 numbers that users exchange for timestamps are milliseconds in both units.
 

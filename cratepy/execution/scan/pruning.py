@@ -326,7 +326,7 @@ class _ConstraintBuilder:
         kinds = [compared]
         while isinstance(expression, Cast):
             source, target = expression.argument.type, expression.type
-            if (target.length or target.precision or source.has_micros) and not keeps_ticks(source, target):
+            if (target.length or target.precision is not None or source.has_micros) and not keeps_ticks(source, target):
                 return None
             expression = expression.argument
             kinds.append(expression.type.kind)

@@ -30,7 +30,6 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.types.data_types import VARCHAR, DataType, TypeKind, innermost
 from cratepy.types.pg_names import format_type, short_type_name
 from cratepy.types.registry import postgres_type_oid
-from cratepy.types.temporal import MILLIS
 
 #: The precision of numeric types in bits, as CrateDB reports it.
 _NUMERIC_PRECISION: Final = {
@@ -296,7 +295,7 @@ def _column_row(
         "numeric_precision": digits,
         "numeric_precision_radix": None if digits is None else (10 if data_type.kind == TypeKind.NUMERIC else 2),
         "numeric_scale": data_type.scale if data_type.kind == TypeKind.NUMERIC else None,
-        "datetime_precision": (data_type.precision or MILLIS.digits) if data_type.is_timestamp else None,
+        "datetime_precision": data_type.second_digits if data_type.is_timestamp else None,
         "is_identity": identity is not None,
         "identity_generation": identity,
         "udt_catalog": CATALOG_NAME,

@@ -156,7 +156,7 @@ def _to_timestamps(array: pa.Array, target: DataType) -> PartialResult:
     unit = unit_of_arrow(array.type)
     values = to_numbers(array.cast(MILLIS.arrow if pa.types.is_date(array.type) else pa.int64()))
     limit = _MICROS_MAX // unit.micros
-    micros = round_to_precision(values * unit.micros, target.precision or MICROS.digits)
+    micros = round_to_precision(values * unit.micros, target.second_digits if target.has_micros else MICROS.digits)
     found = pa.array(micros // target.unit.micros, target.unit.arrow, mask=null_mask(array))
     return PartialResult(found, (values < -limit) | (values > limit))
 

@@ -27,7 +27,7 @@ from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.types.data_types import INET, VARCHAR, DataType, Field, TypeKind, array_of, innermost, is_undetermined
 from cratepy.types.pg_names import format_type, type_modifier
 from cratepy.types.registry import type_oid
-from cratepy.types.temporal import MICROS, MILLIS
+from cratepy.types.temporal import MICROS
 
 #: The notice for OWNER TO, which a dump has for every object. Only views have owners.
 NO_OWNERS: Final = "OWNER TO has no effect: use GRANT to give privileges"
@@ -118,6 +118,6 @@ def spell_out_type(data_type: DataType) -> DataType:
     if data_type.element is not None:
         return array_of(spell_out_type(data_type.element))
     if data_type.is_timestamp:
-        return replace(data_type, precision=data_type.precision or MILLIS.digits)
+        return replace(data_type, precision=data_type.second_digits)
     fields = (Field(one.name, spell_out_type(one.type)) for one in data_type.fields if not is_undetermined(one.type))
     return replace(data_type, fields=tuple(fields))
