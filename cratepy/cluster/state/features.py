@@ -12,7 +12,7 @@ from typing import Final
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.catalog.schema import has_missing_values
-from cratepy.model.cluster.new_types import find_new_type
+from cratepy.model.cluster.new_types import find_new_type, has_low_precision
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.view_dependencies import has_materialized_views
 from cratepy.protocols.node.capabilities import Capability
@@ -37,6 +37,16 @@ FEATURES: Final = (
         "timestamps with microseconds or columns of intervals",
         lambda state: find_new_type(state) is not None,
         marks_log=False,
+    ),
+    StateFeature(
+        Capability.LOW_PRECISIONS,
+        "timestamps with a precision below 3",
+        lambda state: any(
+            has_low_precision(column.type)
+            for table in state.tables.values()
+            if table.definition.partition is None
+            for column in table.definition.columns
+        ),
     ),
     StateFeature(
         Capability.MATERIALIZED_VIEWS, "materialized views", lambda state: has_materialized_views(state.tables)

@@ -12,7 +12,8 @@ import msgspec
 
 from cratepy.errors import upgrade_needed
 from cratepy.model.catalog.schema import ColumnDefinition
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.temporal import MILLIS
 
 
 def find_new_type(value: Any, *, is_column: bool = False) -> DataType | None:
@@ -25,6 +26,14 @@ def find_new_type(value: Any, *, is_column: bool = False) -> DataType | None:
     elif isinstance(value, tuple | list | dict):
         parts = value.values() if isinstance(value, dict) else value
     return next(filter(None, (find_new_type(part, is_column=is_column) for part in parts)), None)
+
+
+def has_low_precision(data_type: DataType) -> bool:
+    """Return True if the type is or contains a timestamp that rounds to fewer digits than milliseconds have."""
+    inner = innermost(data_type)
+    if inner.has_micros:
+        return inner.second_digits < MILLIS.digits
+    return any(has_low_precision(field.type) for field in (*inner.fields, *inner.attributes))
 
 
 def refuse_new_types(command: Any) -> None:

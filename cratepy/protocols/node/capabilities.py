@@ -33,6 +33,8 @@ class Capability(IntEnum):
     MATERIALIZED_VIEWS = 7  # Knows the tables that store materialized views, and the commands that refresh them.
     TABLE_REWRITES = 7  # Rewrites tables to another schema, and answers ``table/earlier_writes``.
     DECLARED_VARCHAR = 7  # Keeps ``ColumnDefinition.is_varchar`` in the cluster state.
+    LOW_PRECISIONS = 8  # Rounds to ``timestamp(0)`` to ``(2)``, and to the precision of a time or an interval.
+    DECIMAL_WIDENING = 8  # As master, gives a guessed numeric more digits.
     STAGED_SUBSCRIPTIONS = 8  # Knows the staging tables that replace subscribed tables and partitions.
     CONSTRAINT_VERIFICATIONS = 8  # Keeps ``TableDefinition.unverified``, and applies ``EndVerification`` as master.
     MISSING_VALUES = 8  # Gives the default of an added column to older rows, in place or by a rewrite.
