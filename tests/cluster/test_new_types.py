@@ -8,6 +8,7 @@ import msgspec
 import pytest
 import trio
 
+from cratepy.cluster.state.features import find_reader_level, find_unknown_feature
 from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import UnsupportedFeature
 from cratepy.model.catalog.schema import ColumnDefinition
@@ -61,3 +62,16 @@ def test_casts_and_intervals_stay_in_milliseconds_beside_older_nodes() -> None:
     beside = repr(analysis(text, state, session=SessionView(protocol_level=OLDER)).statement)
     assert "precision=6" not in beside
     assert "[0, 0, 1]" in beside
+
+
+def test_low_precisions_wait_for_older_nodes_and_then_keep_them_out() -> None:
+    older = Capability.LOW_PRECISIONS - 1
+    text = "SELECT /* compatibility=postgres */ ts::timestamp(0), ts::time(0) FROM m"
+    state = with_tables("CREATE TABLE m (ts TIMESTAMP(0))")
+    assert find_unknown_feature(state, older) is None
+    for level, rounds in ((older, False), (older + 1, True)):
+        analyzed = repr(analysis(text, state, session=SessionView(protocol_level=level)).statement)
+        assert ("precision=0" in analyzed, "_postgres_precision" in analyzed) == (rounds, rounds)
+    state = with_tables("CREATE /* compatibility=postgres */ TABLE m (o OBJECT AS (times TIMESTAMP(0)[]))")
+    assert find_unknown_feature(state, older).capability == Capability.LOW_PRECISIONS
+    assert find_reader_level(state) == Capability.LOW_PRECISIONS

@@ -132,7 +132,7 @@ class Checker:
         if self._tables != (number, is_time):
             self._fill(number, is_time=is_time)
         if is_time:
-            text, templates = times.TimeQueries(random.Random(seed), number).statement(), []
+            text, templates = times.TimeQueries(random.Random(seed), number, self.is_postgres).statement(), []
         else:
             text, templates = self._generate(seed, grammar)
         for comparison in self._comparisons(seed, self.duckdb if " ASOF " in text else self.postgres, templates):

@@ -7,16 +7,17 @@ PostgreSQL lacks ``time_bucket`` and gap filling, so it gets the same query writ
 from __future__ import annotations
 
 import random
+import re
 from datetime import UTC, datetime, timedelta
 from typing import Final
 from zoneinfo import ZoneInfo
 
-from tests.fuzz.marks import differing, mark, optional
+from tests.fuzz.marks import differing, mark, optional, plain
 
 TABLE: Final = "moments"
 CREATE: Final = (
-    f"CREATE TABLE {TABLE} (id INTEGER PRIMARY KEY, series INTEGER, reading DOUBLE PRECISION, ms TIMESTAMPTZ, "
-    "us TIMESTAMP(6) WITH TIME ZONE, local_ms TIMESTAMP, local_us TIMESTAMP(6), pause INTERVAL)"
+    f"CREATE TABLE {TABLE} (id INTEGER PRIMARY KEY, series INTEGER, reading DOUBLE PRECISION, ms TIMESTAMPTZ(3), "
+    "us TIMESTAMP(6) WITH TIME ZONE, local_ms TIMESTAMP(3), local_us TIMESTAMP(6), pause INTERVAL)"
 )
 #: Each zone with moments at which its clocks changed, in UTC. They include half hours, midnights and a skipped day.
 ZONES: Final = {
@@ -33,6 +34,7 @@ ZONES: Final = {
     "UTC": ("1970-01-01 00:00", "2024-03-01 00:00"),
 }
 _ROWS: Final = 16
+_FINER: Final = re.compile(r"(\.\d{3})(?!000)\d{3}")
 _INTERVALS: Final = (
     *("1 hour", "30 minutes", "24 hours", "36 hours", "1 day", "-1 day", "1 day 1 hour", "1 week", "1 month"),
     *("-1 year 2 days", "1.5 seconds", "-90 minutes"),
@@ -82,8 +84,8 @@ def random_rows(number: int) -> list[tuple[str, str]]:
 class TimeQueries:
     """Generates one statement for the tables with a given number."""
 
-    def __init__(self, chance: random.Random, number: int) -> None:
-        self.chance = chance
+    def __init__(self, chance: random.Random, number: int, is_postgres: bool = False) -> None:
+        self.chance, self.is_postgres = chance, is_postgres
         self.zone, self.change = setting(number)
 
     def statement(self) -> str:
@@ -261,4 +263,11 @@ class TimeQueries:
         left = chance.choice((self.instant, self.instant, self.local))(depth)
         written = self.text(is_fine=chance.random() < 0.5, is_local=True)
         right = chance.choice((written, written, self.instant(depth - 1), self.local(depth - 1), self.day(depth - 1)))
+        if right is written and not self.is_postgres and (finer := _FINER.search(written)):
+            # With CrateDB's compatibility a string gets the precision of the other side, so PostgreSQL is given what
+            # remains of it. The precision of a computed time is not known here, so the string gets a type instead.
+            if plain(left) in ("ms", "local_ms"):
+                left, right = plain(left), differing(written, written.replace(finer[0], finer[1]))
+            elif plain(left) not in ("us", "local_us"):
+                right = f"CAST({written} AS TIMESTAMP(6){' WITH TIME ZONE' * left.startswith('⟦instant')})"
         return mark("boolean", f"({left} {chance.choice(('=', '<', '<=', '>', '>=', '<>'))} {right})")

@@ -21,6 +21,7 @@ from cratepy.functions.scalar.text.strings import substring
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import intervals
 from cratepy.types import lazy_compute as pc
+from cratepy.types.canonical_strings import time_micros, time_text
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.float_format import postgres_float_text, postgres_float_texts
 from cratepy.types.temporal import MICROS, civil_from_days, days_of_month
@@ -110,6 +111,23 @@ def _iso_zone_name(name: str) -> str:
     return name if found is None else ("-" if found[1] == "+" else "+") + name[found.end() :]
 
 
+def _round_time(time: str, digits: int) -> str:
+    """Round a time of day to some digits of a second."""
+    return time_text(_round_micros(time_micros(time), digits))
+
+
+def _round_interval(interval: list[int], digits: int) -> list[int]:
+    """Round an interval to some digits of a second."""
+    months, days, micros = intervals.unpack(interval)
+    return intervals.keep_hours(months, days, _round_micros(micros, digits))
+
+
+def _round_micros(micros: int, digits: int) -> int:
+    """Round microseconds to some digits of a second, and a tie away from zero."""
+    step: int = 10 ** (MICROS.digits - min(max(digits, 0), MICROS.digits))
+    return (abs(micros) + step // 2) // step * step * (-1 if micros < 0 else 1)
+
+
 def _text_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any], str]:
     """Return the row function that casts a boolean, a float or an interval to text."""
     match arguments[0].kind:
@@ -143,6 +161,11 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     Declaration(
         name="_postgres_age", signatures=signatures("timestamp,timestamp -> interval"), row_of=in_microseconds(_age)
+    ),
+    Declaration(
+        name="_postgres_precision",
+        signatures=signatures("time,integer -> time", "interval,integer -> interval"),
+        row_of=lambda _arguments, result: _round_time if result.kind == TypeKind.TIME else _round_interval,
     ),
     Declaration(name="_postgres_century", signatures=signatures("integer -> integer"), row=_century, can_raise=False),
     Declaration(name="_postgres_zone", signatures=signatures("text -> text"), row=_iso_zone_name, can_raise=False),

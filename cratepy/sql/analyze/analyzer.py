@@ -14,6 +14,7 @@ from cratepy.errors import CrateError, StatementTooComplex, TypeUnknown
 from cratepy.limits import PARAMETERS_MAX
 from cratepy.model.catalog.catalog_objects import user_types_in
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin import sessions, snapshots
 from cratepy.sql.analyze.admin.privileges import check_statement_privileges
 from cratepy.sql.analyze.admin.publications import analyze_replication_statement
@@ -41,7 +42,7 @@ from cratepy.sql.analyzed_statements import (
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.session_view import SessionView
-from cratepy.types.data_types import BYTEA, TEXT, DataType, array_of
+from cratepy.types.data_types import BYTEA, TEXT, DataType, array_of, with_micros
 from cratepy.types.registry import type_oid
 
 #: Parameters that the client sends as ``bytea`` are read as UTF-8 text if the statement fails to analyze with
@@ -64,10 +65,13 @@ def analyze(
     fails, it is retried with the parameters declared as bytea taken as text.
     """
     given: Sequence[DataType | None] = parameter_types[:PARAMETERS_MAX]
+    is_postgres = is_postgres_sql(parsed.text, default=session.is_postgres)
+    if is_postgres and session.protocol_level >= Capability.MICROSECONDS:
+        given = [kind and with_micros(kind) for kind in given]
     try:
         for _ in range(2):
             context = Context(catalog, session, fold, new_id, given)
-            context.is_postgres = is_postgres_sql(parsed.text, default=session.is_postgres)
+            context.is_postgres = is_postgres
             context.stores_rows = isinstance(parsed.tree, statement_tree.CreateTableNode | statement_tree.InsertNode)
             for reason in parsed.unenforced:
                 context.report_unenforced(reason)

@@ -55,7 +55,8 @@ from cratepy.records import dataclass
 from cratepy.sql.plan.distribute.placement import shard_sources
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.columns import prune_columns
-from cratepy.types.data_types import BOOLEAN, INTEGER_KINDS, DataType, TypeKind
+from cratepy.types.data_types import BOOLEAN, INTEGER_KINDS, DataType, TypeKind, array_of, with_micros
+from cratepy.types.temporal import MICROS
 
 #: The system columns available in a read by key. ``_score`` is NULL because nothing is scored; ``_docid`` needs a scan.
 GET_SYSTEM_COLUMNS: Final = frozenset({"_id", "_uid", "_version", "_seq_no", "_primary_term", "_raw", "_doc", "_score"})
@@ -239,6 +240,9 @@ def _extract_key_array(predicate: Expression, sources: dict[int, str], *, is_by_
     for index, part in enumerate(parts):
         match part:
             case Call(function="op_any_=", arguments=(operand, array)) if not isinstance(array, Literal):
+                if (coarse := _millisecond_column(operand)) and coarse.id in sources and not has_columns(array):
+                    # The cast cuts digits off, so the rows that it finds are compared again.
+                    return _PinnedKeys((), predicate, is_by_id, key_list=Cast(array, array_of(coarse.type)))
                 column, element = _key_column(operand), array.type.element
                 is_known = column is not None and column.id in sources and not has_columns(array)
                 if (
@@ -325,6 +329,10 @@ def _keys_from_values(operand: Expression, values: Sequence[Expression], sources
     Return None unless the operand is one of the key columns in ``sources`` and the values are constants of the same
     type, at most ``PRIMARY_KEY_GETS_MAX`` of them.
     """
+    if (coarse := _millisecond_column(operand)) is not None and all(value.type == operand.type for value in values):
+        if coarse.id not in sources or any(map(has_columns, values)):
+            return None
+        operand, values = coarse, [_in_milliseconds(value, coarse.type) for value in values]
     column = _key_column(operand)
     if column is None or column.id not in sources or len(values) > limits.PRIMARY_KEY_GETS_MAX:
         return None
@@ -337,6 +345,24 @@ def _keys_from_values(operand: Expression, values: Sequence[Expression], sources
     if column.type.kind in FLOAT_KINDS:
         known = [key for value in known for key in _equal_floats(value)]
     return KeySet(tuple({source: value} for value in known), is_exact=True)
+
+
+def _millisecond_column(operand: Expression) -> Column | None:
+    """Return the timestamp column in milliseconds that the operand casts to all six digits, or None."""
+    if isinstance(operand, Cast) and operand.type.is_timestamp and operand.type == with_micros(operand.type):
+        column = operand.argument
+        if isinstance(column, Column) and column.type.is_timestamp and not column.type.has_micros:
+            return column
+    return None
+
+
+def _in_milliseconds(time: Expression, millis: DataType) -> Expression:
+    """Return the key in milliseconds that equals a time in microseconds. It is NULL if there is none."""
+    if isinstance(time, Literal):
+        is_whole = time.value is not None and not time.value % MICROS.per_millisecond
+        return Literal(time.value // MICROS.per_millisecond if is_whole else None, millis)
+    key = Cast(time, millis)
+    return Case((Branch(Call("op_=", (Cast(key, time.type), time), BOOLEAN), key),), Literal(None, millis), millis)
 
 
 def _equal_floats(value: Expression) -> list[Expression]:

@@ -103,3 +103,78 @@ SELECT column_name::text, data_type::text, udt_schema::text, udt_name::text FROM
 --> [('id', 'integer', 'pg_catalog', 'int4'), ('n', 'integer', 'pg_catalog', 'int4'), ('b', 'bigint', 'pg_catalog', 'int8'), ('f', 'double precision', 'pg_catalog', 'float8'), ('r', 'real', 'pg_catalog', 'float4'), ('d', 'numeric', 'pg_catalog', 'numeric'), ('s', 'text', 'pg_catalog', 'text'), ('ok', 'boolean', 'pg_catalog', 'bool'), ('at', 'timestamp without time zone', 'pg_catalog', 'timestamp'), ('z', 'timestamp with time zone', 'pg_catalog', 'timestamptz'), ('day', 'date', 'pg_catalog', 'date'), ('pause', 'interval', 'pg_catalog', 'interval')]
 SELECT format_type(atttypid, NULL), column_default::text FROM pg_attribute, information_schema.columns WHERE attrelid = 'k'::regclass AND attname IN ('s', 'n') AND table_name = 'k' AND table_schema = 'scripted' AND column_name = attname::text ORDER BY attnum
 --> [('text', None), ('integer', '2.5')]
+
+-- Times are compared with all their digits, and rounded to a declared precision.
+CREATE TABLE digits (id int PRIMARY KEY, s timestamp(0), ds timestamptz(1), cs timestamp(2), ms timestamptz(3), t4 timestamp(4), us timestamp, gap interval, said text)
+INSERT INTO digits VALUES (1, '2026-01-01 00:00:00.123456', '2026-01-01 00:00:00.123456', '2026-01-01 00:00:00.123456', '2026-01-01 00:00:00.123456', '2026-01-01 00:00:00.123456', '2026-01-01 00:00:00.123456', '250 microseconds', '2026-01-01 00:00:00.123456')
+--> INSERT 0 1
+INSERT INTO digits VALUES (2, '2026-01-01 23:59:59.9996'::timestamp, '2026-01-01 23:59:59.9996'::timestamp, '2026-01-01 23:59:59.9996'::timestamp, '2026-01-01 23:59:59.9996'::timestamp, '2026-01-01 23:59:59.9996'::timestamp, '2026-01-01 23:59:59.9996'::timestamp, '250 microseconds', '2026-01-01 23:59:59.9996')
+--> INSERT 0 1
+INSERT INTO digits SELECT 3, '1969-12-31 23:59:59.5', '1969-12-31 23:59:59.5', '1969-12-31 23:59:59.5', '1969-12-31 23:59:59.5', '1969-12-31 23:59:59.5', '1969-12-31 23:59:59.5', '250 microseconds', '1969-12-31 23:59:59.5'
+--> INSERT 0 1
+INSERT INTO digits (id, s, ms) VALUES (4, '1999-12-31 23:59:59.5', '1999-12-31 23:59:59.1235'), (5, '2026-01-01 00:00:00.5', '2026-01-01 00:00:00.1235')
+--> INSERT 0 2
+INSERT INTO digits (id, s, ds, cs, ms) SELECT id + 10, us, us, us, us FROM digits WHERE id < 3
+--> INSERT 0 2
+SELECT id, s::text, ds::text, cs::text, ms::text, t4::text, us::text FROM digits ORDER BY id
+--> [(1, '2026-01-01 00:00:00', '2026-01-01 00:00:00.1+00', '2026-01-01 00:00:00.12', '2026-01-01 00:00:00.123+00', '2026-01-01 00:00:00.1235', '2026-01-01 00:00:00.123456'), (2, '2026-01-02 00:00:00', '2026-01-02 00:00:00+00', '2026-01-02 00:00:00', '2026-01-02 00:00:00+00', '2026-01-01 23:59:59.9996', '2026-01-01 23:59:59.9996'), (3, '1969-12-31 23:59:59', '1969-12-31 23:59:59.5+00', '1969-12-31 23:59:59.5', '1969-12-31 23:59:59.5+00', '1969-12-31 23:59:59.5', '1969-12-31 23:59:59.5'), (4, '1999-12-31 23:59:59', None, None, '1999-12-31 23:59:59.123+00', None, None), (5, '2026-01-01 00:00:01', None, None, '2026-01-01 00:00:00.124+00', None, None), (11, '2026-01-01 00:00:00', '2026-01-01 00:00:00.1+00', '2026-01-01 00:00:00.12', '2026-01-01 00:00:00.123+00', None, None), (12, '2026-01-02 00:00:00', '2026-01-02 00:00:00+00', '2026-01-02 00:00:00', '2026-01-02 00:00:00+00', None, None)]
+SELECT s, ds, cs, ms FROM digits WHERE id = 2
+--> [(datetime.datetime(2026, 1, 2, 0, 0), datetime.datetime(2026, 1, 2, 0, 0, tzinfo=datetime.timezone.utc), datetime.datetime(2026, 1, 2, 0, 0), datetime.datetime(2026, 1, 2, 0, 0, tzinfo=datetime.timezone.utc))]
+SELECT column_name, datetime_precision FROM information_schema.columns WHERE table_name = 'digits' AND data_type LIKE 'timestamp%' ORDER BY 1
+--> [('cs', 2), ('ds', 1), ('ms', 3), ('s', 0), ('t4', 4), ('us', 6)]
+SELECT format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid = 'digits'::regclass AND attname IN ('s', 'ds') ORDER BY attnum
+--> [('timestamp(0) without time zone',), ('timestamp(1) with time zone',)]
+SELECT us::timestamp(0)::text, us::timestamptz(1)::text, us::timestamp(2)::text, us::timestamp(3)::text, ms::timestamptz(0)::text FROM digits ORDER BY id
+--> [('2026-01-01 00:00:00', '2026-01-01 00:00:00.1+00', '2026-01-01 00:00:00.12', '2026-01-01 00:00:00.123', '2026-01-01 00:00:00+00'), ('2026-01-02 00:00:00', '2026-01-02 00:00:00+00', '2026-01-02 00:00:00', '2026-01-02 00:00:00', '2026-01-02 00:00:00+00'), ('1969-12-31 23:59:59', '1969-12-31 23:59:59.5+00', '1969-12-31 23:59:59.5', '1969-12-31 23:59:59.5', '1969-12-31 23:59:59+00'), (None, None, None, None, '1999-12-31 23:59:59+00'), (None, None, None, None, '2026-01-01 00:00:00+00'), (None, None, None, None, '2026-01-01 00:00:00+00'), (None, None, None, None, '2026-01-02 00:00:00+00')]
+SELECT said::timestamp(0)::text, said::timestamptz(3)::text FROM digits WHERE said IS NOT NULL ORDER BY id
+--> [('2026-01-01 00:00:00', '2026-01-01 00:00:00.123+00'), ('2026-01-02 00:00:00', '2026-01-02 00:00:00+00'), ('1969-12-31 23:59:59', '1969-12-31 23:59:59.5+00')]
+SELECT '2026-01-01 00:00:00.6'::timestamp(0)::text, '2026-01-01 00:00:00.1236'::timestamp(3)::text, '2026-01-01 00:00:00.0004999'::timestamp(3)::text
+--> [('2026-01-01 00:00:01', '2026-01-01 00:00:00.124', '2026-01-01 00:00:00.001')]
+SELECT '{"2026-01-01 00:00:00.6"}'::timestamp(0)[], '{"2026-01-01 00:00:00.1236"}'::timestamp(3)[]
+--> [([datetime.datetime(2026, 1, 1, 0, 0, 1)], [datetime.datetime(2026, 1, 1, 0, 0, 0, 124000)])]
+SELECT '2026-01-01 00:00:00.1236'::timestamp(3) = '2026-01-01 00:00:00.124'::timestamp
+--> [(True,)]
+SELECT id FROM digits WHERE us::timestamp(0) = '2026-01-01' ORDER BY id
+--> [(1,)]
+SELECT id FROM digits WHERE ms::timestamptz(0) <= '2026-01-01' ORDER BY id
+--> [(1,), (3,), (4,), (5,), (11,)]
+SELECT id FROM digits WHERE us::timestamp(3) = '2026-01-02' ORDER BY id
+--> [(2,)]
+SELECT id, ms = '2026-01-01 00:00:00.123456', ms <> '2026-01-01 00:00:00.123456', ms < '2026-01-01 00:00:00.123456', ms <= '2026-01-01 00:00:00.123456', ms > '2026-01-01 00:00:00.123456', ms >= '2026-01-01 00:00:00.123456', '2026-01-01 00:00:00.123456' > ms, '2026-01-01 00:00:00.123456' <= ms FROM digits ORDER BY id
+--> [(1, False, True, True, True, False, False, True, False), (2, False, True, False, False, True, True, False, True), (3, False, True, True, True, False, False, True, False), (4, False, True, True, True, False, False, True, False), (5, False, True, False, False, True, True, False, True), (11, False, True, True, True, False, False, True, False), (12, False, True, False, False, True, True, False, True)]
+SELECT id, ms < '1969-12-31 23:59:59.500001', ms >= '1969-12-31 23:59:59.499999', ms > '1969-12-31 23:59:59.499999' FROM digits ORDER BY id
+--> [(1, False, True, True), (2, False, True, True), (3, True, True, True), (4, False, True, True), (5, False, True, True), (11, False, True, True), (12, False, True, True)]
+SELECT id, s = '2026-01-01 00:00:00.123456', s >= '2026-01-01 00:00:00.123456', t4 = '2026-01-01 00:00:00.123456', t4 > '2026-01-01 00:00:00.123456', ms >= '2026-01-01 00:00:00.123456'::timestamp, ms < '2026-01-01 00:00:00.123'::timestamp, ms = '2026-01-01 00:00:00.123'::timestamp FROM digits ORDER BY id
+--> [(1, False, False, False, True, False, False, True), (2, False, True, False, True, True, False, False), (3, False, False, False, False, False, True, False), (4, False, False, None, None, False, True, False), (5, False, True, None, None, True, False, False), (11, False, False, None, None, False, False, True), (12, False, True, None, None, True, False, False)]
+SELECT id, ms IN ('2026-01-01 00:00:00.123456', '2026-01-02'), ms NOT IN ('2026-01-01 00:00:00.123456'), ms = ANY('{"2026-01-01 00:00:00.123456"}'), ms >= ALL(ARRAY['2026-01-01 00:00:00.123456'::timestamp]) FROM digits ORDER BY id
+--> [(1, False, True, False, False), (2, True, True, False, True), (3, False, True, False, False), (4, False, True, False, False), (5, False, True, False, True), (11, False, True, False, False), (12, True, True, False, True)]
+SELECT id, ms BETWEEN '2026-01-01 00:00:00.123456' AND '2026-01-02', ms BETWEEN SYMMETRIC '2026-01-01 00:00:00.123456' AND '2026-01-01 00:00:00.123', ms IS DISTINCT FROM '2026-01-01 00:00:00.123456', (ms, id) >= ('2026-01-01 00:00:00.123456', 0) FROM digits ORDER BY id
+--> [(1, False, True, True, False), (2, True, False, True, True), (3, False, False, True, False), (4, False, False, True, False), (5, True, False, True, True), (11, False, True, True, False), (12, True, False, True, True)]
+SELECT '2026-01-01 00:00:00.123456' IN (SELECT ms FROM digits), '2026-01-01 00:00:00.123' IN (SELECT ms FROM digits)
+--> [(False, True)]
+SELECT a.id, b.id FROM digits a JOIN digits b ON a.ms = b.us OR a.s = b.ms ORDER BY 1, 2
+--> [(2, 2), (2, 12), (3, 3), (12, 2), (12, 12)]
+SELECT a.id, b.id FROM digits a JOIN digits b ON a.s = b.ms ORDER BY 1, 2
+--> [(2, 2), (2, 12), (12, 2), (12, 12)]
+SELECT greatest(ms, '2026-01-01 00:00:00.123456')::text, nullif(ms, '2026-01-01 00:00:00.123456')::text, CASE ms WHEN '2026-01-01 00:00:00.123456' THEN 1 END, coalesce(NULL, '2026-01-01 00:00:00.123456', ms)::text, (ms - '2026-01-01 00:00:00.123456')::text FROM digits WHERE id = 1
+--> [('2026-01-01 00:00:00.123456+00', '2026-01-01 00:00:00.123+00', None, '2026-01-01 00:00:00.123456+00', '-00:00:00.000456')]
+SELECT (ms + gap)::text, (s - gap)::text, (s + interval '1 second' / 3)::text, (ms::date + gap)::text, (s + '250 microseconds'::interval)::text FROM digits WHERE id = 1
+--> [('2026-01-01 00:00:00.12325+00', '2025-12-31 23:59:59.99975', '2026-01-01 00:00:00.333333', '2026-01-01 00:00:00.00025', '2026-01-01 00:00:00.00025')]
+SELECT (ms + '250 microseconds')::text FROM digits WHERE id = 1
+--> [('2026-01-01 00:00:00.12325+00',)]
+SELECT t::text FROM (SELECT ms AS t FROM digits WHERE id = 1 UNION SELECT '2026-01-01 00:00:00.123456') u ORDER BY 1
+--> [('2026-01-01 00:00:00.123+00',), ('2026-01-01 00:00:00.123456+00',)]
+SELECT s::text, count(*), max(ds)::text FROM digits GROUP BY s ORDER BY s
+--> [('1969-12-31 23:59:59', 1, '1969-12-31 23:59:59.5+00'), ('1999-12-31 23:59:59', 1, None), ('2026-01-01 00:00:00', 2, '2026-01-01 00:00:00.1+00'), ('2026-01-01 00:00:01', 1, None), ('2026-01-02 00:00:00', 2, '2026-01-02 00:00:00+00')]
+UPDATE digits SET s = us + interval '0.4 seconds', ms = '2026-01-01 00:00:00.0005' WHERE id = 1 RETURNING s::text, ms::text
+--> [('2026-01-01 00:00:01', '2026-01-01 00:00:00.001+00')]
+DELETE FROM digits WHERE ms = '2026-01-01 00:00:00.001001'
+--> DELETE 0
+SELECT '10:00:00.6'::time(0)::text, '23:59:59.96'::time(1)::text, '-1.25 s'::interval(1)::text, '25:00:00.5'::interval(0)::text
+--> [('10:00:01', '24:00:00', '-00:00:01.3', '25:00:01')]
+SELECT us::time(2)::text, gap::interval(4)::text FROM digits ORDER BY id
+--> [('00:00:00.12', '00:00:00.0003'), ('24:00:00', '00:00:00.0003'), ('23:59:59.5', '00:00:00.0003'), (None, None), (None, None), (None, None), (None, None)]
+SET TIME ZONE 'Asia/Kathmandu'
+SELECT id, ms >= '2026-01-01 05:45:00.001001', us::timestamptz(3)::text, ms::timestamp(0)::text, said::timestamptz(3)::text FROM digits ORDER BY id
+--> [(1, False, '2026-01-01 00:00:00.123+05:45', '2026-01-01 05:45:00', '2026-01-01 00:00:00.123+05:45'), (2, True, '2026-01-02 00:00:00+05:45', '2026-01-02 05:45:00', '2026-01-02 00:00:00+05:45'), (3, False, '1969-12-31 23:59:59.5+05:30', '1970-01-01 05:29:59', '1969-12-31 23:59:59.5+05:30'), (4, False, None, '2000-01-01 05:44:59', None), (5, True, None, '2026-01-01 05:45:00', None), (11, True, None, '2026-01-01 05:45:00', None), (12, True, None, '2026-01-02 05:45:00', None)]
+SET TIME ZONE 'UTC'

@@ -49,6 +49,8 @@ def needs_analysis(context: Context, types: list[DataType], rows: LiteralRows) -
             short = [value for value in values if type(value) is str and len(value) <= _SPECIAL_TIME_CHARS_MAX]
             if any(prepare_cast_operand(context, one := Literal(text, TEXT), target) is not one for text in short):
                 return True
+        if context.is_postgres and target.is_timestamp and not target.has_micros and has_finer_digits(values):
+            return True
         if context.is_postgres and kinds - {"s"}:
             is_rounded = "n" in kinds and target.is_integer
             if (

@@ -35,9 +35,10 @@ from cratepy.sql.analyze.expression.coercion import (
     resolve_type_name,
     to_exact_numeric,
 )
+from cratepy.sql.analyze.expression.postgres_casts import round_seconds
 from cratepy.sql.analyze.expression.session_zone import build_cast
 from cratepy.sql.analyze.expression.shared_operands import share_operands
-from cratepy.sql.analyze.expression.timestamp_precision import cast_target
+from cratepy.sql.analyze.expression.timestamp_precision import cast_target, keep_micros
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import (
     ANY_JSON,
@@ -46,12 +47,14 @@ from cratepy.types.data_types import (
     DOUBLE,
     GEO_POINT,
     INTEGER,
+    INTERVAL,
     JSON,
     JSON_TEXT_KINDS,
     NUMERIC,
     OBJECT,
     REGCLASS,
     TEXT,
+    TIME,
     DataType,
     TypeKind,
     array_of,
@@ -74,7 +77,11 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     target = resolve_type_name(a.context, node.type)
     operand = a.analyze(node.operand)
     target = cast_target(a.context, operand, target, has_precision=bool(node.type.arguments))
+    if isinstance(operand, Parameter) and innermost(target).has_micros:
+        operand = keep_micros(a.context, operand)
     cast = _build_cast(a, node, operand, target)
+    if a.context.is_postgres and node.type.arguments and target in (TIME, INTERVAL):
+        return round_seconds(a.context, cast, node.type.arguments[0])
     is_cut = node.type.arguments and target.is_timestamp and not target.has_micros and not has_columns(operand)
     # keep_micros looks through one cast of a constant, but a written precision must cut its digits.
     return Cast(Cast(cast, target), target) if is_cut else cast

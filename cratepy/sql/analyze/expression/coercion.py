@@ -22,7 +22,12 @@ from cratepy.sql.analyze.expression.session_zone import (
     prepare_cast_operand,
     zone_of_cast,
 )
-from cratepy.sql.analyze.expression.timestamp_precision import keep_micros, resolve_precision
+from cratepy.sql.analyze.expression.timestamp_precision import (
+    keep_micros,
+    operand_type,
+    resolve_precision,
+    widen_for_operands,
+)
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tree import TypeName
 from cratepy.types.cast_rules import common_type, keeps_ticks
@@ -47,7 +52,6 @@ from cratepy.types.data_types import (
     innermost,
     numeric_of,
     object_of,
-    with_micros,
 )
 from cratepy.types.literal_format import literal_text
 from cratepy.types.registry import TYPE_NAMES
@@ -174,7 +178,7 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
     if source == ANY_JSON:
         return _read_as(expression, target)
     if isinstance(expression, Parameter) and source.kind == TypeKind.UNDEFINED:
-        if (exact := with_micros(target)) != target and innermost(target).has_micros:
+        if (exact := operand_type(context, target)) != target:
             return cast_to(context, context.infer_parameter_type(expression, exact), target)  # The cast rounds.
         return context.infer_parameter_type(expression, target)
     if isinstance(expression, Parameter) and source == OBJECT and target.kind in JSON_TEXT_KINDS:
@@ -383,6 +387,7 @@ def cast_to_common_type(
     target = choose_common_type(context, [expression.type for expression in expressions])
     if target.kind == TypeKind.UNDEFINED:
         return tuple(map(default_to_any_json, expressions))
+    target = widen_for_operands(context, target, expressions)
     filled = pad_character_operands(context, expressions) if keeps_column else None
     if filled is not None:
         return filled
@@ -434,6 +439,7 @@ def coerce_for_comparison(context: Context, left: Expression, right: Expression)
     if {left.type, right.type} == {TEXT, INTERVAL} and any(_is_untyped_string(e, INTERVAL) for e in (left, right)):
         return cast_to(context, left, INTERVAL), cast_to(context, right, INTERVAL)
     target = adjust_common_type(context, merge_types(left.type, right.type), (left.type, right.type))
+    target = widen_for_operands(context, target, (left, right))
     if ANY_JSON not in (left.type, right.type) and not (
         registry.can_cast(left.type, target, explicit=False) and registry.can_cast(right.type, target, explicit=False)
     ):

@@ -72,8 +72,13 @@ from cratepy.sql.analyze.expression.subscripts import (
     build_attribute_access,
 )
 from cratepy.sql.analyze.expression.time_calls import as_moments, build_time_call
-from cratepy.sql.analyze.expression.time_comparisons import align_with_time
-from cratepy.sql.analyze.expression.timestamp_precision import widen_for_intervals
+from cratepy.sql.analyze.expression.time_comparisons import align_with_time, round_time_bound
+from cratepy.sql.analyze.expression.timestamp_precision import (
+    follows_postgres,
+    operand_type,
+    widen_for_intervals,
+    widen_for_operands,
+)
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
@@ -195,6 +200,8 @@ class ExpressionAnalyzer:
             doubles := numerics_to_doubles(self.context, arguments, chosen.argument_types)
         ):
             return self._bind(node, name, doubles)
+        if follows_postgres(self.context) and (finer := self._read_all_digits(arguments, chosen.argument_types)):
+            return self._bind(node, name, finer)
         if chosen.function in _KEEPS_PADDING:
             arguments = [
                 Call("_with_blanks", (e,), TEXT) if e.type.kind == TypeKind.CHARACTER else e for e in arguments
@@ -208,6 +215,16 @@ class ExpressionAnalyzer:
         if chosen.function in ("op_||", "concat") and all(one.type.fields for one in arguments):
             return Call(chosen.function, tuple(arguments), common_type(*(one.type for one in arguments)))
         return Call(chosen.function, cast, chosen.result_type)
+
+    def _read_all_digits(self, arguments: list[Expression], wanted: Sequence[DataType]) -> list[Expression] | None:
+        """Return the arguments with microseconds in the strings that would lose them, or None if there is none."""
+        exact = [widen_for_operands(self.context, kind, (one,)) for one, kind in zip(arguments, wanted, strict=True)]
+        if exact == list(wanted):
+            return None
+        return [
+            one if finer == kind else cast_to(self.context, one, finer)
+            for one, kind, finer in zip(arguments, wanted, exact, strict=True)
+        ]
 
     def unknown_function(self, error: FunctionUnknown, types: list[DataType], node: Node) -> FunctionUnknown:
         """Return a FunctionUnknown error that quotes the call as written.
@@ -303,7 +320,7 @@ def _infer_operand_types(
     if left.type == right.type:
         return left, right
     if left.type.kind == TypeKind.UNDEFINED and right.type.kind not in (TypeKind.INTERVAL, TypeKind.DATE):
-        return cast_to(a.context, left, right.type), right
+        return cast_to(a.context, left, operand_type(a.context, right.type)), right
     if (
         right.type.kind == TypeKind.UNDEFINED
         and left.type.kind not in (TypeKind.INTERVAL, TypeKind.DATE)
@@ -319,6 +336,8 @@ def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expre
         if operator in _ORDERINGS and (left.type == TEXT) != (right.type == TEXT):
             _refuse_unordered(a, operator, left, right, node)
         left, right = coerce_for_comparison(a.context, *align_with_time(a.context, left, right))
+        if operator in _ORDERINGS and a.context.is_postgres:
+            left, right = round_time_bound(operator, left, right)
     if operator in ("=", "<>") and left.type == right.type == GEO_SHAPE:
         return negate_if(share_operands([left, right], _build_shape_equality, uses=2), operator == "<>")
     return a.call(f"op_{operator}", [left, right], node)
@@ -440,9 +459,10 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
         if right.type.element == TEXT:
             right = pad_constant(a.context, right, left.type)
     if right.type.kind != TypeKind.ARRAY and right.type.kind in (TypeKind.UNDEFINED, TypeKind.TEXT):
-        right = cast_to(a.context, right, array_of(left.type if left.type.kind != TypeKind.UNDEFINED else TEXT))
+        element = widen_for_operands(a.context, left.type, (right,)) if left.type.kind != TypeKind.UNDEFINED else TEXT
+        right = cast_to(a.context, right, array_of(element))
     if left.type.kind == TypeKind.UNDEFINED and right.type.element is not None:
-        left = cast_to(a.context, left, right.type.element)
+        left = cast_to(a.context, left, operand_type(a.context, right.type.element))
     left, right = _align_integer_array(a, *align_with_time(a.context, left, right))
     operator = node.operator.replace(" ", "_")
     if node.quantifier == "any" and operator.endswith("like") and _is_literal_or_parameter(left):

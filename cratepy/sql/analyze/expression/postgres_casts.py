@@ -19,6 +19,7 @@ from cratepy.types.data_types import (
     DATETIME_KINDS,
     DOUBLE,
     FLOAT_KINDS,
+    INTEGER,
     NUMERIC,
     TEXT,
     DataType,
@@ -27,6 +28,7 @@ from cratepy.types.data_types import (
     numeric_of,
     with_element,
 )
+from cratepy.types.temporal import MICROS
 
 #: A date without separators, which CrateDB reads as milliseconds since 1970.
 COMPACT_DATE: Final = re.compile(r"^([0-9]{4})([0-9]{2})([0-9]{2})$")
@@ -77,6 +79,13 @@ def adapt_cast_operand(context: Context, operand: Expression, target: DataType) 
         doubles = with_element(source, DOUBLE)
         return decimals_as_doubles(context, operand) if isinstance(operand, Literal) else Cast(operand, doubles)
     return operand
+
+
+def round_seconds(context: Context, value: Expression, digits: int) -> Expression:
+    """Round a time of day or an interval to the precision that its cast names, unless older nodes could not."""
+    if digits >= MICROS.digits or not context.all_nodes_have(Capability.LOW_PRECISIONS):
+        return value
+    return Call("_postgres_precision", (value, Literal(digits, INTEGER)), value.type)
 
 
 def may_have_fraction(numeric: DataType) -> bool:

@@ -15,6 +15,7 @@ from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.postgres_casts import adapt_cast_operand
+from cratepy.sql.analyze.expression.timestamp_precision import follows_postgres, may_have_finer_digits
 from cratepy.types.data_types import (
     CHARACTER_KINDS,
     DATE,
@@ -30,7 +31,7 @@ from cratepy.types.data_types import (
     innermost,
     with_element,
 )
-from cratepy.types.temporal import RELATIVE_TIMES
+from cratepy.types.temporal import MILLIS, RELATIVE_TIMES
 from cratepy.types.time_zones import UTC, TimeZone, unambiguous_name
 from cratepy.types.zoned_casts import depends_on_zone
 
@@ -68,9 +69,23 @@ def prepare_cast_operand(context: Context, operand: Expression, target: DataType
         else ""
     )
     if word not in RELATIVE_TIMES:
-        return adapt_cast_operand(context, operand, target) if context.is_postgres else operand
+        if not context.is_postgres:
+            return operand
+        if _needs_rounding(context, operand, target):
+            # The cast to milliseconds rounds down, so a cast to microseconds with three digits has to come first.
+            rounded = replace(innermost(target), precision=MILLIS.digits)
+            return build_cast(context, operand, with_element(target, rounded))
+        return adapt_cast_operand(context, operand, target)
     now, days = Call("now", (), TIMESTAMPTZ), RELATIVE_TIMES[word]
     return now if days is None else Call("op_+", (build_cast(context, now, DATE), Literal(days, INTEGER)), DATE)
+
+
+def _needs_rounding(context: Context, operand: Expression, target: DataType) -> bool:
+    """Return True if a cast to milliseconds could cut off digits that PostgreSQL rounds."""
+    source, wanted = innermost(operand.type), innermost(target)
+    if not wanted.is_timestamp or wanted.has_micros or not follows_postgres(context):
+        return False
+    return source.second_digits > MILLIS.digits if source.is_timestamp else may_have_finer_digits(operand)
 
 
 def zone_of_cast(context: Context, source: DataType, target: DataType) -> TimeZone | None:

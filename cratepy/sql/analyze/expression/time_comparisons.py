@@ -1,5 +1,6 @@
-"""Reads a number that is compared with a timestamp or a date as the time that INSERT would store for it.
+"""Converts what is compared with a timestamp or a date, so that the time itself needs no cast.
 
+A number is read as the time that INSERT would store for it.
 An integer counts milliseconds since 1970, and a floating point number counts seconds. The number is cast, never the
 time, so that partitions, blocks and primary keys can be chosen by the comparison.
 
@@ -19,10 +20,23 @@ from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
-from cratepy.types.data_types import DOUBLE, TIMESTAMPTZ, DataType, TypeKind, innermost, with_element, with_micros
-from cratepy.types.temporal import FLOAT_SECONDS_MAX, TICKS_PER_DAY
+from cratepy.types import intervals
+from cratepy.types.data_types import (
+    DOUBLE,
+    INTERVAL,
+    TIMESTAMPTZ,
+    DataType,
+    TypeKind,
+    innermost,
+    with_element,
+    with_micros,
+    with_millis,
+)
+from cratepy.types.temporal import FLOAT_SECONDS_MAX, MILLIS, TICKS_PER_DAY
 
 _FLOATS: Final = (TypeKind.REAL, TypeKind.DOUBLE)
+_MIRRORED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_ALMOST_A_MILLISECOND: Final = Literal(intervals.pack(0, 0, MILLIS.micros - 1), INTERVAL)
 
 
 def align_with_time(context: Context, left: Expression, right: Expression) -> tuple[Expression, Expression]:
@@ -80,6 +94,24 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
     except ConversionError:
         return number  # An infinite or huge constant is beyond every time in either unit.
     return cast
+
+
+def round_time_bound(operator: str, left: Expression, right: Expression) -> tuple[Expression, Expression]:
+    """Return both sides of ``<``, ``<=``, ``>`` or ``>=``, in milliseconds if only a constant has microseconds.
+
+    The constant is rounded in the direction that keeps the result: for a column of milliseconds, ``ts >= 1.2 ms`` is
+    ``ts >= 2 ms``. The column then needs no cast, so statistics and rollups can answer the comparison.
+    """
+    if not has_columns(left):
+        return round_time_bound(_MIRRORED[operator], right, left)[::-1] if has_columns(right) else (left, right)
+    if not (isinstance(left, Cast) and left.type == right.type == with_micros(left.type)) or has_columns(right):
+        return left, right
+    time, millis = left.argument, with_millis(left.type)
+    if not left.type.is_timestamp or not time.type.is_timestamp or time.type.has_micros:
+        return left, right
+    if operator in ("<", ">="):
+        right = Call("op_+", (right, _ALMOST_A_MILLISECOND), right.type)
+    return time if time.type == millis else replace(left, type=millis), Cast(right, millis)
 
 
 def note_milliseconds(context: Context, column_id: int, expression: Expression) -> None:

@@ -1,15 +1,18 @@
-"""Decides when a value that is written as a plain timestamp keeps its microseconds.
+"""Decides which precision a timestamp has, and when a value that is written as a plain one keeps its microseconds.
 
 A plain ``TIMESTAMP`` has milliseconds. Drivers, however, send every time as ``'…'::timestamptz`` or as a parameter of
 that type, whatever the column. So the digits of a constant are cut off only if it does not meet microseconds.
+
+With PostgreSQL's compatibility, constants and parameters always keep their digits until a cast or a column rounds them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
+from cratepy.model.catalog.cut_keys import has_finer_digits
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter
 from cratepy.model.plan.walk import subexpressions
 from cratepy.model.settings.session_settings import TIMESTAMP_PRECISION
@@ -33,14 +36,43 @@ from cratepy.types.temporal import MICROS, MILLIS
 def resolve_precision(context: Context, plain: DataType, arguments: tuple[int, ...]) -> DataType:
     """Return the timestamp type with the written precision, or with the session's default if none is written.
 
-    As in PostgreSQL, more than six digits count as six. In a view or an expression of a table, the default is that of
-    its own compatibility.
+    As in PostgreSQL, more than six digits count as six. With CrateDB's compatibility, fewer than three count as three.
+    In a view or an expression of a table, the default is that of its own compatibility.
     """
     if not arguments:
         has_own_default = _is_stored(context) or context.is_postgres != context.session.is_postgres
         digits = None if has_own_default else context.session.settings.get(TIMESTAMP_PRECISION)
         return with_micros(plain) if digits == "6" or (digits is None and context.is_postgres) else plain
-    return replace(plain, precision=min(arguments[0], MICROS.digits)) if arguments[0] > MILLIS.digits else plain
+    written = min(arguments[0], MICROS.digits)
+    rounds = context.is_postgres and context.all_nodes_have(Capability.LOW_PRECISIONS)
+    return (
+        replace(plain, precision=written) if written > MILLIS.digits or (rounds and written < MILLIS.digits) else plain
+    )
+
+
+def follows_postgres(context: Context) -> bool:
+    """Return True if times are compared and rounded as in PostgreSQL, which needs microseconds on all nodes."""
+    return context.is_postgres and context.all_nodes_have(Capability.MICROSECONDS)
+
+
+def operand_type(context: Context, other: DataType) -> DataType:
+    """Return the type for an untyped operand that is compared or computed with a value of the type ``other``."""
+    return with_micros(other) if innermost(other).has_micros or follows_postgres(context) else other
+
+
+def may_have_finer_digits(expression: Expression) -> bool:
+    """Return True for a string or an untyped parameter, unless it is a constant whose times are whole milliseconds."""
+    if isinstance(expression, Literal):
+        return innermost(expression.type).kind == TypeKind.TEXT and has_finer_digits([str(expression.value)])
+    kind = innermost(expression.type).kind
+    return kind == TypeKind.TEXT or (kind == TypeKind.UNDEFINED and isinstance(expression, Parameter))
+
+
+def widen_for_operands(context: Context, common: DataType, operands: Iterable[Expression]) -> DataType:
+    """Return the common type of some operands, with all six digits if one of them would otherwise lose any."""
+    if not innermost(common).is_timestamp or (exact := operand_type(context, common)) == common:
+        return common
+    return exact if any(map(may_have_finer_digits, operands)) else common
 
 
 def cast_target(context: Context, operand: Expression, target: DataType, *, has_precision: bool) -> DataType:
@@ -87,8 +119,11 @@ def keep_micros(context: Context, expression: Expression) -> Expression:
 
 
 def widen_for_intervals(context: Context, arguments: Sequence[Expression]) -> list[Expression]:
-    """Give the times among the arguments of a call microseconds, if an interval among them is written with some."""
-    if any(one.type == INTERVAL and _is_written_with_micros(one) for one in arguments) and context.all_nodes_have(
+    """Give the times among the arguments of a call microseconds, if an interval among them is written with some.
+
+    With PostgreSQL's compatibility, it is enough that the interval is not a constant.
+    """
+    if any(one.type == INTERVAL and _brings_micros(context, one) for one in arguments) and context.all_nodes_have(
         Capability.MICROSECONDS
     ):
         return [_as_micros(context, one) for one in arguments]
@@ -102,10 +137,21 @@ def _as_micros(context: Context, expression: Expression) -> Expression:
     return expression if finer == expression.type else Cast(expression, finer, is_implicit=True)
 
 
+def _brings_micros(context: Context, interval: Expression) -> bool:
+    """Return True if a time that is computed with this interval has to have microseconds."""
+    match interval:
+        case Literal() | Cast(Literal()) | Call("_cast_in_zone", (Literal(), *_)):
+            return _is_written_with_micros(interval)
+        case _:
+            return context.is_postgres or _is_written_with_micros(interval)
+
+
 def _is_written_with_micros(interval: Expression) -> bool:
     """Return True if the expression contains a constant interval that is not a whole number of milliseconds."""
     for part in subexpressions(interval):
         constant = part.argument if isinstance(part, Cast) else part
+        if isinstance(part, Call) and part.function == "_cast_in_zone":
+            constant = part.arguments[0]
         if part.type == INTERVAL and isinstance(constant, Literal) and constant.type in (TEXT, INTERVAL):
             value = try_convert(constant.value, constant.type, INTERVAL)
             if value is not None and intervals.has_micros(value):

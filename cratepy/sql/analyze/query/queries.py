@@ -28,6 +28,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import UNORDERED_KINDS, cast_to, choose_common_type
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.expression.timestamp_precision import operand_type, widen_for_operands
 from cratepy.sql.analyze.query.from_clause import empty_row, with_applies
 from cratepy.sql.analyze.query.materialization import WithReaders
 from cratepy.sql.analyze.query.multisets import keep_duplicates
@@ -175,10 +176,22 @@ def build_set_operation(context: Context, kind: str, results: list[QueryRelation
     if any(len(result.columns) != width for result in results):
         raise UnsupportedFeature(f"Number of output columns must be the same for all parts of a {shown.upper()}")
     types = [choose_common_type(context, [result.columns[index].type for result in results]) for index in range(width)]
+    types = [
+        widen_for_operands(context, common, (_projected(one.relation, one.columns[index]) for one in results))
+        for index, common in enumerate(types)
+    ]
     first = results[0].columns
     columns = tuple(OutputColumn(context.next_id(), c.name, kind_) for c, kind_ in zip(first, types, strict=True))
     children = tuple(cast_columns(context, result, types) for result in results)
     return QueryRelation(SetOperation(kind=kind, children=children, columns=columns), columns)
+
+
+def _projected(relation: Relation, column: OutputColumn) -> Expression:
+    """Return the expression that a projection computes for an output column, or else the column itself."""
+    computed = (
+        (item.expression for item in relation.items if item.id == column.id) if isinstance(relation, Project) else ()
+    )
+    return next(iter(computed), Column(column.id, column.name, column.type))
 
 
 def cast_columns(context: Context, result: QueryRelation, types: list[DataType]) -> Relation:
@@ -209,7 +222,7 @@ def cast_output(context: Context, relation: Relation, column: Column, kind: Data
                 and isinstance(item.expression, Parameter)
                 and column.type.kind == TypeKind.UNDEFINED
             ):
-                context.note_parameter_type(item.expression, kind)
+                context.note_parameter_type(item.expression, operand_type(context, kind))
     return cast_to(context, column, kind)
 
 

@@ -11,6 +11,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, Pendi
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.session_zone import adjust_common_type
 from cratepy.sql.analyze.expression.time_comparisons import align_with_time, note_milliseconds
+from cratepy.sql.analyze.expression.timestamp_precision import widen_for_operands
 from cratepy.sql.analyze.query.materialization import evaluate_once
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.row_subqueries import ROW_OPERAND
@@ -54,6 +55,7 @@ def _compare_with_subquery(
     column = _only_column(columns)
     operand, value = align_with_time(a.context, a.analyze(written), reference(column))
     target = adjust_common_type(a.context, common_type(operand.type, value.type), (operand.type, value.type))
+    target = widen_for_operands(a.context, target, (operand, value))
     if operator in ("like", "ilike", "not like", "not ilike"):
         raise UnsupportedFeature(f"{operator.upper()} {kind.upper()} (subquery) is not supported")
     cast_operand = cast_to(a.context, operand, target)
@@ -77,6 +79,7 @@ def _compare_row_with_subquery(
     for written, column in zip(row.items, columns, strict=True):
         operand, value = align_with_time(a.context, a.analyze(written), reference(column))
         target = adjust_common_type(a.context, common_type(operand.type, value.type), (operand.type, value.type))
+        target = widen_for_operands(a.context, target, (operand, value))
         values.append(cast_to(a.context, operand, target))
         items.append(Item(a.context.next_id(), column.name, cast_to(a.context, value, target)))
         a.call("op_=", [values[-1], items[-1].expression], row)  # Raises for a type without an equality.
