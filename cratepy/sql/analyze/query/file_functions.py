@@ -53,7 +53,9 @@ def _without_micros(table: FileTable) -> FileTable:
     finer = {column.source for column in table.columns if with_millis(column.type) != column.type}
     is_parquet = table.options.get("format") == "parquet"
     columns = tuple(
-        replace(c, type=TEXT if c.type.has_micros and c.is_guessed and not is_parquet else with_millis(c.type))
+        replace(c, type=with_millis(c.type), is_guessed=False)  # A guessed type would refuse the microseconds.
+        if is_parquet and c.source in finer
+        else replace(c, type=TEXT if c.type.has_micros and c.is_guessed else with_millis(c.type))
         for c in table.columns
     )
     return replace(table, columns=columns, converted=(*table.converted, *sorted(finer)))

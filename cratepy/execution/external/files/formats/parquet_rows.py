@@ -19,6 +19,7 @@ import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError, InvalidColumnName
 from cratepy.execution.column_values import to_storage_array
+from cratepy.execution.external.files.formats.guessed_times import refuse_changed_times
 from cratepy.execution.external.files.formats.parquet_values import CONTROL_CHARACTER, ParquetValueStats, is_binary
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock, UnknownNames, check_new_columns
 from cratepy.execution.writes.rows.layout import TableLayout
@@ -149,6 +150,8 @@ def parse_parquet(
         except CrateError as error:
             errors = dict.fromkeys(range(batch.num_rows), error)
     targets = tuple(name for name in names if name in wanted)
+    for name in targets:
+        refuse_changed_times(batch.column(names.index(name)), layout.find(name), errors)
     columns = [_convert_column(batch.column(names.index(name)), layout.find(name), errors) for name in targets]
     cut = (
         name for name in targets if cuts_digits(layout.definition, name) and _is_finer(batch.column(names.index(name)))
