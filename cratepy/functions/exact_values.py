@@ -68,6 +68,14 @@ class NeedsDouble(ValueChanged):
     """An integer type, or an array of one, got a number that only double precision holds."""
 
 
+class NeedsDigits(ValueChanged):
+    """A numeric type, or an array of one, got a finite number with more digits before or after the point."""
+
+    def __init__(self, number: Decimal) -> None:
+        super().__init__("the value has more digits than that type holds")
+        self.number = number
+
+
 def keep_value(value: Any, data_type: DataType) -> Any:
     """Convert a parsed input value to the type without loss. Raise ValueChanged or NeedsDouble if impossible.
 
@@ -253,14 +261,25 @@ def _is_printed_double(value: Decimal, number: float) -> bool:
 
 
 def _keep_numeric(value: Any, data_type: DataType) -> str:
-    """Return the value as a NUMERIC of the given type. Raises ValueChanged if digits would be lost."""
+    """Return the value as a NUMERIC of the given type. Raises NeedsDigits if digits would be lost."""
     number = read_text(value, data_type) if type(value) is str else value
     _require(number, int, float, Decimal)
     exact = Decimal(repr(number)) if type(number) is float else Decimal(number)
+    if data_type.precision is not None and exact.is_finite() and exact and not _has_room(data_type, exact):
+        raise NeedsDigits(exact)
     kept: str = convert(format(exact, "f"), NUMERIC if data_type != NUMERIC else TEXT, data_type)
     if Decimal(kept) != exact:
         raise ValueChanged("the value has more digits than that type holds")
     return kept
+
+
+def _has_room(data_type: DataType, number: Decimal) -> bool:
+    """Return True if a numeric type with a precision has all the digits of a finite number other than zero."""
+    scale = data_type.scale or 0
+    if not -scale <= number.adjusted() < (data_type.precision or 0) - scale:
+        return False
+    _, digits, exponent = number.as_tuple()
+    return int(exponent) >= -scale or not any(digits[int(exponent) + scale :])
 
 
 def _keep_time(value: Any, data_type: DataType) -> int:
@@ -268,7 +287,8 @@ def _keep_time(value: Any, data_type: DataType) -> int:
 
     Numbers are milliseconds because that is how the HTTP API returns times.
     """
-    if data_type.has_micros and type(value) in (float, Decimal) and abs(value) >= FLOAT_SECONDS_MAX:
+    is_fractional = type(value) in (float, Decimal) and FLOAT_SECONDS_MAX <= abs(value) < math.inf
+    if is_fractional and (data_type.has_micros or (data_type.is_timestamp and value % 1)):
         value = iso_timestamp_text(_whole_micros(value), MICROS)
     _require(value, int, str)
     unit = data_type.unit

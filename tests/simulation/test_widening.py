@@ -15,6 +15,7 @@ from cratepy.errors import ConversionError, StaleRouting
 from cratepy.execution.multi_step import collect_rows
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.cluster.commands import ChangeTable
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.session.session import Session
 from cratepy.shards.mirroring.shard_mirror import ShardMirror
 from tests.simulation.interleaving import before_first_read
@@ -154,6 +155,23 @@ def test_nothing_is_widened_while_an_older_node_is_in_the_cluster(tmp_path: Path
         await node.sql("INSERT INTO t (id, o) VALUES (3, {k = 0.5})")
         with pytest.raises(ConversionError, match="too large"):
             await node.sql("INSERT INTO t (id, n) VALUES (4, 0.5)")
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_numeric_gets_no_digits_beside_an_older_node_or_under_a_constraint(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node)
+        await node.sql("INSERT INTO t (id, price) VALUES (1, 9.99::numeric(3, 2))")
+        changes = ("INSERT INTO t (id, price) VALUES (2, 10)", "UPDATE t SET price = 10 WHERE id = 1")
+        with mock.patch.object(node.cluster.transport, "message_version", return_value=Capability.DECIMAL_WIDENING - 1):
+            for change in changes:
+                with pytest.raises(ConversionError, match="nodes of an older version"):
+                    await node.sql(change)
+        await node.sql(changes[0])
+        await node.sql("ALTER TABLE t ADD CONSTRAINT short CHECK (length(price::text) < 6)")
+        with pytest.raises(ConversionError, match="constraint short computes with it"):
+            await node.sql("UPDATE t SET price = 0.001 WHERE id = 1")
 
     run_local_script(script, tmp_path)
 

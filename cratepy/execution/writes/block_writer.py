@@ -47,6 +47,7 @@ from cratepy.execution.writes.schema_evolution import (
     create_partitions,
     definition_of,
     has_older_nodes,
+    may_widen_numerics,
     preview_change,
 )
 from cratepy.execution.writes.updater import Candidates, Updater
@@ -217,6 +218,7 @@ class BlockWriter:
             block = RowBlock(
                 layout, count, {}, dict(errors or {}), unnamed, has_older_nodes=has_older_nodes(self._cluster)
             )
+            block.may_widen_numerics = may_widen_numerics(self._cluster)
             block.recognizes_objects = is_open(AccessPath.KNOWN_OBJECTS, context.settings)
             fill = partial(self._fill, block, program, read, numbers, context, is_raw=is_raw)
             started: StartedWrite | None = None
@@ -263,6 +265,7 @@ class BlockWriter:
                     state = preview_change(state, definition, grown, large_integers)
                 definition = state.tables[definition.uuid].definition
                 block = RowBlock(make_layout(definition), count, {}, has_older_nodes=is_mixed)
+                block.may_widen_numerics = may_widen_numerics(self._cluster)
                 if (conflict := program.find_conflict(block.layout)) is not None:
                     raise conflict
                 try:

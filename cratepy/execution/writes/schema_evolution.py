@@ -36,7 +36,7 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.primary.write_requests import LARGE_INTEGERS, LargeIntegers
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
-from cratepy.types.data_types import DataType
+from cratepy.types.data_types import DataType, TypeKind, innermost
 
 
 def definition_of(cluster: ClusterService, table_uuid: str, name: object) -> TableDefinition:
@@ -50,6 +50,11 @@ def definition_of(cluster: ClusterService, table_uuid: str, name: object) -> Tab
 def has_older_nodes(cluster: ClusterService) -> bool:
     """Return True if a reachable node is too old to widen inferred types."""
     return lowest_protocol_level(cluster) < Capability.TYPE_WIDENING
+
+
+def may_widen_numerics(cluster: ClusterService) -> bool:
+    """Return True unless a reachable node is too old to give an inferred numeric more digits."""
+    return lowest_protocol_level(cluster) >= Capability.DECIMAL_WIDENING
 
 
 async def create_partitions(
@@ -90,7 +95,8 @@ class SchemaEvolution:
         """
         columns = {column.name: column for column in definition.columns}
         widened = _list_widened(definition, grown)
-        sources = {subcolumn_path(f"c{columns[name].oid}", *keys): (name, keys) for name, keys in widened}
+        doubles = (one for one in widened if innermost(grown[one[0]]).kind != TypeKind.NUMERIC)
+        sources = {subcolumn_path(f"c{columns[name].oid}", *keys): (name, keys) for name, keys in doubles}
         if sources and (found := await self._find_large_integers(definition, list(sources))):
             large_integers = [sources[source] for source in found]
             grown, widened = {name: columns[name].type for name, _ in large_integers}, []

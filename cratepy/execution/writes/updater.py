@@ -42,7 +42,12 @@ from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, evaluate, referenced_columns
-from cratepy.execution.writes.schema_evolution import SchemaEvolution, definition_of, has_older_nodes
+from cratepy.execution.writes.schema_evolution import (
+    SchemaEvolution,
+    definition_of,
+    has_older_nodes,
+    may_widen_numerics,
+)
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import subcolumns_of
 from cratepy.model.plan.plans import StatementContext
@@ -189,7 +194,11 @@ class Updater:
                     continue
                 block, grown = await compute_inline_or_in_thread(
                     context,
-                    partial(apply_changes, has_older_nodes=has_older_nodes(self._cluster)),
+                    partial(
+                        apply_changes,
+                        has_older_nodes=has_older_nodes(self._cluster),
+                        may_widen_numerics=may_widen_numerics(self._cluster),
+                    ),
                     layout,
                     found.columns,
                     len(found.positions),

@@ -8,11 +8,27 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from decimal import Decimal
+from typing import Final
 
 import msgspec
 
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
-from cratepy.types.data_types import DOUBLE, DataType, Field, TypeKind, array_of, innermost, is_undetermined
+from cratepy.types.arrow import DECIMAL128_DIGITS_MAX
+from cratepy.types.data_types import (
+    DOUBLE,
+    DataType,
+    Field,
+    TypeKind,
+    array_of,
+    innermost,
+    is_undetermined,
+    numeric,
+    with_element,
+)
+
+#: The digits before the point that a numeric gets when it needs more, so that the schema rarely changes again.
+_WHOLE_DIGITS_WANTED: Final = 18
 
 replace = msgspec.structs.replace
 
@@ -83,12 +99,33 @@ def widen(data_type: DataType) -> DataType:
 
 
 def is_widening(before: DataType, after: DataType) -> bool:
-    """Return True if ``before`` is an integer type, or an array of one, and widening it gives ``after``."""
-    return innermost(before).is_integer and after == widen(before)
+    """Return True if a guessed type may change from ``before`` to ``after`` without a rewrite of its rows.
+
+    An integer may become double precision, and a numeric may get more digits. The same holds for arrays of them.
+    """
+    old, new = innermost(before), innermost(after)
+    if old.kind != TypeKind.NUMERIC:
+        return old.is_integer and after == widen(before)
+    if new.kind != TypeKind.NUMERIC or old.precision is None or new.precision is None:
+        return False
+    more_digits, more_scale = new.precision - old.precision, (new.scale or 0) - (old.scale or 0)
+    return more_digits > 0 and 0 <= more_scale <= more_digits and after == with_element(before, new)
+
+
+def widen_numeric(data_type: DataType, number: Decimal) -> DataType | None:
+    """Return a numeric type that holds all values of ``data_type`` and a finite number, or None if no column could."""
+    assert data_type.precision is not None
+    _, digits, exponent = number.as_tuple()
+    zeros = len(digits) - len(bytes(digits).rstrip(b"\0"))
+    scale = max(data_type.scale or 0, -int(exponent) - zeros)
+    whole = data_type.precision - (data_type.scale or 0)
+    if number.adjusted() >= whole:
+        whole = max(number.adjusted() + 1, min(_WHOLE_DIGITS_WANTED, DECIMAL128_DIGITS_MAX - scale))
+    return numeric(whole + scale, scale) if whole + scale <= DECIMAL128_DIGITS_MAX else None
 
 
 def find_widened(before: DataType, after: DataType) -> list[Keys]:
-    """Return the paths at which an integer type of ``before`` is double precision in ``after``."""
+    """Return the paths at which the type of ``before`` has been widened in ``after``."""
     if before is after:
         return []
     now = dict(types_by_keys(after))
@@ -96,7 +133,7 @@ def find_widened(before: DataType, after: DataType) -> list[Keys]:
 
 
 def find_widening_obstacle(definition: TableDefinition, column: ColumnDefinition, keys: Keys) -> str | None:
-    """Return why a guessed integer cannot become double precision, as a clause of a message; None if it can."""
+    """Return why a guessed type cannot be widened, as a clause of a message; None if it can."""
     if keys in column.large_integers:
         return "it has held an integer that is too large for double precision"
     # The same SQL would give another result with a double: 7 / 2 is 3 for integers, and a time would be read as

@@ -37,7 +37,7 @@ from cratepy.storage.segment.segment import TAKE_ROWS_MIN, LiveSegment, Segment
 from cratepy.storage.segment.shredding import subcolumn_reader
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.arrow import stored_type
-from cratepy.types.data_types import TypeKind
+from cratepy.types.data_types import TypeKind, innermost
 from cratepy.types.temporal import TICKS_PER_DAY
 
 #: Up to this many ids are looked up one by one; more are looked up as a batch.
@@ -226,6 +226,9 @@ def get_rows(
     are found too. Raises StaleRouting for an unknown source.
     """
     rows = _stored_rows(state, ids, sources, layout)
+    if layout.guessed_numerics and not layout.guessed_numerics.isdisjoint(sources):
+        scales = [innermost(layout.types[one]).scale if one in layout.guessed_numerics else None for one in sources]
+        rows = [row and tuple(map(_pad_to_scale, row, scales)) for row in rows]
     doubles = layout.guessed_doubles
     if not doubles or doubles.isdisjoint(sources):
         return rows
@@ -236,6 +239,16 @@ def get_rows(
         and tuple(_as_double(value) if is_double else value for value, is_double in zip(row, are_doubles, strict=True))
         for row in rows
     ]
+
+
+def _pad_to_scale(value: Any, scale: int | None) -> Any:
+    """Append the zeros that a numeric lacks if it was written before its column was widened, also inside lists."""
+    if scale is None or value is None:
+        return value
+    if type(value) is list:
+        return [_pad_to_scale(item, scale) for item in value]
+    whole, _, fraction = value.partition(".")
+    return f"{whole}.{fraction.ljust(scale, '0')}"
 
 
 def _as_double(value: Any) -> Any:

@@ -158,7 +158,8 @@ class LiveBlock:
         """Return the cache key of something that is derived from the live rows of a column."""
         generation = 0 if self.selection is None else self.live.generation
         # Scans from before and after a widening read the same stored column as different types.
-        return self.live.segment.key, source, self.index, generation, name, self.layout.type_of(source).kind
+        element = innermost(self.layout.type_of(source))
+        return self.live.segment.key, source, self.index, generation, name, element.kind, element.precision
 
     def batch(self, sources: Sequence[str], positions: np.ndarray | None = None) -> pa.RecordBatch:
         """Read the columns ``sources`` into a batch, for the rows at ``positions`` or for all live rows if None."""
@@ -261,7 +262,8 @@ def _column(
     leaf = layout.subcolumns.get(source)
     generation = 0 if selection is None else live.generation
     # Scans from before and after a widening read the same stored column as different types.
-    key = (live.segment.key, source, index, generation, innermost(data_type).kind)
+    element = innermost(data_type)
+    key = (live.segment.key, source, index, generation, element.kind, element.precision)
     if source in layout.missing and not block.has(source if leaf is None else leaf.base):
         filled: pa.Array = cache.get(key, lambda: _repeat_missing_value(source, layout, count))
         return filled

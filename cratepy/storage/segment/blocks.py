@@ -85,6 +85,10 @@ class _ColumnLayout:
         self.guessed_doubles = _find_guessed_doubles(definition)
         #: The value, in an array of one, that a column has in blocks that lack it. It is NULL for any other source.
         self.missing: Mapping[str, pa.Array] = _find_missing_values(definition)
+        #: The numeric columns whose older rows may have been stored with fewer digits after the point.
+        self.guessed_numerics = frozenset(
+            f"c{one.oid}" for one in definition.columns if one.is_guessed and innermost(one.type).scale
+        )
         #: The sources for which a column index may be built.
         self.indexed = frozenset(
             source
@@ -108,6 +112,7 @@ class Layout:
         "columns",
         "definition",
         "guessed_doubles",
+        "guessed_numerics",
         "indexed",
         "is_sealed",
         "is_synchronous",
@@ -128,6 +133,7 @@ class Layout:
         self._shared = shared
         self.subcolumns, self.types, self.columns = shared.subcolumns, shared.types, shared.columns
         self.guessed_doubles, self.indexed, self.missing = shared.guessed_doubles, shared.indexed, shared.missing
+        self.guessed_numerics = shared.guessed_numerics
 
     @property
     def is_compacted(self) -> bool:

@@ -81,6 +81,7 @@ def apply_changes(
     assigned: Sequence[TargetValues] | None = None,
     *,
     has_older_nodes: bool = False,
+    may_widen_numerics: bool = True,
 ) -> tuple[RowBlock, dict[str, DataType]]:
     """Apply assignments, generated columns and constraints to the current rows in ``image``.
 
@@ -88,7 +89,7 @@ def apply_changes(
     columns, the rows are incomplete. ``others`` has the additional columns that the expressions read: ``excluded`` and
     subquery results. ``assigned`` has the assignments' values if the caller has already computed them.
     """
-    block = RowBlock(layout, count, dict(image), has_older_nodes=has_older_nodes)
+    block = RowBlock(layout, count, dict(image), has_older_nodes=has_older_nodes, may_widen_numerics=may_widen_numerics)
     block.recognizes_objects = is_open(AccessPath.KNOWN_OBJECTS, context.settings)
     columns = {**image, **(others or {})}
     values: Sequence[pa.Array | list[Any]] | None = assigned

@@ -14,6 +14,7 @@ import pyarrow as pa
 from cratepy.errors import CrateError, StaleRouting, VersionConflict
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_expressions import referenced_columns
+from cratepy.functions.exact_values import ValueChanged, keep_value
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.guessed_types import find_widened
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
@@ -21,6 +22,7 @@ from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import subexpressions
 from cratepy.types.arrow import from_arrow
+from cratepy.types.data_types import DataType, TypeKind, innermost
 
 
 def find_column_conflict(
@@ -58,7 +60,7 @@ def reject_truncated_fractions(
     items: Collection[Item], columns: Mapping[int, pa.Array], layout: TableLayout, errors: dict[int, CrateError]
 ) -> None:
     """Add an error for each row in which an expression would read a fraction from a column that it was compiled to read
-    as an integer.
+    as an integer, or a numeric with more digits than it was compiled for.
 
     This happens when a column or key is widened after compilation. ``columns`` are keyed by id, with negative ids for
     ``excluded``.
@@ -69,6 +71,11 @@ def reject_truncated_fractions(
             continue
         widened = find_widened(planned.type, current.type)
         if not widened:
+            continue
+        if innermost(current.type).kind == TypeKind.NUMERIC:
+            for row, value in enumerate(from_arrow(array, current.type)):
+                if not _holds(planned.type, value):
+                    errors.setdefault(row, column_conflict(current.name, "changed its type"))
             continue
         named = {part.value for item in items for part in subexpressions(item.expression) if _is_text(part)}
         for keys in (keys for keys in widened if not keys or keys[-1] in named):
@@ -94,6 +101,15 @@ def has_widened(planned: tuple[ColumnDefinition, ...], layout: TableLayout) -> b
 def _is_text(expression: Expression) -> TypeGuard[Literal]:
     """Return True if the expression is a string literal."""
     return isinstance(expression, Literal) and type(expression.value) is str
+
+
+def _holds(data_type: DataType, value: Any) -> bool:
+    """Return True if a numeric type, or an array of one, holds the value unchanged."""
+    try:
+        keep_value(value, data_type)
+    except ValueChanged:
+        return False
+    return True
 
 
 def _has_fraction(value: Any, keys: Keys) -> bool:

@@ -25,6 +25,7 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.functions.exact_values import (
     EXACT_INTEGER_MAX,
+    NeedsDigits,
     NeedsDouble,
     ValueChanged,
     changed_value_error,
@@ -41,12 +42,13 @@ from cratepy.model.catalog.guessed_types import (
     takes_raw_values,
     types_by_keys,
     widen,
+    widen_numeric,
 )
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.types.arrow import arrow_type, from_arrow, stored_type, to_arrow
-from cratepy.types.data_types import DataType, TypeKind, innermost, is_undetermined
+from cratepy.types.data_types import DataType, TypeKind, innermost, is_undetermined, with_element
 
 _ARROW_ERRORS: Final = (pa.ArrowException, OverflowError, ValueError)
 #: A checked cast between these Arrow types either preserves every value or fails.
@@ -87,6 +89,15 @@ class InferredTypeTracker:
                 if (obstacle := self._find_obstacle(keys)) is not None:
                     raise ValueChanged(f"it cannot become double precision because {obstacle}") from None
                 return keep_value(value, widen(data_type)), widen(data_type)
+            except NeedsDigits as needed:
+                wider = None if keys else widen_numeric(innermost(data_type), needed.number)
+                if wider is None:
+                    raise
+                is_mixed = self._block is not None and not self._block.may_widen_numerics
+                if (obstacle := _OLDER_NODES if is_mixed else self._find_obstacle(keys)) is not None:
+                    raise ValueChanged(f"it cannot get more digits because {obstacle}") from None
+                # Another element of an array may need even more. Each step adds a digit, of which there are 38.
+                return self.convert_or_widen(value, with_element(data_type, wider))
         except ValueChanged as changed:
             error = changed_value_error(self._name, keys, value, data_type, changed.reason)
             error.obstacle = Obstacle.UPGRADE if obstacle == _OLDER_NODES else None
@@ -114,7 +125,7 @@ class InferredTypeTracker:
                 self._block.large_integers.discard((self._name, inner))
 
     def _find_obstacle(self, keys: Keys) -> str | None:
-        """Return the reason why the type at this path cannot be widened to double precision, or None if it can."""
+        """Return the reason why the type at this path cannot be widened, or None if it can."""
         if keys in self._large:
             return "it has held an integer that is too large for double precision"
         if self._block is None or self._column is None or not is_guessed_at(self._column, keys):
@@ -172,14 +183,15 @@ def convert_inferred_column(
         if type(value) is str:
             value = read_string(value, data_type)
         try:
-            value, wider = guesses.convert_or_widen(value, data_type)
+            value, data_type = guesses.convert_or_widen(value, data_type)
         except CrateError as error:
             block.errors[row] = error.without_frames()
-            value, wider = None, data_type
-        if wider is not data_type:
-            return wider
+            value = None
+        # A numeric goes on, so that one change of the schema gives it the digits of all values.
+        if data_type is not column.type and innermost(data_type).kind != TypeKind.NUMERIC:
+            return data_type
         kept.append(value)
-    return column_of_values(kept, data_type)
+    return column_of_values(kept, data_type) if data_type is column.type else data_type
 
 
 def raw_values(values: TargetValues, source_type: DataType | None, column_type: DataType) -> list[Any]:

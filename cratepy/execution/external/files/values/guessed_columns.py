@@ -26,6 +26,7 @@ from cratepy.execution.external.files.values.json_types import group_by_key
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.functions.exact_values import (
     EXACT_INTEGER_MAX,
+    NeedsDigits,
     NeedsDouble,
     ValueChanged,
     changed_value_error,
@@ -87,7 +88,8 @@ def _has_identifier_like_numbers(numbers: pa.Array) -> bool:
 def convert_cell_losslessly(text: str, data_type: DataType, *, may_widen: bool) -> Any:
     """Convert a normalized cell to a value of an inferred type. Raise ValueChanged if the type would change it.
 
-    With ``may_widen``, a fraction for an integer column is returned as a float, and the writer then widens the column.
+    With ``may_widen``, a fraction for an integer column is returned as a float, and a number with too many digits for
+    a numeric as it is. The writer then widens the column.
     """
     value: Any = read_text(text.removeprefix("+") if "." in text else text, data_type)
     if data_type.is_numeric and text.lower() in _NON_FINITE:
@@ -101,6 +103,10 @@ def convert_cell_losslessly(text: str, data_type: DataType, *, may_widen: bool) 
         if not may_widen:
             raise
         return keep_value(value, DOUBLE)
+    except NeedsDigits:
+        if not may_widen:
+            raise
+        return value
 
 
 # --- values of JSON and Parquet --------------------------------------------------------------------------------------

@@ -164,5 +164,7 @@ def widen_for(stored: DataType, inferred: DataType) -> DataType:
     if stored.fields and inferred.fields:
         known = tuple(Field(f.name, widen_for(f.type, inferred.field(f.name) or f.type)) for f in stored.fields)
         return object_of(known + tuple(f for f in inferred.fields if stored.field(f.name) is None))
+    if stored.kind == TypeKind.NUMERIC and stored != LONG_INTEGER and inferred.is_numeric:
+        return inferred  # The writer gives the column the digits that the values need.
     has_fractions = inferred.kind in (TypeKind.REAL, TypeKind.DOUBLE) or bool(inferred.scale)
     return inferred if stored == UNDEFINED else DOUBLE if stored.is_integer and has_fractions else stored
