@@ -1,6 +1,7 @@
-"""Finds the times that lose digits in a primary key column with milliseconds, and words the warning about them.
+"""Finds the times that lose digits in a key or a guessed column with milliseconds, and words the warnings about them.
 
-Two readings within one millisecond get the same key there, so one of them is refused, skipped or overwritten.
+Two readings within one millisecond get the same key, so one of them is refused, skipped or overwritten. A guessed
+column refuses such times, unless they have become milliseconds on the way, as a driver's ``timestamp`` parameter does.
 """
 
 from __future__ import annotations
@@ -42,5 +43,13 @@ def cut_key_warning(name: str) -> WarningText:
     """Return the warning that values of the key column lose their microseconds."""
     return WarningText(
         f"The key column {name} keeps only milliseconds, so times within one millisecond get the same key. "
+        "A column of type TIMESTAMP(6) keeps microseconds"
+    )
+
+
+def cut_guess_warning(name: str) -> WarningText:
+    """Return the warning that values for a column with a guessed type lose their microseconds."""
+    return WarningText(
+        f"The type of column {name} was guessed and keeps only milliseconds, so further digits are cut off. "
         "A column of type TIMESTAMP(6) keeps microseconds"
     )

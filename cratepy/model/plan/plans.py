@@ -757,7 +757,7 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     tag: str
     #: The parameters whose only use is to be stored under a guessed type. Their values must not be cast before that.
     raw_parameters: frozenset[int] = frozenset()
-    #: The names of the primary key columns with milliseconds to which parameters are written, by parameter.
+    #: By parameter, the warning to give if its value has digits that its column in milliseconds loses.
     key_parameters: dict[int, str] = {}
     #: True if intervals among the parameters must lose their microseconds, because the cluster has older nodes.
     cuts_intervals: bool = False

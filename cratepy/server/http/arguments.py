@@ -17,7 +17,7 @@ import numpy as np
 
 from cratepy import limits
 from cratepy.errors import ConversionError, SQLParseError
-from cratepy.model.catalog.cut_keys import cut_key_warning, has_finer_digits
+from cratepy.model.catalog.cut_keys import has_finer_digits
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn, ParameterColumns, values_of_column
 from cratepy.model.plan.plans import CompiledStatement, InsertPlan
 from cratepy.protocols.http.statements import column_type, decode_texts, value_type
@@ -98,11 +98,11 @@ def convert_arguments(
 def find_cut_keys(compiled: CompiledStatement, columns: Sequence[ParameterColumn]) -> tuple[str, ...]:
     """Return a warning for each key column with milliseconds that cuts digits off the arguments, given by column."""
     warnings = []
-    for index, name in compiled.key_parameters.items():
+    for index, warning in compiled.key_parameters.items():
         column = columns[index]
         is_whole = isinstance(column, np.ndarray) and not (column % 1).any()
         if not is_whole and has_finer_digits(values_of_column(column)):
-            warnings.append(cut_key_warning(name))
+            warnings.append(warning)
     return tuple(dict.fromkeys(warnings))
 
 

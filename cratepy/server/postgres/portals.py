@@ -19,7 +19,6 @@ from cratepy.errors import ProtocolViolation, UnsupportedFeature
 from cratepy.execution.results import Result
 from cratepy.functions.exact_values import ValueChanged, keep_value, read_text
 from cratepy.functions.scalar.operators import array_depth
-from cratepy.model.catalog.cut_keys import cut_key_warning
 from cratepy.model.catalog.guessed_types import is_widening
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CompiledStatement
@@ -295,21 +294,21 @@ class PreparedStatement:
         return found
 
     def _watch_keys(self, decoders: list[Any], formats: tuple[int, ...]) -> None:
-        """Wrap the decoders of the times for a key column with milliseconds, so that they warn of lost digits."""
+        """Wrap the decoders of the times for a column with milliseconds, so that they warn of lost digits."""
         assert self.compiled is not None
-        for position, name in self.compiled.key_parameters.items():
+        for position, warning in self.compiled.key_parameters.items():
             data_type, is_binary = self._wire_forms(formats)[position]
             if data_type.is_timestamp or data_type.kind == TypeKind.TEXT:
                 are_numbers = is_binary and data_type.is_timestamp
-                decoders[position] = partial(self._decode_key, decoders[position], name, are_numbers)
+                decoders[position] = partial(self._decode_key, decoders[position], warning, are_numbers)
 
-    def _decode_key(self, decode: Callable[[Any], Any], name: str, are_numbers: bool, data: Any) -> Any:
-        """Decode one parameter or a column of them, and add the warning if the key column ``name`` cuts digits."""
-        if name not in self._cut_keys and has_finer_parameters(
+    def _decode_key(self, decode: Callable[[Any], Any], warning: str, are_numbers: bool, data: Any) -> Any:
+        """Decode one parameter or a column of them, and add the warning if a value has digits beyond milliseconds."""
+        if warning not in self._cut_keys and has_finer_parameters(
             (data,) if isinstance(data, bytes) else data, are_numbers=are_numbers
         ):
-            self._cut_keys.add(name)
-            self.warnings.append(cut_key_warning(name))
+            self._cut_keys.add(warning)
+            self.warnings.append(warning)
         return decode(data)
 
     def _in_zone(self, decoders: list[Any], formats: tuple[int, ...], wrapper: Callable[..., Any]) -> list[Any]:

@@ -12,13 +12,14 @@ from cratepy.errors import (
     SQLParseError,
     UnsupportedFeature,
 )
-from cratepy.model.catalog.cut_keys import cut_key_warning, cuts_digits, has_finer_digits
+from cratepy.model.catalog.cut_keys import cut_guess_warning, cut_key_warning, cuts_digits, has_finer_digits
 from cratepy.model.catalog.guessed_types import declared_type, takes_raw_values, widen
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Cast, Column, Expression, Literal, Parameter
 from cratepy.model.plan.plans import ConflictAction, InsertPlan
 from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.sequences import SequencesByColumn, extract_sequence_columns
 from cratepy.sql.analyze.dml.literal_columns import convert_literal_columns, needs_analysis, to_values_query
@@ -35,8 +36,10 @@ from cratepy.sql.analyze.dml.targets import (
     target_names,
 )
 from cratepy.sql.analyze.expression import stored_expressions
+from cratepy.sql.analyze.expression.coercion import NUMERIC_DIGITS_MAX
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.expression.timestamp_precision import keep_micros
 from cratepy.sql.analyze.query.queries import analyze_query, cast_output
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import (
@@ -45,7 +48,17 @@ from cratepy.sql.analyzed_statements import (
 )
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.cast_rules import stored_common_type
-from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind, innermost, is_undetermined, with_micros
+from cratepy.types.data_types import (
+    UNDEFINED,
+    DataType,
+    Field,
+    TypeKind,
+    bounded_numeric,
+    innermost,
+    is_undetermined,
+    with_element,
+    with_micros,
+)
 
 
 def analyze_insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
@@ -132,7 +145,7 @@ def _infer_new_column_types(
         return rows, types
     types = list(types)
     for index in indexes:
-        given = [row[index].type for row in rows]
+        given = [_keep_written_digits(context, row[index]).type for row in rows]
         if not any(map(_is_unconstrained_numeric, given)):
             types[index] = functools.reduce(stored_common_type, map(dynamic_type, given))
     return tuple(
@@ -142,6 +155,13 @@ def _infer_new_column_types(
         )
         for row in rows
     ), types
+
+
+def _keep_written_digits(context: Context, value: Expression) -> Expression:
+    """Give microseconds to a value for a new column if it is a timestamp parameter, or a constant that has some."""
+    written = value.argument if isinstance(value, Cast) else value
+    has_digits = has_finer_digits([written.value]) if isinstance(written, Literal) else isinstance(written, Parameter)
+    return keep_micros(context, value) if has_digits and context.all_nodes_have(Capability.MICROSECONDS) else value
 
 
 def _plain_values(query: tree.Query) -> tree.ValuesNode | None:
@@ -320,7 +340,9 @@ def _analyze_value(
     if column is None or kind.kind == TypeKind.UNDEFINED:
         return expression
     if cuts_digits(table, name):
-        _watch_key_digits(context, name, expression)
+        _watch_digits(context, cut_key_warning(name), expression)
+    elif column.is_guessed and all(one.is_timestamp and not one.has_micros for one in (kind, expression.type)):
+        _watch_digits(context, cut_guess_warning(name), expression)
     if takes_raw_values(column):
         return keep_raw_value(context, expression, kind)
     if (
@@ -352,14 +374,14 @@ def _analyze_value(
         raise
 
 
-def _watch_key_digits(context: Context, name: str, value: Expression) -> None:
-    """Warn if a value for a key column with milliseconds has more digits, or note the parameter that may have them."""
+def _watch_digits(context: Context, warning: str, value: Expression) -> None:
+    """Warn if a value for a column with milliseconds has more digits, or note the parameter that may have them."""
     while isinstance(value, Cast) and value.type.is_timestamp and not value.argument.type.has_micros:
         value = value.argument
-    if isinstance(value, Parameter) and not value.type.has_micros:
-        context.key_parameters[value.index] = name
+    if isinstance(value, Parameter) and (context.is_postgres or not value.type.has_micros):
+        context.key_parameters[value.index] = warning
     elif has_finer_digits([value.value]) if isinstance(value, Literal) else value.type.has_micros:
-        context.notices.append(cut_key_warning(name))
+        context.notices.append(warning)
 
 
 def _analyze_source_query(
@@ -384,7 +406,7 @@ def _analyze_source_query(
     for column, kind, name in zip(result.columns, types, targets, strict=False):
         plain = Column(column.id, column.name, column.type)
         if cuts_digits(table, name):
-            _watch_key_digits(context, name, plain)
+            _watch_digits(context, cut_key_warning(name), plain)
         wanted = _source_cast_type(table.column(name), kind, column.type)
         if wanted == column.type and needs_zone(context, wanted, kind):
             wanted = with_micros(kind)
@@ -450,7 +472,7 @@ def _analyze_on_conflict(
         raise SQLParseError("ON CONFLICT <conflict_target> is not allowed to be empty for DO UPDATE")
     scope, _ = stored_expressions.table_scope(context, table, alias)
     excluded: tuple[tuple[str, Expression], ...] = tuple(
-        (column.name, Column(-column.oid, column.name, column.type)) for column in table.columns
+        (column.name, Column(-column.oid, column.name, _excluded_type(column))) for column in table.columns
     )
     scope.excluded = dict(excluded)
     for index, new in enumerate(added):
@@ -468,3 +490,10 @@ def _analyze_on_conflict(
     if a.applies:
         raise UnsupportedFeature("Subqueries are not supported in ON CONFLICT DO UPDATE SET")
     return ConflictAction(assignments=items, condition=condition)
+
+
+def _excluded_type(column: ColumnDefinition) -> DataType:
+    """Return the type of a column of ``excluded``. A guessed numeric has room for all digits that it may widen to."""
+    if not column.is_guessed or innermost(column.type).kind != TypeKind.NUMERIC:
+        return column.type
+    return with_element(column.type, bounded_numeric(2 * NUMERIC_DIGITS_MAX, NUMERIC_DIGITS_MAX))

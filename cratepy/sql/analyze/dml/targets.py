@@ -42,6 +42,7 @@ from cratepy.types.data_types import (
     BIGINT,
     DOUBLE,
     LONG_INTEGER,
+    NUMERIC,
     OBJECT,
     TEXT,
     UNDEFINED,
@@ -52,6 +53,7 @@ from cratepy.types.data_types import (
     decimal_digits,
     innermost,
     is_undetermined,
+    with_element,
     with_micros,
 )
 from cratepy.types.zoned_casts import depends_on_zone
@@ -147,7 +149,13 @@ def keep_raw_value(context: Context, expression: Expression, guessed: DataType) 
     if isinstance(expression, Parameter):
         if not (innermost(guessed).has_micros or innermost(expression.type).has_micros):
             context.guessed_parameters.add(expression.index)  # A raw integer would be milliseconds.
-        return cast_to(context, expression, guessed) if expression.type.kind == TypeKind.UNDEFINED else expression
+        if expression.type.kind != TypeKind.UNDEFINED:
+            return expression
+        if innermost(guessed).kind == TypeKind.NUMERIC:
+            guessed = with_element(guessed, NUMERIC)  # A decoder would round to the column's digits.
+        if innermost(guessed).is_timestamp and not innermost(guessed).has_micros:
+            return context.infer_parameter_type(expression, guessed)  # A cast may round.
+        return cast_to(context, expression, guessed)
     if isinstance(expression, Literal) and expression.written is not None and guessed.kind == TypeKind.NUMERIC:
         return to_exact_numeric(expression)
     return _convert_undeclared_numerics(decimals_as_doubles(context, default_to_any_json(expression)), UNDEFINED)
