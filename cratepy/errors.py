@@ -139,9 +139,15 @@ class ValueConversionError(CrateError):
 
 
 class NotUtf8(SQLParseError):
-    """A string is not valid UTF-8."""
+    """A string is not valid in UTF-8, or in the encoding of the client that sent it."""
 
     sqlstate = "22021"
+
+
+class UntranslatableCharacter(SQLParseError):
+    """A character exists in only one of UTF-8 and the client's encoding."""
+
+    sqlstate = "22P05"
 
 
 class DivisionByZero(SQLParseError):

@@ -61,13 +61,6 @@ def test_parameters_may_be_nested_arrays_and_any_json(connect, placeholder):
         assert session.execute(f"SELECT {placeholder}::text", [Jsonb(value)]).fetchone() == (text,)
 
 
-def test_another_client_encoding_is_refused(connect):
-    with pytest.raises(psycopg.OperationalError, match="use UTF8"):
-        connect(client_encoding="LATIN1")
-    with pytest.raises(psycopg.NotSupportedError):
-        connect().execute("SET NAMES 'WIN1252'")
-
-
 def test_only_the_start_of_a_dump_changes_the_compatibility(connect):
     empty = "SELECT set_config('search_path', '', false)"
     for before, expected in (

@@ -170,7 +170,9 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare("acldefault", "text,integer -> text[]", _acl_default),
     _declare("pg_current_wal_lsn", "-> text", _null),
     _declare("getdatabaseencoding", "-> text", lambda: "UTF8"),
-    _declare("pg_client_encoding", "-> text", lambda: "UTF8"),
+    _declare_with_context(
+        "pg_client_encoding", "-> text", lambda context: _current_setting(context, "client_encoding")
+    ),
     _declare("pg_encoding_to_char", "integer -> text", lambda number: _ENCODINGS.get(number)),
     _declare("pg_get_expr", "text,integer -> text; text,integer,boolean -> text", lambda text, *_rest: text),
     _declare("pg_get_partkeydef", "integer -> text", _null),

@@ -8,8 +8,8 @@ import msgspec
 class CopyFormat(msgspec.Struct, frozen=True, kw_only=True):
     """The format options of a COPY statement.
 
-    ``name`` is ``text``, ``csv`` or ``binary``; the other fields apply only to the first two. In a list of columns,
-    ``*`` means all columns.
+    ``name`` is ``text``, ``csv`` or ``binary``; only the first two have delimiters, headers and quotes. In a list of
+    columns, ``*`` means all columns.
     """
 
     name: str = "text"
@@ -20,7 +20,7 @@ class CopyFormat(msgspec.Struct, frozen=True, kw_only=True):
     checks_header: bool = False
     quote: str = '"'
     escape: str = '"'
-    #: Python's name of the encoding.
+    #: The encoding of the rows. In the binary format it is the client's, and applies to the strings among the values.
     encoding: str = "utf-8"
     #: Columns whose values are always quoted, are never read as NULL, or are read as NULL even when quoted.
     force_quote: tuple[str, ...] = ()

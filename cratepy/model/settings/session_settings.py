@@ -19,6 +19,8 @@ from cratepy.settings import Setting, SettingScope
 _declare: Final = partial(Setting, SettingScope.SESSION)
 _declare_without_effect: Final = partial(_declare, has_effect=False)
 
+CLIENT_ENCODING: Final = "client_encoding"
+
 #: CrateDB's settings. Their types and descriptions appear in pg_settings, and their defaults are as SHOW prints them.
 _NAMED: Final = (
     _declare(
@@ -26,8 +28,8 @@ _NAMED: Final = (
         "Optional application name. Can be set by a client to identify the application which created the connection",
     ),
     _declare(
-        "client_encoding", "text", "UTF8",
-        "Sets the client-side encoding. The only supported encoding is UTF8",
+        CLIENT_ENCODING, "text", "UTF8",
+        "Sets the encoding in which a client of PostgreSQL's protocol sends and receives text.",
     ),
     _declare(
         "datestyle", "text", "ISO",

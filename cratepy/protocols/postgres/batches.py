@@ -22,6 +22,7 @@ from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.styles import Styles
 from cratepy.protocols.postgres.text import text_encoder
+from cratepy.protocols.postgres.transcoding import convert_column
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, is_text
 from cratepy.types.data_types import ANY_JSON, FLOAT_KINDS, INET, DataType, TypeKind
@@ -65,6 +66,8 @@ def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"
         if encoder.styles is not None and encoder.styles.is_dump and not encoder.formats[position]:
             for text, sequence in DUMP_ESCAPES:
                 array = pc.replace_substring(array, text, sequence)
+        if encoder.styles is not None and (encoding := encoder.styles.encoding) is not None:
+            array = convert_column(array, column.type, encoding, is_binary=bool(encoder.formats[position]))
         sizes = pc.fill_null(pc.binary_length(array), -1)
         lengths[position] = sizes.to_numpy(zero_copy_only=False)
         data.append(array)

@@ -14,6 +14,7 @@ from typing import Final, Protocol
 from cratepy import limits
 from cratepy.errors import BadCopyData
 from cratepy.model.plan.copy_format import CopyFormat
+from cratepy.model.settings.client_encodings import find_copy_encoding
 from cratepy.types.memory_checks import reserve_for_parsing
 
 Row = list[bytes | None]
@@ -55,8 +56,8 @@ class _LineInput:
         self._pending_bytes = 0
         self._is_in_header = copy_format.has_header
         self._has_ended = False
-        utf8 = copy_format.encoding == "utf-8"
-        self._decoder = None if utf8 else codecs.getincrementaldecoder(copy_format.encoding)()
+        self._encoding = find_copy_encoding(copy_format.encoding)
+        self._stream = codecs.getincrementaldecoder(self._encoding.codec)() if self._encoding else None
         self._delimiter = copy_format.delimiter.encode()
         self._null = copy_format.null.encode()
         self._quote = copy_format.quote.encode()
@@ -76,11 +77,8 @@ class _LineInput:
 
     def feed(self, data: bytes) -> list[Row]:
         """Add a chunk of data and return the rows that it completes. Raise BadCopyData if it is malformed."""
-        if self._decoder is not None:
-            try:
-                data = self._decoder.decode(data).encode()
-            except UnicodeDecodeError as error:
-                raise BadCopyData(f"the data is not {self._format.encoding}: {error.reason}") from error
+        if self._encoding is not None:
+            data = self._encoding.decode(data, self._stream).encode()
         data = self._rest + data
         # A CR at the very end may be the first half of a CRLF.
         if not self._line_end and (first := self._up_to_line_end.match(data.removesuffix(b"\r"))):
@@ -99,6 +97,8 @@ class _LineInput:
 
     def end(self) -> list[Row]:
         """Return a last row that had no line end. Raise BadCopyData if the data stops inside a value."""
+        if self._encoding is not None and self._stream is not None:
+            self._encoding.decode(self._stream.getstate()[0])  # This raises if the data stops inside a character.
         reserve_for_parsing("a row of COPY", self._rest, self._delimiter)
         rows = self._parse_lines([self._rest]) if self._rest else []
         if self._pending_lines:

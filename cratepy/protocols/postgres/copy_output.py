@@ -16,13 +16,16 @@ import pyarrow as pa
 
 from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.model.settings.client_encodings import Encoding, find_copy_encoding
 from cratepy.protocols.postgres.batches import concat_rows, encode_batch, fixed_array, wire_column
 from cratepy.protocols.postgres.copy_input import BINARY_SIGNATURE
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.styles import Styles
 from cratepy.protocols.postgres.text import text_encoder
+from cratepy.protocols.postgres.transcoding import convert_column
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow
+from cratepy.types.data_types import TEXT
 from cratepy.types.time_zones import TimeZone
 
 _CONTROLS: Final = {b"\b": b"\\b", b"\f": b"\\f", b"\n": b"\\n", b"\r": b"\\r", b"\t": b"\\t", b"\v": b"\\v"}
@@ -39,7 +42,9 @@ def copy_output(
     copy_format: CopyFormat, columns: Sequence[OutputColumn], zone: TimeZone | None = None
 ) -> BinaryOutput | LineOutput:
     """Return the encoder of a COPY format for one result, whose timestamps are written in ``zone`` or UTC."""
-    return BinaryOutput(columns) if copy_format.name == "binary" else LineOutput(copy_format, columns, zone)
+    if copy_format.name == "binary":
+        return BinaryOutput(columns, find_copy_encoding(copy_format.encoding))
+    return LineOutput(copy_format, columns, zone)
 
 
 def _message(data: bytes) -> bytes:
@@ -50,9 +55,9 @@ def _message(data: bytes) -> bytes:
 class BinaryOutput:
     """The encoder for the binary format, whose messages are DataRows apart from their type byte."""
 
-    def __init__(self, columns: Sequence[OutputColumn]) -> None:
+    def __init__(self, columns: Sequence[OutputColumn], encoding: Encoding | None = None) -> None:
         self.formats = (1,) * len(columns)
-        self._encoder = RowEncoder(columns, (1,))
+        self._encoder = RowEncoder(columns, (1,), Styles(encoding=encoding) if encoding else None)
         self._columns = tuple(columns)
         self._begin = _BINARY_HEADER
 
@@ -92,6 +97,7 @@ class LineOutput:
         self._null = copy_format.null.encode()
         self._columns = tuple(columns)
         self._styles = Styles(zone=zone)
+        self._encoding = find_copy_encoding(copy_format.encoding)
         self._encoders = [text_encoder(column.type, self._styles) for column in columns]
         self._cells = [_CellEscaper(copy_format, column.name) for column in columns]
 
@@ -119,21 +125,20 @@ class LineOutput:
     def _line(self, values: list[bytes]) -> bytes:
         """Join escaped values into a line in the output encoding, and wrap it in a CopyData message.
 
-        A character that the encoding lacks becomes ``?``.
+        Raise UntranslatableCharacter if the encoding lacks a character.
         """
         line = self._delimiter.join(values) + b"\n"
-        if self._format.encoding != "utf-8":
-            line = line.decode().encode(self._format.encoding, "replace")
-        return _message(line)
+        return _message(line if self._encoding is None else self._encoding.from_utf8(line))
 
     def batch(self, batch: pa.RecordBatch) -> bytes | memoryview:
         """Encode an Arrow batch as one CopyData message per row, working column by column."""
         count, width = batch.num_rows, len(self._columns)
-        if self._format.encoding != "utf-8" or not width:
-            values = [from_arrow(batch.column(i), column.type) for i, column in enumerate(self._columns)]
-            return self.rows(zip(*values, strict=True) if values else [()] * count)
+        if not width:
+            return self.rows([()] * count)
         sizes = np.full(count, 4 + width, dtype=np.int32)
         parts = self._line_parts(batch)
+        if self._encoding is not None:
+            parts[::2] = [convert_column(texts, TEXT, self._encoding, is_binary=False) for texts in parts[::2]]
         for texts in parts[::2]:
             sizes += pc.binary_length(texts).to_numpy(zero_copy_only=False)
         header = np.empty(count, dtype=[("kind", "S1"), ("length", ">i4")])

@@ -14,7 +14,8 @@ import struct
 from typing import Final, Protocol
 
 from cratepy import limits
-from cratepy.errors import ProtocolViolation, UnsupportedFeature
+from cratepy.errors import NotUtf8, ProtocolViolation, UnsupportedFeature, UntranslatableCharacter
+from cratepy.model.settings.client_encodings import Encoding
 from cratepy.protocols.postgres.messages import (
     Bind,
     CancelRequest,
@@ -34,6 +35,7 @@ from cratepy.protocols.postgres.messages import (
     StartupPhaseMessage,
     Sync,
     Terminate,
+    UnreadableText,
 )
 from cratepy.protocols.postgres.repeated_binds import RepeatedBinds, find_repeated_binds, locate_parameters
 
@@ -45,6 +47,8 @@ _SSL_CODE: Final = 80_877_103
 _GSSENC_CODE: Final = 80_877_104
 #: Types a client may send after start-up; anything else is not PostgreSQL.
 _KNOWN_TYPES: Final = frozenset(b"QPBDEHSCpXFdcf")
+#: How many strings each type of message begins with: Query, Parse, Bind, Describe, Execute, Close and CopyFail.
+_STRING_COUNTS: Final = dict(zip(b"QPBDECf", (1, 2, 2, 1, 1, 1, 1), strict=True))
 _SYNC = Sync()
 _FLUSH = Flush()
 _TERMINATE = Terminate()
@@ -69,6 +73,14 @@ class FrontendDecoder:
         #: Longer messages are refused. The limit is raised after authentication.
         self.message_bytes_max = message_bytes_max
         self._last_bind: Bind | None = None
+        self._encoding: Encoding | None = None
+
+    def use_encoding(self, encoding: Encoding | None) -> None:
+        """Read the statements and names of later messages in this encoding, or in UTF-8 for None.
+
+        Parameters and COPY data are left as they are, because only their types and formats tell what is text.
+        """
+        self._encoding = encoding
 
     def feed(self, data: bytes) -> None:
         """Add bytes from the socket."""
@@ -130,6 +142,8 @@ class FrontendDecoder:
         if kind == 69 and length == 9 and buffer.startswith(_EXECUTE_ALL, position + 5):
             return _EXECUTE
         try:
+            if self._encoding is not None and kind in _STRING_COUNTS:
+                return _decode_converted(kind, buffer[position + 5 : end], self._encoding)
             if kind == 66:
                 self._last_bind = bind = self._repeated_bind(buffer, position + 5, end) or _decode_bind(
                     buffer, position + 5, end
@@ -262,6 +276,16 @@ def _decode_message(kind: int, buffer: bytes, start: int, end: int) -> FrontendM
     if kind == 70:  # F
         return FunctionCall()
     return CopyMessage(chr(kind), buffer[start:end])
+
+
+def _decode_converted(kind: int, payload: bytes, encoding: Encoding) -> FrontendMessage:
+    """Decode a message whose leading strings are in the client's encoding."""
+    *strings, rest = payload.split(b"\0", _STRING_COUNTS[kind])
+    try:
+        payload = b"\0".join((*map(encoding.to_utf8, strings), rest))
+    except (NotUtf8, UntranslatableCharacter) as error:
+        return UnreadableText(error, is_simple_query=kind == ord("Q"))
+    return _decode_message(kind, payload, 0, len(payload))
 
 
 def _read_string(buffer: bytes, start: int, end: int) -> tuple[str, int]:

@@ -13,6 +13,7 @@ from typing import Final
 from cratepy.errors import CrateError
 from cratepy.model.catalog.dump_escapes import escape_for_dump
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.model.settings.client_encodings import Encoding
 from cratepy.protocols.postgres.styles import Styles, described_oid
 from cratepy.types.data_types import DataType
 from cratepy.types.pg_names import type_modifier
@@ -39,9 +40,13 @@ def _message(kind: bytes, payload: bytes) -> bytes:
     return kind + struct.pack(">i", len(payload) + 4) + payload
 
 
-def _string(text: str) -> bytes:
-    """Encode a NUL-terminated string. A NUL within the text would end it early, so it is replaced by U+FFFD."""
-    return text.replace("\0", "\ufffd").encode("utf-8", "replace") + b"\0"
+def _string(text: str, encoding: Encoding | None = None) -> bytes:
+    """Encode a NUL-terminated string. A NUL within the text would end it early, so it is replaced by U+FFFD.
+
+    A character that the client's encoding lacks becomes ``?``.
+    """
+    text = text.replace("\0", "\ufffd")
+    return (text.encode("utf-8", "replace") if encoding is None else encoding.encode(text, "replace")) + b"\0"
 
 
 def authentication_sasl(mechanisms: Sequence[str]) -> bytes:
@@ -57,8 +62,8 @@ def authentication_sasl_final(text: str) -> bytes:
     return _message(b"R", struct.pack(">i", 12) + text.encode())
 
 
-def parameter_status(name: str, value: str) -> bytes:
-    return _message(b"S", _string(name) + _string(value))
+def parameter_status(name: str, value: str, encoding: Encoding | None = None) -> bytes:
+    return _message(b"S", _string(name) + _string(value, encoding))
 
 
 def backend_key_data(process_id: int, secret: int) -> bytes:
@@ -88,12 +93,16 @@ def parameter_description(type_oids: Sequence[int]) -> bytes:
 def row_description(
     columns: Sequence[OutputColumn], formats: Sequence[int] = (), styles: Styles | None = None
 ) -> bytes:
-    """Encode RowDescription. ``formats`` are as in Bind: none for all text, one for all columns, or one per column."""
+    """Encode RowDescription. ``formats`` are as in Bind: none for all text, one for all columns, or one per column.
+
+    Raise UntranslatableCharacter if the client's encoding lacks a character of a name.
+    """
     parts = [struct.pack(">H", len(columns))]
     codes = column_formats(formats, len(columns))
     for column, code in zip(columns, codes, strict=True):
         is_escaped = styles is not None and styles.is_dump
-        parts.append(escape_for_dump(column.name.encode()) + b"\0" if is_escaped else _string(column.name))
+        name = escape_for_dump(column.name.encode()) + b"\0" if is_escaped else _string(column.name)
+        parts.append(name if styles is None or styles.encoding is None else styles.encoding.from_utf8(name))
         length = _type_length(column.type)
         parts.append(
             struct.pack(">ihIhih", 0, 0, described_oid(column.type, styles), length, type_modifier(column.type), code)
@@ -124,19 +133,25 @@ def copy_response(kind: bytes, formats: Sequence[int]) -> bytes:
     return _message(kind, struct.pack(f">bH{len(formats)}h", max(formats, default=0), len(formats), *formats))
 
 
-def error_response(error: CrateError, *, severity: str = "ERROR", names: Mapping[str, str] = {}) -> bytes:
+def error_response(
+    error: CrateError, *, severity: str = "ERROR", names: Mapping[str, str] = {}, encoding: Encoding | None = None
+) -> bytes:
     """Encode ErrorResponse. ``names`` are the objects that the error is about, by the letters of their fields."""
-    about = b"".join(_string(letter + name) for letter, name in names.items())
-    return _message(b"E", _fields(severity, error.sqlstate, error.message, error.position)[:-1] + about + b"\0")
+    about = b"".join(_string(letter + name, encoding) for letter, name in names.items())
+    return _message(
+        b"E", _fields(severity, error.sqlstate, error.message, error.position, encoding)[:-1] + about + b"\0"
+    )
 
 
-def notice_response(message: str, *, severity: str = "NOTICE", sqlstate: str = "00000") -> bytes:
-    return _message(b"N", _fields(severity, sqlstate, message, None))
+def notice_response(
+    message: str, *, severity: str = "NOTICE", sqlstate: str = "00000", encoding: Encoding | None = None
+) -> bytes:
+    return _message(b"N", _fields(severity, sqlstate, message, None, encoding))
 
 
-def _fields(severity: str, sqlstate: str, message: str, position: int | None) -> bytes:
+def _fields(severity: str, sqlstate: str, message: str, position: int | None, encoding: Encoding | None) -> bytes:
     """Encode the fields of an ErrorResponse or a NoticeResponse."""
     fields = [f"S{severity}", f"V{severity}", f"C{sqlstate}", f"M{message}"]
     if position is not None:
         fields.append(f"P{position}")
-    return b"".join(map(_string, fields)) + b"\0"
+    return b"".join(_string(field, encoding) for field in fields) + b"\0"

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
+from cratepy.errors import CrateError
+
 
 class SSLRequest(msgspec.Struct, frozen=True, gc=False):
     pass
@@ -117,6 +119,13 @@ class CopyMessage(msgspec.Struct, frozen=True, gc=False):
     data: bytes = b""
 
 
+class UnreadableText(msgspec.Struct, frozen=True):
+    """A message whose text is invalid in the client's encoding. Only the statement fails, with ``error``."""
+
+    error: CrateError
+    is_simple_query: bool
+
+
 StartupPhaseMessage = SSLRequest | GSSENCRequest | CancelRequest | StartupMessage
 FrontendMessage = (
     Query
@@ -131,4 +140,5 @@ FrontendMessage = (
     | PasswordMessage
     | FunctionCall
     | CopyMessage
+    | UnreadableText
 )

@@ -16,6 +16,7 @@ from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.encoder import column_formats
 from cratepy.protocols.postgres.styles import Styles
 from cratepy.protocols.postgres.text import text_encoder
+from cratepy.protocols.postgres.transcoding import value_converter
 
 _INT4 = struct.Struct(">i").pack
 _HEAD = struct.Struct(">ciH").pack
@@ -25,6 +26,15 @@ _NULL: Final = b"\xff\xff\xff\xff"
 def _make_text_encoder(column: OutputColumn, styles: Styles | None) -> Callable[[Any], bytes]:
     encode = text_encoder(column.type, styles)
     return (lambda value: escape_for_dump(encode(value))) if styles is not None and styles.is_dump else encode
+
+
+def _make_encoder(column: OutputColumn, styles: Styles | None, *, is_binary: bool) -> Callable[[Any], bytes]:
+    """Return the function that encodes a value of the column, with its text in the client's encoding."""
+    encode = binary_encoder(column.type) if is_binary else _make_text_encoder(column, styles)
+    if styles is None or styles.encoding is None:
+        return encode
+    convert = value_converter(column.type, styles.encoding.from_utf8, is_binary=is_binary)
+    return encode if convert is None else lambda value: convert(encode(value))
 
 
 class RowEncoder:
@@ -37,7 +47,7 @@ class RowEncoder:
         self.formats = column_formats(formats, len(columns))
         self.columns = tuple(columns)
         self._encoders: list[Callable[[Any], bytes]] = [
-            binary_encoder(column.type) if code else _make_text_encoder(column, styles)
+            _make_encoder(column, styles, is_binary=bool(code))
             for column, code in zip(columns, self.formats, strict=True)
         ]
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from cratepy.model.settings.client_encodings import Encoding
 from cratepy.types import intervals
 from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.float_format import postgres_float_text
@@ -40,6 +41,8 @@ class Styles(NamedTuple):
     is_postgres: bool = False
     #: True if the client is pg_dump, which gets an escape sequence for each U+0000 (``model.catalog.dump_escapes``).
     is_dump: bool = False
+    #: The client's encoding, unless that is UTF-8.
+    encoding: Encoding | None = None
 
     def writer(self, data_type: DataType) -> Callable[[Any], str] | None:
         """Return the formatter for values of the type in these styles, or None if the default format applies."""

@@ -63,6 +63,7 @@ from cratepy.protocols.postgres.messages import (
     Query,
     Sync,
     Terminate,
+    UnreadableText,
 )
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.server.net.open_connections import OpenConnections
@@ -115,6 +116,8 @@ class PostgresConnection:
         )
         session.on_deallocate(self._deallocate)
         session.list_parsed = self._list_parsed
+        session.settings.on_encoding = decoder.use_encoding
+        decoder.use_encoding(session.settings.encoding)
 
     @property
     def is_running(self) -> bool:
@@ -150,7 +153,7 @@ class PostgresConnection:
         except (ProtocolViolation, TemporaryRelationLost) as error:
             # The stream, or the meaning of the session's table names, can no longer be trusted. Report that and
             # disconnect.
-            self._client.write(encoder.error_response(error, severity="FATAL"))
+            self._client.write(encoder.error_response(error, severity="FATAL", encoding=self.session.settings.encoding))
             await self._client.flush()
             self._is_handling = False
             await self._client.linger()
@@ -168,7 +171,7 @@ class PostgresConnection:
     async def send_shutdown_error(self) -> None:
         """Send a FATAL error that says the node is stopping, so that the client reconnects to another node."""
         error = NodeStopping("terminating connection due to administrator command")
-        self._client.write(encoder.error_response(error, severity="FATAL"))
+        self._client.write(encoder.error_response(error, severity="FATAL", encoding=self.session.settings.encoding))
         await self._client.flush()
         # Unread input would make the kernel reset the connection before the client has read the error.
         await self._client.linger()
@@ -210,10 +213,15 @@ class PostgresConnection:
         # The loss of a temporary relation ends the connection, whichever error it caused in the statement.
         self.session.check_temporary_relations()
         self._client.write(encode_error(self.session, error))
+        is_simple = (
+            message.is_simple_query
+            if isinstance(message, UnreadableText)
+            else isinstance(message, Query | FunctionCall)
+        )
         if isinstance(message, Sync):
             # The batch that this Sync ended failed.
             await self._sync()
-        elif isinstance(message, Query | FunctionCall) and not self._skips_until_sync:
+        elif is_simple and not self._skips_until_sync:
             await self._send_ready_for_query()
         else:
             self._skips_until_sync = True
@@ -246,6 +254,8 @@ class PostgresConnection:
                 self._is_ended = True
             case CopyMessage():
                 pass
+            case UnreadableText():
+                raise message.error
             case FunctionCall():
                 raise UnsupportedFeature("Function calls by the fast-path protocol are not supported")
             case PasswordMessage():
@@ -341,7 +351,7 @@ class PostgresConnection:
         plan_type = type(compiled.plan)
         if plan_type is SetPlan or plan_type is ResetPlan:
             name = self.session.settings.show("application_name") or ""
-            self._client.write(encoder.parameter_status("application_name", name))
+            self._client.write(encoder.parameter_status("application_name", name, self.session.settings.encoding))
         for name, value in self.session.settings.take_unreported_styles():
             self._client.write(encoder.parameter_status(name, value))
         if plan_type is QueryPlan and count == 1:
@@ -508,7 +518,7 @@ class PostgresConnection:
         assert result is not None
         count = result.rowcount
         if result.columns is not None:
-            rows = portal.statement.get_encoder(result.columns, portal.result_formats)
+            rows = portal.statement.get_encoder(result.columns, portal.result_formats, self.session.settings.encoding)
             if row_limit or portal.rows or portal.batch is not None:
                 limit = row_limit or 2**62
                 count, is_suspended = await send_portal_rows(self._client, portal, rows, limit)

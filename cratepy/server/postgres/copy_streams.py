@@ -21,7 +21,7 @@ from cratepy.model.plan.plans import CopyStreamPlan, InsertPlan
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.copy_input import Row, copy_input
 from cratepy.protocols.postgres.copy_output import BinaryOutput, LineOutput, copy_output
-from cratepy.protocols.postgres.messages import CopyMessage, Flush, FrontendMessage, Sync
+from cratepy.protocols.postgres.messages import CopyMessage, Flush, FrontendMessage, Sync, UnreadableText
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
 from cratepy.server.session.session import Session
@@ -81,7 +81,8 @@ async def _receive_rows(
     plan: CopyStreamPlan, session: Session, client: ClientSocket, next_message: NextMessage
 ) -> Result:
     """Ask the client for the rows of a COPY FROM STDIN, and insert them in batches until it sends no more."""
-    insert = PreparedStatement("", plan.statement, ())
+    # Lines are converted to UTF-8 before they are split, so only binary values are still in the client's encoding.
+    insert = PreparedStatement("", plan.statement, (), converts_text=plan.format.name == "binary")
     await insert.prepare(session)
     formats = (int(plan.format.name == "binary"),) * len(plan.columns)
     client.write(encoder.copy_response(b"G", formats))
@@ -93,6 +94,8 @@ async def _receive_rows(
         message = await next_message()
         if isinstance(message, Flush | Sync):
             continue  # A client of the extended protocol sends these before it knows that this is a COPY.
+        if isinstance(message, UnreadableText):
+            raise message.error
         if not isinstance(message, CopyMessage):
             raise ProtocolViolation(f"unexpected {type(message).__name__} during COPY from stdin")
         if message.kind == "f":

@@ -61,7 +61,7 @@ class ExtendedQuery:
         self._rows: RowEncoder | None = None
         description = encoder.NO_DATA
         if columns is not None:
-            self._rows = statement.get_encoder(columns, bind.result_formats)
+            self._rows = statement.get_encoder(columns, bind.result_formats, statement.encoding)
             description = encoder.row_description(columns, bind.result_formats, self._rows.styles)
         self._head = encoder.BIND_COMPLETE
         self._described = encoder.BIND_COMPLETE + description

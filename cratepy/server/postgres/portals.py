@@ -23,6 +23,7 @@ from cratepy.model.catalog.guessed_types import is_widening
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.model.settings.client_encodings import Encoding
 from cratepy.protocols.postgres.encoder import column_formats
 from cratepy.protocols.postgres.messages import Bind
 from cratepy.protocols.postgres.oids import UNSPECIFIED_OIDS, parameter_type
@@ -40,6 +41,7 @@ from cratepy.protocols.postgres.parameters import (
 from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.styles import Styles, described_oid
+from cratepy.protocols.postgres.transcoding import Converter, value_converter
 from cratepy.server.postgres.cut_keys import has_finer_parameters
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.expression.coercion import deepen_array
@@ -91,8 +93,23 @@ def _decode_each(decode: Decoder, column: Sequence[bytes | None] | RepeatedColum
     return [None if item is None else decode(item) for item in items]
 
 
+def _decode_converted(decode: Decoder, convert: Converter, data: bytes) -> Any:
+    """Decode a parameter after converting its text to UTF-8."""
+    return decode(convert(data))
+
+
+def _decode_converted_column(
+    decode: ColumnDecoder, convert: Converter, column: Sequence[bytes | None] | RepeatedColumn
+) -> Any:
+    """Decode the values of one parameter column after converting their text to UTF-8."""
+    return decode(_decode_each(convert, column))
+
+
 class PreparedStatement:
-    """A statement created by a Parse message. ``compiled`` is None for an empty statement."""
+    """A statement created by a Parse message. ``compiled`` is None for an empty statement.
+
+    Without ``converts_text``, its parameters are read as UTF-8 whatever the client's encoding is.
+    """
 
     def __init__(
         self,
@@ -102,10 +119,12 @@ class PreparedStatement:
         state: ClusterState | None = None,
         *,
         warnings: list[str] | None = None,
+        converts_text: bool = True,
     ) -> None:
         #: Decoders add to this list, and its owner sends the warnings. Each is given once for the statement.
         self.warnings = [] if warnings is None else warnings
         self._cut_keys: set[str] = set()
+        self._converts_text = converts_text
         self.name = name
         self.text = text
         self.type_oids = type_oids
@@ -129,6 +148,11 @@ class PreparedStatement:
         self.extended_query: object = None
         #: The decoded values of the last Bind that the fast path declined, kept until the general path takes them.
         self._declined: tuple[Bind, CompiledStatement, list[object]] | None = None
+
+    @property
+    def encoding(self) -> Encoding | None:
+        """The client's encoding when the statement was last prepared, or None for UTF-8."""
+        return None if self._styles is None else self._styles.encoding
 
     def get_valid_plan(self, session: Session) -> CompiledStatement | None:
         """Return the cached plan, or None if the statement has to be compiled first.
@@ -254,6 +278,7 @@ class PreparedStatement:
             ]
             found = self._in_zone(found, formats, decode_in_zone)
             self._watch_keys(found, formats)
+            self._convert_text(found, formats, _decode_converted)
             self._decoders[formats] = found
         return found
 
@@ -291,7 +316,16 @@ class PreparedStatement:
         ]
         found = self._in_zone(found, formats, decode_column_in_zone)
         self._watch_keys(found, formats)
+        self._convert_text(found, formats, _decode_converted_column)
         return found
+
+    def _convert_text(self, decoders: list[Any], formats: tuple[int, ...], wrapper: Callable[..., Any]) -> None:
+        """Wrap the decoders of the parameters that can hold text, unless the client's encoding is UTF-8."""
+        if (encoding := self.encoding) is None or not self._converts_text:
+            return
+        for i, (data_type, is_binary) in enumerate(self._wire_forms(formats)):
+            if convert := value_converter(data_type, encoding.to_utf8, is_binary=is_binary, oid=self._declared_oid(i)):
+                decoders[i] = partial(wrapper, decoders[i], convert)
 
     def _watch_keys(self, decoders: list[Any], formats: tuple[int, ...]) -> None:
         """Wrap the decoders of the times for a column with milliseconds, so that they warn of lost digits."""
@@ -322,7 +356,7 @@ class PreparedStatement:
 
     def has_vectorized_decoders(self, formats: tuple[int, ...], columns: Sequence[RepeatedColumn]) -> bool:
         """Return True if all of these parameter columns have a fast, vectorized decoder."""
-        return all(
+        return self.encoding is None and all(
             is_vectorized_column(data_type, self._declared_oid(i), column, is_binary=is_binary)
             for i, ((data_type, is_binary), column) in enumerate(zip(self._wire_forms(formats), columns, strict=True))
         )
@@ -372,11 +406,17 @@ class PreparedStatement:
         """Return the type oid that the client declared for a parameter, or 0 if it declared none."""
         return self.type_oids[position] if position < len(self.type_oids) else 0
 
-    def get_encoder(self, columns: tuple[OutputColumn, ...], formats: tuple[int, ...]) -> RowEncoder:
-        """Return the row encoder for these result columns and format codes. The result is cached."""
+    def get_encoder(
+        self, columns: tuple[OutputColumn, ...], formats: tuple[int, ...], encoding: Encoding | None
+    ) -> RowEncoder:
+        """Return the row encoder for these result columns and format codes. The result is cached.
+
+        The client's ``encoding`` may have changed since the portal was bound.
+        """
+        styles = self._styles if encoding is self.encoding else (self._styles or Styles())._replace(encoding=encoding)
         found = self._encoders.get(formats)
-        if found is None or found.columns != columns or found.styles != self._styles:
-            found = RowEncoder(columns, formats, self._styles)
+        if found is None or found.columns != columns or found.styles != styles:
+            found = RowEncoder(columns, formats, styles)
             self._encoders[formats] = found
         return found
 

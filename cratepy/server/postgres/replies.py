@@ -42,9 +42,10 @@ def encode_error(session: Session, error: CrateError) -> bytes:
 
     Only the class and the message of an error travel between nodes, so the name is looked up by the message.
     """
+    encoding = session.settings.encoding
     table = session.services.cluster.state.tables.get(session.target_uuid)
     if table is None or not isinstance(error, CheckViolation | DuplicateKey | NotNullViolation):
-        return encoder.error_response(error)
+        return encoder.error_response(error, encoding=encoding)
     definition, message = table.definition, error.message
     names = {"s": definition.name.schema, "t": definition.name.name}
     if isinstance(error, DuplicateKey):
@@ -53,4 +54,4 @@ def encode_error(session: Session, error: CrateError) -> bytes:
         names["n"] = check.name
     elif column := next((one for one in definition.columns if f'"{one.name}" must not be null' in message), None):
         names["c"] = column.name
-    return encoder.error_response(error, names=names)
+    return encoder.error_response(error, names=names, encoding=encoding)

@@ -133,12 +133,12 @@ def write_notices(client: ClientSocket, result: Result, settings: SessionSetting
     if level in ("error", "fatal", "panic"):
         return
     for warning in result.warnings:
-        client.write(notice_response(warning, severity="WARNING", sqlstate="01000"))
+        client.write(notice_response(warning, severity="WARNING", sqlstate="01000", encoding=settings.encoding))
     for notice in result.notices:
         if isinstance(notice, WarningText):
-            client.write(notice_response(notice, severity="WARNING", sqlstate="01000"))
+            client.write(notice_response(notice, severity="WARNING", sqlstate="01000", encoding=settings.encoding))
         elif level != "warning":
-            client.write(notice_response(notice, severity="NOTICE", sqlstate="00000"))
+            client.write(notice_response(notice, severity="NOTICE", sqlstate="00000", encoding=settings.encoding))
 
 
 async def copy_with_notices(

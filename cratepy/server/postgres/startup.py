@@ -204,7 +204,7 @@ def write_greeting(client: ClientSocket, message: StartupMessage, session: Sessi
         ("crate_version", CRATEDB_VERSION),
         ("server_version", POSTGRES_VERSION),
         ("server_encoding", "UTF8"),
-        ("client_encoding", "UTF8"),
+        ("client_encoding", show("client_encoding") or "UTF8"),
         ("datestyle", "ISO"),
         # PostgreSQL's spelling, which libpq and npgsql look for.
         ("DateStyle", "ISO, MDY"),
@@ -219,7 +219,7 @@ def write_greeting(client: ClientSocket, message: StartupMessage, session: Sessi
         ("in_hot_standby", "off"),
         *session.settings.take_unreported_styles(),
     ):
-        client.write(encoder.parameter_status(name, value))
+        client.write(encoder.parameter_status(name, value, session.settings.encoding))
     client.write(encoder.backend_key_data(key.process_id, key.secret))
     client.write(encoder.READY_FOR_QUERY["I"])
 

@@ -87,6 +87,7 @@ from cratepy.model.plan.scanned_tables import find_scanned_tables, scans_nothing
 from cratepy.model.settings.access_paths import CLOSED_PATHS, close_inline_paths
 from cratepy.model.settings.session_settings import (
     CATALOG_TYPES,
+    CLIENT_ENCODING,
     COMPATIBILITY,
     DUMP,
     DUMP_MODE,
@@ -151,6 +152,7 @@ _PLANNING_SETTINGS: Final = frozenset(
         "error_on_unknown_object_key",
         "enable_hashjoin",
         "insert_select_fail_fast",
+        CLIENT_ENCODING,
         CLOSED_PATHS,
         UNENFORCED,
         VIEW_READS,

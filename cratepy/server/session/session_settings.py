@@ -8,7 +8,7 @@ set. The behaviour follows captured output of CrateDB's SessionSettingRegistry.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -18,7 +18,9 @@ from cratepy.errors import SettingUnknown, SQLParseError, UnsupportedFeature, su
 from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH, quoted_name
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_paths
+from cratepy.model.settings.client_encodings import Encoding, find_client_encoding
 from cratepy.model.settings.session_settings import (
+    CLIENT_ENCODING,
     COMPATIBILITY,
     DEFINITIONS,
     DUMP,
@@ -73,7 +75,11 @@ class SessionSettings:
         self.styles: Styles | None = None
         #: The time zone, or None if it is UTC.
         self.zone: TimeZone | None = None
-        #: The time zone and the compatibility that the session started with, to which RESET returns.
+        #: The client's encoding, or None if it is UTF-8. A protocol without styles always uses UTF-8.
+        self.encoding: Encoding | None = None
+        #: Called with the client's encoding after every change of a setting.
+        self.on_encoding: Callable[[Encoding | None], None] | None = None
+        #: The time zone, the compatibility and the encoding that the session started with, to which RESET returns.
         self._initial: dict[str, str] = {}
         #: The time zone of the current HTTP request.
         self._request_zone: str | None = None
@@ -183,7 +189,7 @@ class SessionSettings:
             raise UnsupportedFeature("this node gives its settings other values")
 
     def take_unreported_styles(self) -> tuple[tuple[str, str], ...]:
-        """Return the names and values of DateStyle, IntervalStyle and TimeZone, if changed since the last call."""
+        """Return those of DateStyle, IntervalStyle, TimeZone and client_encoding that changed since the last call."""
         if self._reported_version == self.version:
             return ()
         before, self._reported = self._reported, _report_styles(self.styles or Styles(), self._zone_name)
@@ -191,8 +197,9 @@ class SessionSettings:
         return tuple(pair for pair in self._reported.items() if pair not in before.items())
 
     def keep_as_defaults(self) -> None:
-        """Make RESET return to the current time zone and compatibility. A session calls this when it has started."""
-        self._initial |= {name: self._values[name] for name in (TIME_ZONE, COMPATIBILITY) if name in self._values}
+        """Make RESET return to the current time zone, compatibility and encoding, once the session has started."""
+        names = (TIME_ZONE, COMPATIBILITY, CLIENT_ENCODING)
+        self._initial |= {name: self._values[name] for name in names if name in self._values}
 
     def use_request_zone(self, text: str | None) -> None:
         """Override the time zone for an HTTP request, or stop doing so for None. Raise BadRequest if it is unknown."""
@@ -244,7 +251,11 @@ class SessionSettings:
     def show_all(self) -> list[tuple[str, str | None, str]]:
         """Return the rows of SHOW ALL: name, value and description."""
         return [
-            (definition.name, self._values.get(definition.name, definition.default), definition.description)
+            (
+                definition.name,
+                (self._initial | self._values).get(definition.name, definition.default),
+                definition.description,
+            )
             for definition in SETTINGS
         ]
 
@@ -279,7 +290,11 @@ class SessionSettings:
         date, _, order = self._values.get("datestyle", "ISO").partition(", ")
         self.zone = session_zone(self._zone_name)
         interval_style = self._values.get("intervalstyle", "postgres")
-        styles = Styles(date, order or "MDY", interval_style, self.zone, self.is_postgres, self.dump_mode == DUMP)
+        self.encoding = find_client_encoding(given.get(CLIENT_ENCODING, "UTF8")) if self._has_styles else None
+        if self.on_encoding is not None:
+            self.on_encoding(self.encoding)
+        is_dump = self.dump_mode == DUMP
+        styles = Styles(date, order or "MDY", interval_style, self.zone, self.is_postgres, is_dump, self.encoding)
         self.styles = styles if self._has_styles and styles != Styles() else None
         by_default = self._values.get("default_transaction_read_only", "off")
         self.is_read_only = self._values.get("transaction_read_only", by_default).lower() in _TRUE
@@ -289,8 +304,13 @@ class SessionSettings:
 
 
 def _report_styles(styles: Styles, zone_name: str) -> dict[str, str]:
-    """Return the parameters that tell a PostgreSQL client how times are written."""
-    return {"DateStyle": f"{styles.date}, {styles.order}", "IntervalStyle": styles.interval, "TimeZone": zone_name}
+    """Return the parameters that tell a PostgreSQL client how times and text are written."""
+    return {
+        "DateStyle": f"{styles.date}, {styles.order}",
+        "IntervalStyle": styles.interval,
+        "TimeZone": zone_name,
+        CLIENT_ENCODING: styles.encoding.name if styles.encoding else "UTF8",
+    }
 
 
 def _format_value(value: Any) -> str:
@@ -337,11 +357,8 @@ def _normalize_value(name: str, text: str) -> str:
         raise UnsupportedFeature(f'"{name}" cannot be changed.')
     if name == "datestyle":
         return _check_choice(name, text.partition(",")[0].strip().upper(), ("ISO",))
-    if name == "client_encoding":
-        # asyncpg sends the value in quotes. SQL_ASCII asks for no conversion.
-        if re.sub(r"[\W_]", "", text.upper()) not in ("UTF8", "UNICODE", "SQLASCII"):
-            raise UnsupportedFeature(f"client_encoding {text} is not supported: use UTF8, as in PGCLIENTENCODING=UTF8")
-        return "UTF8"
+    if name == CLIENT_ENCODING:
+        return encoding.name if (encoding := find_client_encoding(text)) else "UTF8"
     if name == "search_path":
         return ", ".join(map(_quote_path_item, _split_search_path(text))) or DEFAULT_SEARCH_PATH[-1]
     if definition.type == "boolean":

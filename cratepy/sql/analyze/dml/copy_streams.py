@@ -6,7 +6,6 @@ plan runs, so privileges, defaults and types work as for any other statement.
 
 from __future__ import annotations
 
-import codecs
 from typing import Final
 
 from cratepy.decoders import make_converter
@@ -17,21 +16,14 @@ from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.model.plan.plans import CopyStreamPlan
+from cratepy.model.settings.client_encodings import find_copy_encoding
+from cratepy.model.settings.session_settings import CLIENT_ENCODING
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.dml.targets import target_names
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid, partition_values
 from cratepy.sql.parse import statement_tree, tree
 
 _ALL: Final = ("*",)
-#: PostgreSQL's encoding names that differ from Python's. In every allowed encoding, a line end is a single byte.
-_ENCODINGS: Final = {
-    "sql_ascii": "utf-8",
-    "unicode": "utf-8",
-    "win1252": "cp1252",
-    "win1250": "cp1250",
-    "win1251": "cp1251",
-}
-_WIDE_ENCODINGS: Final = ("utf-16", "utf-32", "utf-7")
 
 
 def analyze_copy_stream(context: Context, node: statement_tree.CopyStreamNode) -> CopyStreamPlan:
@@ -39,7 +31,7 @@ def analyze_copy_stream(context: Context, node: statement_tree.CopyStreamNode) -
 
     Raise SQLParseError for invalid options, and RelationUnknown or ColumnUnknown for unknown names.
     """
-    copy_format = _parse_format_options(node)
+    copy_format = _parse_format_options(node, str(context.session.settings.get(CLIENT_ENCODING, "UTF8")))
     if node.query is not None:
         return CopyStreamPlan(statement=node.query, is_from_client=False, format=copy_format)
     if not node.is_from_client:
@@ -96,14 +88,14 @@ def _format_partition_condition(context: Context, node: statement_tree.CopyStrea
     return " AND ".join(conditions)
 
 
-def _parse_format_options(node: statement_tree.CopyStreamNode) -> CopyFormat:
+def _parse_format_options(node: statement_tree.CopyStreamNode, client_encoding: str) -> CopyFormat:
     given = dict(node.options)
     if len(given) < len(node.options):
         raise SQLParseError("conflicting or redundant options")
     name = _require_string(given.pop("format", "text"), "format").lower()
     if name not in ("text", "csv", "binary"):
         raise SQLParseError(f'COPY format "{name}" not recognized')
-    found: dict[str, object] = {"name": name}
+    found: dict[str, object] = {"name": name, "encoding": _resolve_encoding(client_encoding)}
     if name == "csv":
         found |= {"delimiter": ",", "null": ""}
     quote = '"'
@@ -122,7 +114,9 @@ def _parse_format_options(node: statement_tree.CopyStreamNode) -> CopyFormat:
             case "null":
                 found[option] = _require_string(value, option)
             case "encoding":
-                found[option] = _resolve_encoding(_require_string(value, option))
+                encoding = _resolve_encoding(_require_string(value, option))
+                if name != "binary":  # As in PostgreSQL, binary values are always in the client's encoding.
+                    found[option] = encoding
             case "force_quote" | "force_not_null" | "force_null":
                 if name != "csv" or not isinstance(value, tuple) or node.is_from_client is (option == "force_quote"):
                     raise SQLParseError(f"COPY {option.upper()} cannot be used here")
@@ -171,9 +165,7 @@ def _require_single_byte(value: statement_tree.CopyOption, option: str) -> str:
 def _resolve_encoding(name: str) -> str:
     """Return Python's codec name for a COPY encoding. Raise if it is unknown or a wide encoding."""
     try:
-        found = codecs.lookup(_ENCODINGS.get(name.lower(), name)).name
+        found = find_copy_encoding(name)
     except LookupError:
         raise SQLParseError(f'argument to option "encoding" must be a valid encoding name, got "{name}"') from None
-    if found.startswith(_WIDE_ENCODINGS):
-        raise UnsupportedFeature(f"COPY cannot read or write {name}: use UTF8")
-    return found
+    return "utf-8" if found is None else found.codec
