@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterator, Sequence
+from decimal import Decimal
 from typing import Any, Final
 
 from cratepy.errors import RowOverflow, SQLParseError, UnsupportedFeature
@@ -25,7 +26,7 @@ from cratepy.types.temporal import (
     TimeUnit,
 )
 from cratepy.types.time_zones import TimeZone, require_zone
-from cratepy.types.values import INTEGER_RANGES
+from cratepy.types.values import EXACT_CONTEXT, INTEGER_RANGES, numeric_text
 
 
 def ordinality_of(call: Call) -> Call:
@@ -60,10 +61,13 @@ def _unnest(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]
 
 
 def _generate_series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iterator[Row]:
-    """Yield the integers or timestamps from start to stop inclusive, or nothing if an argument is NULL."""
+    """Yield the numbers or timestamps from start to stop inclusive, or nothing if an argument is NULL."""
     if any(value is None for value in values):
         return
     start, stop = values[0], values[1]
+    if types[0].kind == TypeKind.NUMERIC:
+        yield from _numeric_series(*map(Decimal, values))
+        return
     if types[0].kind != TypeKind.BIGINT and types[0].kind != TypeKind.INTEGER:
         if len(values) < 3:
             raise SQLParseError(
@@ -80,6 +84,16 @@ def _generate_series(values: Sequence[Any], types: tuple[DataType, ...]) -> Iter
     low, high = INTEGER_RANGES[types[0].kind]
     for value in range(start, min(stop, high) + 1, step) if step > 0 else range(start, max(stop, low) - 1, step):
         yield (value,)
+
+
+def _numeric_series(start: Decimal, stop: Decimal, step: Decimal = Decimal(1)) -> Iterator[Row]:
+    """Yield the exact numbers from ``start`` to ``stop`` inclusive. Raise SQLParseError if ``step`` is zero."""
+    if step == 0:
+        raise SQLParseError("step argument of generate_series must not be zero")
+    value = start
+    while value <= stop if step > 0 else value >= stop:
+        yield (numeric_text(value),)
+        value = EXACT_CONTEXT.add(value, step)
 
 
 def _timestamp_series(
@@ -154,7 +168,8 @@ TABLE_FUNCTIONS: Final[tuple[TableFunctionDeclaration, ...]] = (
     ),
     TableFunctionDeclaration(
         name="generate_series",
-        signatures=signatures(
+        signatures=signatures("numeric,numeric -> numeric", "numeric,numeric,numeric -> numeric", is_strict=True)
+        + signatures(
             "bigint,bigint -> bigint",
             "bigint,bigint,bigint -> bigint",
             "integer,integer -> integer",

@@ -318,13 +318,15 @@ def payroll(connect):
 def test_only_the_superuser_gives_a_view_to_another_user(payroll, connect):
     ann, bob = (connect(dbname="payroll", user=user, password="pw") for user in ("ann", "bob"))
     for session, owner in ((ann, "crate"), (ann, "bob"), (ann, "nobody"), (bob, "CURRENT_USER")):
-        with pytest.raises(psycopg.Error, match="Only 'crate' may change the owner of a view"):
-            session.execute(f"ALTER VIEW pay OWNER TO {owner}")
+        session.execute(f"ALTER VIEW pay OWNER TO {owner}")
+        assert "Only 'crate' may change the owner of a view" in session.told.pop()
     ann.execute("ALTER VIEW pay OWNER TO ann")
-    with pytest.raises(psycopg.Error, match="User 'nobody' does not exist"):
-        payroll.execute("ALTER VIEW pay OWNER TO nobody")
-    with pytest.raises(psycopg.errors.UndefinedTable):
-        payroll.execute("ALTER VIEW absent OWNER TO bob")
+    payroll.execute("ALTER VIEW pay OWNER TO nobody")
+    assert payroll.told.pop() == "User 'nobody' does not exist, so 'payroll.pay' runs with the privileges of 'ann'"
+    payroll.execute("ALTER VIEW absent OWNER TO bob")
+    assert payroll.told.pop() == 'relation "absent" does not exist, skipping'
+    owners = "SELECT owner FROM information_schema.views WHERE table_schema = 'payroll' AND table_name = 'pay'"
+    assert payroll.execute(owners).fetchall() == [("ann",)]
     payroll.execute("DENY DQL ON TABLE salaries TO bob")
     assert bob.execute("SELECT * FROM pay").fetchall() == [(100,)]
     payroll.execute("ALTER TABLE pay OWNER TO bob")

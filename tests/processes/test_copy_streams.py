@@ -167,8 +167,11 @@ def test_a_partition_clause_selects_the_rows_sent_and_supplies_no_values_for_row
     assert export("day = NULL, ok = false, o['k'] = 'x'") == [("3",)]
     with pytest.raises(psycopg.Error, match="No partition"):
         export("day = NULL, ok = true, o['k'] = 'x'")
-    with pytest.raises(psycopg.Error, match="Send the partition column day with each row"):
-        client.execute("COPY parted PARTITION (day = NULL, ok = false, o['k'] = 'x') (id) FROM STDIN")
+    first = "ok = true, day = '2024-05-02', o['k'] = 'it''s'"
+    with client.cursor().copy(f"COPY parted PARTITION ({first}) (id) FROM STDIN") as copy:
+        copy.write_row((5,))
+    client.execute("REFRESH TABLE parted")
+    assert sorted(export(first)) == [("2",), ("5",)]
     with client.cursor().copy("COPY parted PARTITION (day = NULL, ok = false, o['k'] = 'x') FROM STDIN") as copy:
         copy.write_row((4, None, False, '{"k": "x"}'))
     client.execute("REFRESH TABLE parted")

@@ -292,16 +292,16 @@ def test_a_verification_names_the_bad_files_and_its_result_is_listed(node: Node)
     assert "[r:other] is missing" in _refusal(node, "VERIFY SNAPSHOT r.other")
 
 
-def test_a_server_without_range_requests_is_refused_and_a_wait_for_a_server_is_listed(node: Node) -> None:
+def test_a_server_without_range_requests_can_be_used_and_a_wait_for_a_server_is_listed(node: Node) -> None:
     with S3Server(has_ranges=False) as server:
         options = (
             f"TYPE s3 WITH (bucket = '{BUCKET}', access_key = '{ACCESS_KEY}', secret_key = '{SECRET_KEY}', "
             f"endpoint = '{server.endpoint}', max_retries = 1"
         )
-        assert "range requests" in _refusal(node, f"CREATE REPOSITORY r {options})")
-        assert server.objects == {}
-        server.has_ranges = True
         node.sql(f"CREATE REPOSITORY r {options})")
+        assert server.objects == {}
+        node.sql("CREATE TABLE unranged (n INT) CLUSTERED INTO 1 SHARDS")
+        node.sql("INSERT INTO unranged VALUES (7)")
         node.sql(f"CREATE SNAPSHOT r.s ALL {WAIT}")
         server.troubles.extend(["slow down"] * 10_000)
         node.sql("CREATE SNAPSHOT r.s ALL")
@@ -315,9 +315,10 @@ def test_a_server_without_range_requests_is_refused_and_a_wait_for_a_server_is_l
             if failed := _rows(node, "SELECT reason FROM sys.snapshots WHERE state = 'FAILED'"):
                 break
         assert "same name already exists" in str(failed)
-        server.has_ranges = False
-        assert "range requests" in _refusal(node, f"CREATE REPOSITORY other {options}, readonly = true)")
-        server.has_ranges = True
+        node.sql("DROP TABLE unranged")
+        node.sql(f"CREATE REPOSITORY other {options}, readonly = true)")
+        node.sql(f"RESTORE SNAPSHOT other.s TABLE unranged {WAIT}")
+        assert _rows(node, "SELECT n FROM unranged") == [[7]]
         node.sql("DROP SNAPSHOT r.s")
 
 

@@ -126,8 +126,9 @@ def test_blob_tables_and_closed_tables_do_not_stop_the_replication_of_others(nod
         publisher.sql(f"CREATE TABLE {name} (id INT) CLUSTERED INTO 1 SHARDS")
         publisher.sql(f"INSERT INTO {name} VALUES (1)")
     publisher.sql("ALTER TABLE shut CLOSE")
-    with pytest.raises(SqlError, match="doesn't support or allow CREATE PUBLICATION"):
-        publisher.sql("CREATE PUBLICATION p FOR TABLE blob.images")
+    publisher.sql("CREATE PUBLICATION listed FOR TABLE blob.images, t")
+    assert publisher.sql("SELECT tablename FROM pg_publication_tables")["rows"] == [["t"]]
+    publisher.sql("DROP PUBLICATION listed")
     publisher.sql("CREATE PUBLICATION p FOR ALL TABLES")
     assert publisher.sql("SELECT tablename FROM pg_publication_tables ORDER BY 1")["rows"] == [["shut"], ["t"]]
     subscribe(subscriber, publisher)

@@ -40,6 +40,7 @@ class Capability(IntEnum):
     MISSING_VALUES = 8  # Gives the default of an added column to older rows, in place or by a rewrite.
     KEY_UPDATES = 8  # Applies an UPDATE of a primary key in a rewrite.
     REPOSITORY_WAITS = 8  # Applies ``ReportRepositoryWait`` as master, and answers ``snapshot/verified``.
+    NUMERIC_SERIES = 8  # Runs ``generate_series`` over numerics.
     AGENT_CREDENTIALS = 8  # Knows the privilege INSERT, named tokens and the limits of users.
     SNAPSHOT_POLICIES = 8  # Knows snapshot policies, and keeps the outcomes of backups and of retention.
 

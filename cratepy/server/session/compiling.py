@@ -114,7 +114,7 @@ class Compiler:
         entries_max: int = limits.PLAN_CACHE_ENTRIES_MAX,
         chars_max: int = limits.STATEMENT_CHARS_MAX,
     ) -> None:
-        self._chars_max = chars_max
+        self.chars_max = chars_max
         self._compile_text = compile_text
         self._cluster = cluster
         self._fold = fold
@@ -149,9 +149,9 @@ class Compiler:
         """
         if not self._cluster.is_joined:
             raise NotJoined("node has not joined the cluster yet")
-        if len(text) > self._chars_max:
+        if len(text) > self.chars_max:
             raise StatementTooLong(
-                f"Statement exceeds `statement_max_length` ({self._chars_max} allowed, {len(text)} provided). "
+                f"Statement exceeds `statement_max_length` ({self.chars_max} allowed, {len(text)} provided). "
                 "Try replacing inline values with parameter placeholders (`?`)"
             )
         state = self._cluster.state

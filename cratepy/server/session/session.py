@@ -473,9 +473,11 @@ class Session:
         """
         dialect = self.settings.changed_values.get(SQL_DIALECT, "crate")
         if dialect != "crate" and not (dialect == POSTGRES and self.settings.is_postgres):
-            if len(text) > limits.STATEMENT_CHARS_MAX:
+            if len(text) > (chars_max := max(self.services.compiler.chars_max, limits.STATEMENT_CHARS_MAX)):
                 # Do not fall back to our own dialect, in which its strings could end in different places.
-                raise StatementTooComplex(f"A text in {dialect} has at most {limits.STATEMENT_CHARS_MAX} characters")
+                raise StatementTooComplex(
+                    f"A text in {dialect} has at most {chars_max} characters (`statement_max_length`)"
+                )
             translated = await self._compile_as_job(text, lambda: _translate(text, str(dialect)))
             if translated is not None:
                 return translated

@@ -1,7 +1,7 @@
 """Verifies that all nodes can use a repository before it is added to the cluster state.
 
 The handler node writes a test object, and all nodes read it as a restore would. A directory that is not shared between
-the nodes, or a server that cannot send a part of an object, is thus detected now and not after a disaster.
+the nodes, or a server that sends the wrong part of an object, is thus detected now and not after a disaster.
 """
 
 from __future__ import annotations
@@ -122,7 +122,7 @@ class RepositoryVerifier:
 def _check_range_read(repository: Repository, store: ObjectStore, name: str) -> None:
     """Raise RepositoryFailed unless the store returns the right bytes for a part of an object."""
     whole = store.get(name, bytes_max=limits.SNAPSHOT_HEAD_BYTES_MAX)
-    problem = f"[{repository.name}] cannot be restored from, because it does not answer range requests"
+    problem = f"[{repository.name}] cannot be restored from, because it does not answer a read of a part of a file"
     try:
         part = b"".join(store.pieces(name, len(whole), start=1))
     except StoreUnavailable:

@@ -148,6 +148,10 @@ class Cursor:
         position = self.index + ahead
         return self._keys[position] if position < len(self._keys) else END
 
+    def find_word(self, word: str) -> list[int]:
+        """Return the distances from the current token to all others with this key. Earlier ones are negative."""
+        return [position - self.index for position, key in enumerate(self._keys) if key == word]
+
     def advance(self) -> str:
         """Move to the next token, and return the text of the token that was current.
 

@@ -35,7 +35,9 @@ _TEMPORARY_STATUSES: Final = frozenset({408, 429, 500, 502, 503, 504, 509, *rang
 #: The error codes that S3 sends with the status 200, 400 or 404. A server may forget its uploads when it restarts.
 _TEMPORARY_CODES: Final = re.compile(r"\b(SlowDown|InternalError|RequestTimeout|IncompleteBody|NoSuchUpload)\b")
 _BROKEN_REPLY: Final = re.compile(r"HTTP error: |Got invalid \w+ response|Requested \d+\.\.\d+, got ")
+_WHOLE_REPLY: Final = "non-partial response"
 _RANGE_NOT_SATISFIABLE: Final = 416
+_NOT_IMPLEMENTED: Final = 501
 
 
 class RemoteStore:
@@ -111,7 +113,10 @@ class RemoteStore:
         raise ObjectDamaged(f"[{self._name}] {name} is longer than {bytes_max} bytes")
 
     def pieces(self, name: str, size: int, *, start: int = 0) -> Iterator[bytes]:
-        """Yield an object of ``size`` bytes in chunks, using range requests. Raise ObjectMissing if it is absent."""
+        """Yield an object of ``size`` bytes in chunks. Raise ObjectMissing if it is absent.
+
+        Each chunk is a range request, unless the server does not support them.
+        """
         import obstore
 
         while start < size:
@@ -123,11 +128,28 @@ class RemoteStore:
             except Exception as error:
                 if _status_of(error) == _RANGE_NOT_SATISFIABLE:
                     return
+                if _WHOLE_REPLY in str(error) or _status_of(error) == _NOT_IMPLEMENTED:
+                    yield from self._download(name, start=start)
+                    return
                 raise self._repository_error(error) from None
             if not piece:
                 return
             start += len(piece)
             yield piece
+
+    def _download(self, name: str, *, start: int) -> Iterator[bytes]:
+        """Request a whole object, and yield its bytes from ``start`` on in chunks."""
+        import obstore
+
+        try:
+            for chunk in obstore.get(self._library, name).stream(min_chunk_size=limits.REPOSITORY_PIECE_BYTES):
+                if start < len(chunk):
+                    yield bytes(chunk)[start:]
+                start = max(start - len(chunk), 0)
+        except FileNotFoundError:
+            raise ObjectMissing(name) from None
+        except Exception as error:
+            raise self._repository_error(error) from None
 
     def names(self, folder: str) -> Iterator[StoredObject]:
         """Yield the name, size and modification time of every object below a folder, recursively."""

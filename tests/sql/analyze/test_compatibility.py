@@ -60,16 +60,13 @@ def test_only_functions_that_older_nodes_lack_are_refused():
     analysis("SELECT make_date(year, 1, 1) FROM plain", STATE, session=session)
 
 
-def test_a_series_of_fractions_is_refused_and_not_rounded():
-    session = SessionView(settings=AS_POSTGRES)
-    assert "series of integers" in error_of("SELECT generate_series(0.5, 2.5)", STATE, session=session)
-
-
-def test_a_series_that_depends_on_the_fraction_of_a_constant_is_refused_by_default_too():
-    for arguments in ("0.5, 2.5", "0, 6, 1.5", "-3, -0.5", "3, 0.5, -1"):
-        assert "series of integers" in error_of(f"SELECT * FROM generate_series({arguments})", STATE)
-    for arguments in ("1, 2.5", "1.0, 1e3", "1, NULL"):
-        analysis(f"SELECT generate_series({arguments})", STATE)
+@pytest.mark.parametrize("settings", [{}, AS_POSTGRES])
+def test_a_series_of_numerics_waits_until_all_nodes_can_run_it(settings):
+    session = SessionView(settings=settings, protocol_level=Capability.NUMERIC_SERIES - 1)
+    for arguments in ("0.5, 2.5", "0, 6, 1.5", "-3, -0.5", "3, 0.5, -1", "0.5::numeric, NULL"):
+        assert "until all nodes" in error_of(f"SELECT * FROM generate_series({arguments})", STATE, session=session)
+    for arguments in ("1, 3", "1, NULL", "1::double, 3::double", "1, d"):
+        analysis(f"SELECT generate_series({arguments}) FROM plain", STATE, session=session)
 
 
 def test_varchar_is_not_recorded_while_an_older_master_could_forget_it():

@@ -144,6 +144,16 @@ def test_a_download_continues_at_its_offset_and_a_short_object_is_damaged(monkey
             reader.read()
 
 
+def test_a_server_without_range_requests_is_read_from_any_offset(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "REPOSITORY_PIECE_BYTES", 1000)
+    data = bytes(range(251)) * 8000
+    with S3Server(has_ranges=False) as server:
+        store = open_store(_repository(server, max_retries=1))
+        store.put("data/a", [data], len(data))
+        for start in (0, 1, 1_500_000, len(data) - 1):
+            assert b"".join(store.pieces("data/a", len(data), start=start)) == data[start:]
+
+
 def _google_key() -> str:
     key = rsa.generate_private_key(public_exponent=65537, key_size=2048)
     encoding, form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8

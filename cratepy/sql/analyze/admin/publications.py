@@ -92,19 +92,22 @@ def _resolve_table_oids(
 ) -> tuple[int, ...]:
     """Return the sorted oids of the named tables, after checking that the user may publish them.
 
-    With ``is_dropped``, the tables are being removed from a publication and need not be publishable. ``operation``
-    names the statement in errors.
+    A BLOB table or a temporary table is skipped with a notice, unless ``is_dropped`` says that the tables are being
+    removed from a publication. ``operation`` names the statement in errors.
     """
     oids = set()
     for name in names:
         table = context.catalog.relation(name)
-        if not isinstance(table, TableDefinition) or not (is_dropped or is_publishable(table)):
+        if not isinstance(table, TableDefinition) or (table.materialized is not None and not is_dropped):
             raise OperationOnInaccessibleRelation(
                 f'The relation "{table.name}" doesn\'t support or allow {operation} operations'
             )
         for permission in OWNER_PERMISSIONS:
             context.catalog.access.require(permission, table.name.schema, table.name.name)
-        oids.add(table.oid)
+        if is_dropped or is_publishable(table):
+            oids.add(table.oid)
+        else:
+            context.notices.append(f'The table "{table.name}" is skipped: BLOB and temporary tables are not published')
     return tuple(sorted(oids))
 
 

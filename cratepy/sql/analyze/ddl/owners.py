@@ -35,11 +35,9 @@ def change_owner(context: Context, node: statement_tree.AlterTableNode) -> Plan:
         if owner != stored.owner:
             changed = replace(found, materialized=replace(stored, owner=owner))
             return CommandPlan(command=ChangeTable(definition=changed))
-    elif found is None and node.if_table_exists:
+    elif found is None and (node.if_table_exists or node.is_view):
         return NoOperationPlan(notice=f'relation "{node.name[-1]}" does not exist, skipping')
     else:
-        if found is None and node.is_view:
-            context.catalog.relation(node.name)  # This raises the error for an unknown name.
         return NoOperationPlan(notice=NO_OWNERS)
     return NoOperationPlan()
 
@@ -49,8 +47,9 @@ def _choose_owner(
 ) -> str:
     """Return the owner that a view has after the statement. Raise MissingPrivilege or RoleUnknown.
 
-    A restore warns instead of failing, because psql would go on after an error, and the view would keep the privileges
-    of the user who restores it.
+    For an ordinary view, a change that cannot be made is skipped with a warning, because migrations that were written
+    for PostgreSQL name its users. A restore never fails either, because psql would go on after an error, and the view
+    would keep the privileges of the user who restores it.
     """
     access, is_restoring = context.catalog.access, context.dump_mode == RESTORE
     access.require("DDL", view.schema, view.name)
@@ -60,13 +59,13 @@ def _choose_owner(
         return owner
     if not access.is_superuser:
         refusal = f"Only '{SUPERUSER}' may change the owner of a {'materialized ' * is_materialized}view"
-        if not is_restoring:
+        if is_materialized and not is_restoring:
             raise MissingPrivilege(refusal)
         context.notices.append(f"{refusal}, so '{view}' runs with the privileges of '{current}', not of '{owner}'")
         return current
     if owner == SUPERUSER or (role is not None and (role.is_user or is_restoring or not is_materialized)):
         return owner
-    if role is None and owner == _POSTGRES_SUPERUSER:
+    if role is None and (owner == _POSTGRES_SUPERUSER or not (is_materialized or is_restoring)):
         context.notices.append(f"User '{owner}' does not exist, so '{view}' runs with the privileges of '{current}'")
         return current
     if not is_restoring:

@@ -6,10 +6,11 @@ plan runs, so privileges, defaults and types work as for any other statement.
 
 from __future__ import annotations
 
-from typing import Final
+from functools import reduce
+from typing import Any, Final
 
 from cratepy.decoders import make_converter
-from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.errors import SQLParseError
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
@@ -45,15 +46,14 @@ def analyze_copy_stream(context: Context, node: statement_tree.CopyStreamNode) -
         names = tuple(column.name for column in table.columns if column.generated_sql is None)
     else:
         names = target_names(table, tuple(tree.Name((name,)) for name in node.columns))
-    if node.partition:
-        _require_partition_columns(table, names)
+    constants = _partition_constants(context, table, node, names) if node.partition else {}
     for listed in (copy_format.force_not_null, copy_format.force_null):
         unknown = [name for name in listed if name not in names and listed != _ALL]
         if unknown:
             raise SQLParseError(f'FORCE column "{unknown[0]}" is not referenced by COPY')
     overriding = " OVERRIDING SYSTEM VALUE" if any(column.identity for column in table.columns) else ""
-    written = ", ".join(map(quoted_name, names))
-    parameters = ", ".join(f"${number}" for number in range(1, len(names) + 1))
+    written = ", ".join(map(quoted_name, (*names, *constants)))
+    parameters = ", ".join((*(f"${number}" for number in range(1, len(names) + 1)), *constants.values()))
     return CopyStreamPlan(
         statement=(
             f"INSERT INTO {quoted_name(table.name.schema, table.name.name)} ({written}){overriding} "
@@ -66,14 +66,28 @@ def analyze_copy_stream(context: Context, node: statement_tree.CopyStreamNode) -
     )
 
 
-def _require_partition_columns(table: TableDefinition, names: tuple[str, ...]) -> None:
-    """Raise UnsupportedFeature unless the rows of a COPY FROM STDIN determine their partition themselves."""
+def _partition_constants(
+    context: Context, table: TableDefinition, node: statement_tree.CopyStreamNode, names: tuple[str, ...]
+) -> dict[str, str]:
+    """Return the SQL of the PARTITION clause's value for each partition column that the rows of a COPY do not have."""
     available = {*names, *(column.name for column in table.columns if column.generated_sql is not None)}
-    for name in table.partitioned_by:
-        if split_path(name)[0] not in available:
-            raise UnsupportedFeature(
-                f"COPY FROM STDIN does not take values from PARTITION. Send the partition column {name} with each row"
-            )
+    if all(split_path(name)[0] in available for name in table.partitioned_by):
+        return {}
+    values: dict[str, Any] = {}
+    for name, value in zip(table.partitioned_by, partition_values(context, table, node.partition), strict=True):
+        base, keys = split_path(name)
+        if base not in available:
+            *outer, last = base, *keys
+            holder = reduce(lambda found, key: found.setdefault(key, {}), outer, values)
+            holder[last] = "NULL" if value is None else quote_literal(value)
+    return {name: _format_constant(value) for name, value in values.items()}
+
+
+def _format_constant(value: str | dict[str, Any]) -> str:
+    """Return the SQL of a constant, or of an object whose keys hold constants."""
+    if isinstance(value, str):
+        return value
+    return "{" + ", ".join(f"{quoted_name(key)} = {_format_constant(item)}" for key, item in value.items()) + "}"
 
 
 def _format_partition_condition(context: Context, node: statement_tree.CopyStreamNode) -> str:

@@ -35,7 +35,9 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, rewrite_json_call
 from cratepy.sql.analyze.expression.matching import analyze_highlight
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.expression.object_comparisons import COMPARING_FUNCTIONS, align_object_keys
 from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_table_arguments, numerics_to_doubles
+from cratepy.sql.analyze.expression.series_calls import adapt_series_arguments
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.statistics import STATISTICS_OF_PAIRS, expand_statistic
 from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_interval_fields
@@ -157,6 +159,8 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
     match plain, arguments:
         case "within", [Literal(str() as text) as inner, _] if _SHAPE_TEXT.match(text):
             arguments[0] = cast_to(a.context, inner, GEO_SHAPE)  # A string would otherwise be taken for a point.
+        case _, [first, second, *_] if plain in COMPARING_FUNCTIONS:
+            arguments[:2] = align_object_keys(a.context, first, second)
         case "format", _ if a.context.is_postgres:
             name = "_postgres_format"
     _refuse_unknown_elements(plain, arguments)
@@ -416,19 +420,9 @@ def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode, *, is
 def analyze_table_arguments(a: ExpressionAnalyzer, name: str, node: tree.Function) -> list[Expression]:
     """Analyze the arguments of a table function, and adapt them to the session's time zone and compatibility."""
     arguments = adapt_table_call(a.context, name, [a.analyze(argument) for argument in node.arguments])
-    if name.removeprefix("pg_catalog.") == "generate_series" and _loses_fraction(arguments):
-        raise UnsupportedFeature("generate_series of fractions is not supported. Scale a series of integers instead")
+    if name.removeprefix("pg_catalog.") == "generate_series":
+        return adapt_series_arguments(a.context, arguments, lambda function, given: a.call(function, given, node))
     return adapt_table_arguments(a.context, name, arguments) if a.context.is_postgres else arguments
-
-
-def _loses_fraction(arguments: list[Expression]) -> bool:
-    """Return True if a constant of ``generate_series`` has a fraction without which the series would be another."""
-    start, stop, step = (
-        float(one.value) if isinstance(one, Literal) and one.type.is_numeric and one.value is not None else 1.0
-        for one in (*arguments, *[Literal(1, BIGINT)] * 3)[:3]
-    )
-    # Cutting the fraction off the end moves it towards zero, which adds a value if the series runs towards zero.
-    return start % 1 > 0 or step % 1 > 0 or (stop % 1 > 0 and stop * step < 0)
 
 
 def _analyze_set_returning(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:

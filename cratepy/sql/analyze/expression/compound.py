@@ -15,6 +15,7 @@ from cratepy.errors import FunctionUnknown, SQLParseError, StatementTooComplex
 from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InList, Literal
 from cratepy.sql.analyze.expression.coercion import cast_to, cast_to_common_type, default_to_any_json, find_common_type
+from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
 from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.storable import check_composite
@@ -88,7 +89,8 @@ def analyze_row(a: ExpressionAnalyzer, node: tree.RowNode) -> Expression:
 
 def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> InList:
     """Analyze an IN list, casting the operand and the items to one type. Constants that fit take the column's type."""
-    expressions = align_list_with_time(a.context, a.analyze(node.operand), [a.analyze(item) for item in node.items])
+    operand, *items = align_object_keys(a.context, a.analyze(node.operand), *map(a.analyze, node.items))
+    expressions = align_list_with_time(a.context, operand, items)
     check_common_type(a, expressions, node, valid="(E, array(E))")
     operand, *items = cast_to_common_type(a.context, expressions, keeps_column=True)
     return InList(operand, tuple(items))

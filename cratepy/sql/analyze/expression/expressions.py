@@ -63,6 +63,7 @@ from cratepy.sql.analyze.expression.literals import (
     reject_star,
 )
 from cratepy.sql.analyze.expression.naming import format_syntax_node
+from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
 from cratepy.sql.analyze.expression.postgres_calls import build_postgres_call, numerics_to_doubles
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.subscripts import (
@@ -335,6 +336,7 @@ def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expre
     if left.type != right.type:
         if operator in _ORDERINGS and (left.type == TEXT) != (right.type == TEXT):
             _refuse_unordered(a, operator, left, right, node)
+        left, right = align_object_keys(a.context, left, right)
         left, right = coerce_for_comparison(a.context, *align_with_time(a.context, left, right))
         if operator in _ORDERINGS and a.context.is_postgres:
             left, right = round_time_bound(operator, left, right)
@@ -394,9 +396,8 @@ def _analyze_boolean_test(a: ExpressionAnalyzer, node: tree.IsTruth) -> Expressi
 
 
 def _analyze_is_distinct(a: ExpressionAnalyzer, node: tree.IsDistinct) -> Expression:
-    left, right = coerce_for_comparison(
-        a.context, *align_with_time(a.context, a.analyze(node.left), a.analyze(node.right))
-    )
+    left, right = align_object_keys(a.context, a.analyze(node.left), a.analyze(node.right))
+    left, right = coerce_for_comparison(a.context, *align_with_time(a.context, left, right))
     return negate_if(a.call("op_is_distinct_from", [left, right], node), node.is_negated)
 
 
@@ -448,7 +449,7 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
 
     if isinstance(node.right, tree.Query):
         return analyze_quantified_subquery(a, node, node.right)
-    left, right = a.analyze(node.left), a.analyze(node.right)
+    left, right = align_object_keys(a.context, a.analyze(node.left), a.analyze(node.right))
     if (
         left.type.kind == TypeKind.CHARACTER
         and node.operator in _COMPARISONS

@@ -11,12 +11,11 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from cratepy.errors import UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.model.plan.expressions import Aggregate, Branch, Call, Case, Cast, Expression, Literal, Parameter, Window
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
-from cratepy.sql.analyze.expression.postgres_casts import may_have_fraction, require_postgres_functions
+from cratepy.sql.analyze.expression.postgres_casts import require_postgres_functions
 from cratepy.sql.analyze.expression.session_zone import with_timestamp_kind
 from cratepy.sql.analyze.expression.time_calls import Bind, build_time_call, is_interval_string
 from cratepy.types.data_types import (
@@ -81,10 +80,7 @@ def build_postgres_call(context: Context, bind: Bind, name: str, arguments: list
 
 
 def adapt_table_arguments(context: Context, name: str, arguments: list[Expression]) -> list[Expression]:
-    """Return the arguments of a table function. Raise UnsupportedFeature for a series that may have fractions."""
-    is_series = name.removeprefix("pg_catalog.") == "generate_series"
-    if is_series and any(one.type.kind == TypeKind.NUMERIC and may_have_fraction(one.type) for one in arguments):
-        raise UnsupportedFeature("generate_series of numerics is not supported. Scale a series of integers instead")
+    """Return the arguments of a table function, with their regular expressions in cratepy's syntax."""
     return _translate_patterns(context, name, arguments)
 
 

@@ -9,6 +9,7 @@ from cratepy.model.plan.walk import reference
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, negate_if
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
+from cratepy.sql.analyze.expression.object_comparisons import align_object_keys
 from cratepy.sql.analyze.expression.session_zone import adjust_common_type
 from cratepy.sql.analyze.expression.time_comparisons import align_with_time, note_milliseconds
 from cratepy.sql.analyze.expression.timestamp_precision import widen_for_operands
@@ -53,7 +54,7 @@ def _compare_with_subquery(
     if isinstance(written, tree.RowNode) and len(columns) > 1:
         return _compare_row_with_subquery(a, kind, operator, written, relation, name)
     column = _only_column(columns)
-    operand, value = align_with_time(a.context, a.analyze(written), reference(column))
+    operand, value = _align_operands(a, written, column)
     target = adjust_common_type(a.context, common_type(operand.type, value.type), (operand.type, value.type))
     target = widen_for_operands(a.context, target, (operand, value))
     if operator in ("like", "ilike", "not like", "not ilike"):
@@ -77,7 +78,7 @@ def _compare_row_with_subquery(
     values: list[Expression] = []
     items: list[Item] = []
     for written, column in zip(row.items, columns, strict=True):
-        operand, value = align_with_time(a.context, a.analyze(written), reference(column))
+        operand, value = _align_operands(a, written, column)
         target = adjust_common_type(a.context, common_type(operand.type, value.type), (operand.type, value.type))
         target = widen_for_operands(a.context, target, (operand, value))
         values.append(cast_to(a.context, operand, target))
@@ -87,6 +88,12 @@ def _compare_row_with_subquery(
     operands = Call(ROW_OPERAND, tuple(values), BOOLEAN)
     found = _add_pending_apply(a, "any", rows, name, BOOLEAN, operand=operands, operator="op_=")
     return negate_if(found, kind == "all")
+
+
+def _align_operands(a: ExpressionAnalyzer, written: tree.Node, column: OutputColumn) -> tuple[Expression, Expression]:
+    """Analyze the operand of a comparison with a subquery, and return it with the value that it is compared to."""
+    operand, value = align_object_keys(a.context, a.analyze(written), reference(column))
+    return align_with_time(a.context, operand, value)
 
 
 def _analyze_inner_query(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, tuple[OutputColumn, ...]]:

@@ -398,13 +398,30 @@ def _parse_alias(cursor: Cursor) -> tuple[str | None, tuple[str, ...]]:
     alias = None
     if cursor.take("as"):
         alias = cursor.name()
-    elif (cursor.key == "qualify" and cursor.peek() not in _AFTER_ALIAS) or _starts_join(cursor):
+    elif (cursor.key == "qualify" and cursor.peek() not in _AFTER_ALIAS) or (
+        _starts_join(cursor) and not _is_asof_alias(cursor)
+    ):
         return None, ()
     elif cursor.key == QUOTED or (cursor.is_name() and cursor.key not in NO_IMPLICIT_ALIAS):
         alias = cursor.advance()
     if alias is not None and cursor.key == "(":
         return alias, _parse_alias_columns(cursor)
     return alias, ()
+
+
+def _is_asof_alias(cursor: Cursor) -> bool:
+    """Return True if the word ``asof`` before a join is an alias, as in ``FROM t asof JOIN u ON asof.x = u.x``.
+
+    It is one if the statement qualifies a column with it, and has no other table, schema or alias of that name.
+    """
+    if cursor.key != "asof":
+        return False
+    neighbours = [(cursor.peek(ahead - 1), cursor.peek(ahead + 1)) for ahead in cursor.find_word("asof") if ahead]
+    is_named_elsewhere = any(
+        before in ("from", "join") or (before != "." and after != "." and (before == "as" or after in ("on", "using")))
+        for before, after in neighbours
+    )
+    return not is_named_elsewhere and any(after == "." for _before, after in neighbours)
 
 
 def _parse_alias_columns(cursor: Cursor) -> tuple[str, ...]:
