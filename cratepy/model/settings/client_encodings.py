@@ -1,7 +1,7 @@
 """Lists the character sets in which a PostgreSQL client can exchange text, and converts text to and from them.
 
 Text is always UTF-8 inside a node. The names and the errors follow PostgreSQL's manual, "Character Set Support". In
-every encoding, an ASCII character is its own single byte.
+every client encoding, an ASCII character is its own single byte.
 """
 
 from __future__ import annotations

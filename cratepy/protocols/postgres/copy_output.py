@@ -128,13 +128,14 @@ class LineOutput:
         Raise UntranslatableCharacter if the encoding lacks a character.
         """
         line = self._delimiter.join(values) + b"\n"
-        return _message(line if self._encoding is None else self._encoding.from_utf8(line))
+        return _message(line if self._encoding is None else self._encoding.encode(line.decode()))
 
     def batch(self, batch: pa.RecordBatch) -> bytes | memoryview:
         """Encode an Arrow batch as one CopyData message per row, working column by column."""
         count, width = batch.num_rows, len(self._columns)
-        if not width:
-            return self.rows([()] * count)
+        if not width or (self._encoding is not None and not self._encoding.is_single_byte):
+            values = [from_arrow(batch.column(i), column.type) for i, column in enumerate(self._columns)]
+            return self.rows(zip(*values, strict=True) if values else [()] * count)
         sizes = np.full(count, 4 + width, dtype=np.int32)
         parts = self._line_parts(batch)
         if self._encoding is not None:

@@ -69,7 +69,7 @@ def convert_column(values: pa.Array, data_type: DataType, encoding: Encoding, *,
     # Each character becomes one byte, so all values are converted in one call. A NULL may hide bytes, which must go.
     texts = pc.fill_null(values, b"").cast(pa.string())
     joined = pc.binary_join(pa.ListArray.from_arrays([0, len(texts)], texts), "")[0].as_py()
-    ends = np.append(0, pc.utf8_length(texts).to_numpy().cumsum()).astype(np.int32)
+    ends: Any = np.append(0, pc.utf8_length(texts).to_numpy().cumsum()).astype(np.int32)
     buffers = [None, pa.py_buffer(ends), pa.py_buffer(encoding.encode(joined))]
     converted = pa.BinaryArray.from_buffers(pa.binary(), len(texts), buffers)
     return pc.if_else(pc.is_valid(values), converted, pa.scalar(None, pa.binary()))

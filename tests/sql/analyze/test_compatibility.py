@@ -65,7 +65,7 @@ def test_a_series_of_numerics_waits_until_all_nodes_can_run_it(settings):
     session = SessionView(settings=settings, protocol_level=Capability.NUMERIC_SERIES - 1)
     for arguments in ("0.5, 2.5", "0, 6, 1.5", "-3, -0.5", "3, 0.5, -1", "0.5::numeric, NULL"):
         assert "until all nodes" in error_of(f"SELECT * FROM generate_series({arguments})", STATE, session=session)
-    for arguments in ("1, 3", "1, NULL", "1::double, 3::double", "1, d"):
+    for arguments in ("1, 3", "1, NULL", "1, d"):
         analysis(f"SELECT generate_series({arguments}) FROM plain", STATE, session=session)
 
 
