@@ -31,7 +31,7 @@ _TOKEN: Final = re.compile(
     |(?P<escaped>[eE]'(?>[^'\\]++|\\.|'')*+')|(?P<string>[bB]?'(?>[^']++|'')*+')
     |(?P<dollar>\$(?P<tag>(?:[^\W\d]\w*)?)\$.*?\$(?P=tag)\$)
     |(?P<quoted>"(?>[^"]++|"")*+")
-    |(?P<sign>::|=>|<@|@>|[][(){}&^:,.=><%!|+;/\\*~?\#'`"-])
+    |(?P<sign>::|:=|=>|<@|@>|[][(){}&^:,.=><%!|+;/\\*~?\#'`"-])
     |(?P<number>[0-9][0-9_]*+(?:\.[0-9]*+)?(?:[eE][+-]?[0-9]++)?)
     |(?P<word>[^][\s(){}&^:,.=><%!|+;/\\*~?\#'`"-]++)""",
     re.VERBOSE | re.DOTALL,
@@ -147,7 +147,7 @@ def _mask_call(call: _Node) -> None:
         if name == "endpoint":
             _mask_addresses(option)
         elif is_secret_option(name):
-            value = option[2:] if len(option) > 2 and option[1].text in ("=>", "=") else option[3:]
+            value = option[2:] if len(option) > 2 and option[1].text in ("=>", ":=", "=") else option[3:]
             if [node.name for node in value] != ["null"]:
                 _replace_with_mask(value)
 

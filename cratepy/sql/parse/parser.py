@@ -16,6 +16,7 @@ from cratepy.model.nested_comments import blank_nested_comments
 from cratepy.model.plan.compile_budget import count_text
 from cratepy.sql.parse.grammar.statements import parse_statement
 from cratepy.sql.parse.literal_rows import scan_insert
+from cratepy.sql.parse.other_systems import explain_syntax_error
 from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.parse.tokens import Cursor, tokenize_statements
 
@@ -50,5 +51,8 @@ def parse_to_cursor(text: str) -> Cursor:
 def _parse_one_statement(cursor: Cursor) -> ParsedStatement:
     """Parse the statement at the cursor, and return it with its source text and number of parameters."""
     start = cursor.start
-    tree = parse_statement(cursor)
+    try:
+        tree = parse_statement(cursor)
+    except ParsingError as error:
+        raise explain_syntax_error(cursor) or error from None
     return ParsedStatement(cursor.snippet(start, cursor.index), tree, cursor.parameters, tuple(cursor.unenforced))

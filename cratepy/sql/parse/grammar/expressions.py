@@ -24,7 +24,7 @@ from cratepy.sql.parse.tree import Node, Query
 _COMPARISONS: Final = {
     "=": "=", "<>": "<>", "!=": "<>", "<": "<", "<=": "<=", ">": ">", ">=": ">=", "~": "~", "~*": "~*", "!~": "!~",
     "!~*": "!~*", "<<": "<<", "~~": "like", "~~*": "ilike", "!~~": "not like", "!~~*": "not ilike", "@>": "@>",
-    "<@": "<@", ">>": ">>", "&<": "&<", "&>": "&>", "-|-": "-|-", "=>": "=>",
+    "<@": "<@", ">>": ">>", "&<": "&<", "&>": "&>", "-|-": "-|-", "=>": "=>", ":=": "=>",
 }  # fmt: skip
 _PREDICATE_WORDS: Final = frozenset(
     {"is", "in", "between", "like", "ilike", "not", "operator", "isnull", "notnull", "collate"}
@@ -306,7 +306,7 @@ def _parse_primary(cursor: Cursor) -> Node:
     if key == "*":
         cursor.advance()
         return tree.Star()
-    if key == "escape" and cursor.peek() in ("=>", "="):
+    if key == "escape" and cursor.peek() in ("=>", ":=", "="):
         # The word is reserved, but it is also the name of an option of read_csv.
         cursor.advance()
         return tree.Name((key,))
