@@ -636,6 +636,8 @@ CLIENT_EVENTS_PER_TURN: Final = 16
 THREAD_SWITCH_S: Final = 0.0005
 #: The most rows that ``time_bucket_gapfill`` generates: its buckets times its series.
 GAP_FILL_ROWS_MAX: Final = 2_000_000
+#: The most buckets of the aggregate ``histogram``.
+HISTOGRAM_BUCKETS_MAX: Final = 100_000
 #: How long a small scan waits for one that another thread is running, before it runs beside it.
 INTERPRETER_TURN_S: Final = 0.02
 #: New containers that start a garbage collection. At Python's 700, the rows of each bulk request are traversed and

@@ -7,6 +7,7 @@ to leave the whole batch.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import numpy as np
@@ -14,6 +15,8 @@ import pyarrow as pa
 
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import from_arrow, to_arrow
+from cratepy.types.data_types import DataType
 from cratepy.types.fixed_width import is_fixed_width, view_numbers
 
 
@@ -23,6 +26,20 @@ class PartialResult:
 
     values: pa.Array
     needs_fallback: np.ndarray
+
+
+def row_of_kernel(
+    make_kernel: Callable[[tuple[DataType, ...], DataType], Callable[..., Any]],
+) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
+    """Return the factory of a row function that calls a kernel with arrays of one row, which it must not leave."""
+
+    def make(types: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
+        kernel = make_kernel(types, result)
+        return lambda *values: from_arrow(
+            kernel(*(to_arrow([value], kind) for value, kind in zip(values, types, strict=True))), result
+        )[0]
+
+    return make
 
 
 def to_mask(booleans: pa.Array) -> np.ndarray:

@@ -49,7 +49,7 @@ from cratepy.functions.scalar.time import (
     zones,
 )
 from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, TableFunctionDeclaration, bind
-from cratepy.functions.time_series import buckets, counters, gaps, sketches
+from cratepy.functions.time_series import buckets, gaps, sketches, summary_accessors
 from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.types.cast_rules import can_cast
@@ -86,7 +86,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *date_format.DECLARATIONS,
     *buckets.DECLARATIONS,
     *gaps.DECLARATIONS,
-    *counters.DECLARATIONS,
+    *summary_accessors.DECLARATIONS,
     *sketches.DECLARATIONS,
     *zones.DECLARATIONS,
     *constructors.DECLARATIONS,
@@ -205,9 +205,10 @@ def is_added(name: str) -> bool:
     return not is_listed and not plain.startswith(_INTERNAL_PREFIXES) and is_built_in(name)
 
 
-def is_newest(name: str) -> bool:
-    """Return True for a built-in function that nodes of protocol level 6 do not have."""
-    return is_added(name) and _strip_system_schema(name) not in _read_names("level_6.txt")
+def protocol_level_of(name: str) -> int:
+    """Return the first protocol level whose nodes have a built-in function that release 0.1.0 lacks."""
+    plain = _strip_system_schema(name)
+    return next((level for level in (6, 7) if plain in _read_names(f"level_{level}.txt")), 8)
 
 
 def hides_user_function(name: str) -> bool:

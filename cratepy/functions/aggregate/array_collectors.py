@@ -29,8 +29,9 @@ from cratepy.functions.aggregate.collectors import (
 )
 from cratepy.functions.kernel_utils import to_mask, to_numbers
 from cratepy.functions.scalar.comparison_keys import comparison_keys_of_array
-from cratepy.functions.time_series.counters import summarize_counters
+from cratepy.functions.time_series.histograms import build_histograms, merge_histograms
 from cratepy.functions.time_series.sketches import build_hyperloglogs, build_percentile_sketches, merge_sketches
+from cratepy.functions.time_series.summaries import merge_summaries, summarize_counters, summarize_time_weights
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
@@ -41,12 +42,16 @@ from cratepy.types.registry import ORDERED_AS_TEXT
 ArrayCollector = Callable[[Any], Any]
 Types = tuple[DataType, ...]
 Constants = tuple[Any, ...]
+#: The implementations of ``rollup``, by the type of the elements of its argument.
+_MERGERS: Final = {pa.int64(): merge_sketches, pa.float64(): merge_summaries, pa.int32(): merge_histograms}
 #: The collectors that take a list array for each argument. They have no implementation in Python.
 COLLECTORS_OF_ALL_ARGUMENTS: Final[dict[str, Callable[..., Any]]] = {
     "counter_agg": summarize_counters,
+    "time_weight": summarize_time_weights,
+    "histogram": build_histograms,
     "hyperloglog": build_hyperloglogs,
     "percentile_agg": build_percentile_sketches,
-    "rollup": merge_sketches,
+    "rollup": lambda lists: _MERGERS[lists.type.value_type.value_type](lists),
 }
 
 _NUMBERS: Final = frozenset(

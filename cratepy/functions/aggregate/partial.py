@@ -69,7 +69,7 @@ def split_aggregate(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAgg
             return _split_min_max_by(aggregate, new_id)
         case "_covariance":
             return _split_covariance(aggregate, new_id)
-        case "hyperloglog" | "percentile_agg" | "rollup":
+        case "hyperloglog" | "percentile_agg" | "histogram" | "rollup" if aggregate.type.element != DOUBLE:
             return _split_simple(aggregate, "rollup", aggregate.type, new_id)
         case "collect_set":
             return _split_simple(aggregate, "_merge_sets", aggregate.type, new_id)

@@ -7,6 +7,7 @@ hours. The analyzer supplies every optional argument (:mod:`cratepy.sql.analyze.
 from __future__ import annotations
 
 import bisect
+import re
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -27,6 +28,8 @@ from cratepy.types.time_zones import TimeZone, require_zone
 #: Times, widths and offsets stay below this, so that their sums fit in 64 bits.
 _MAGNITUDE_MAX: Final = 2**61
 _MONTHS_MAX: Final = 12 * 10_000
+#: Matches a width that is written as a string but has no unit.
+INTEGER_PATTERN: Final = r"\s*[+-]?[0-9]+\s*"
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,6 +190,19 @@ def _make_kernel(types: tuple[DataType, ...], result: DataType) -> Callable[...,
     return kernel
 
 
+def _require_unit(width: str) -> str:
+    """Return a string that is the width of buckets of epoch milliseconds. Raise SQLParseError if it has no unit.
+
+    The type of the buckets is fixed before the value of a parameter is known, so they cannot become integers.
+    """
+    if re.fullmatch(INTEGER_PATTERN, width):
+        raise SQLParseError(
+            f"The width '{width}' of the buckets has no unit. Pass it as a number to round integers, or as an interval "
+            "such as '5 minutes' to round epoch milliseconds"
+        )
+    return width
+
+
 #: The type of the time, the type of the width, and the types of the arguments after the time.
 FORMS: Final = (
     ("bigint", "bigint", "bigint"),
@@ -202,4 +218,5 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row_of=_make_row,
         arrow=_make_kernel,
     ),
+    Declaration(name="_width_with_unit", signatures=signatures("text -> text"), row=_require_unit),
 )

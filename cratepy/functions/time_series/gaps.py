@@ -13,10 +13,10 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex
-from cratepy.functions.kernel_utils import is_repeated, null_mask, to_mask
-from cratepy.functions.signatures import Declaration, RowMaker, signatures
+from cratepy.functions.kernel_utils import is_repeated, null_mask, row_of_kernel, to_mask
+from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.time_series.buckets import FORMS, from_ticks, make_buckets, to_ticks
-from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
+from cratepy.types.arrow import arrow_type, from_arrow
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.memory_checks import reserve
 from cratepy.types.temporal import TICKS_PER_DAY
@@ -87,18 +87,6 @@ def _make_interpolation_kernel(_types: Types, _result: DataType) -> Callable[...
     return kernel
 
 
-def _on_one_row(make_kernel: Callable[[Types, DataType], Callable[..., Any]]) -> RowMaker:
-    """Return the factory of a row function that calls a kernel with arrays of one row."""
-
-    def make(types: Types, result: DataType) -> Callable[..., Any]:
-        kernel = make_kernel(types, result)
-        return lambda *values: from_arrow(
-            kernel(*(to_arrow([value], kind) for value, kind in zip(values, types, strict=True))), result
-        )[0]
-
-    return make
-
-
 def _make_adjacent_row(types: Types, _result: DataType) -> Callable[[int, int], int]:
     """Return the row function of ``_adjacent(x, 1 or -1)``, the next or previous value of the type of ``x``."""
     step = TICKS_PER_DAY if types[0].kind == TypeKind.DATE else 1
@@ -111,7 +99,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_gap_buckets",
         signatures=signatures(*(f"{t},boolean,{t},bigint,{t},{t},{w},{rest} -> {t}[]" for t, w, rest in FORMS)),
-        row_of=_on_one_row(_make_gap_kernel),
+        row_of=row_of_kernel(_make_gap_kernel),
         arrow=_make_gap_kernel,
         takes_null=True,
         is_costly=True,
@@ -119,7 +107,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_interpolate",
         signatures=signatures(*(f"{t},{t},double,{t},double -> double" for t in _TYPES)),
-        row_of=_on_one_row(_make_interpolation_kernel),
+        row_of=row_of_kernel(_make_interpolation_kernel),
         arrow=_make_interpolation_kernel,
         can_raise=False,
     ),

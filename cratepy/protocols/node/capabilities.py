@@ -28,12 +28,14 @@ class Capability(IntEnum):
     KEY_SUMMARIES = 6  # Partitions rows by 32-bit hashes, and exchanges summaries of their keys.
     SMALL_QUERIES = 6  # Answers ``job/collect``.
     MACHINES = 6  # As master, keeps the copies of a shard off the processes of one machine.
-    NEWEST_FUNCTIONS = 7  # Has the built-in functions that neither release 0.1.0 nor ``functions/level_6.txt`` has.
+    NEWEST_FUNCTIONS = 7  # Has the built-in functions that ``functions/level_7.txt`` lists.
     POSTGRES_COMPATIBILITY = 7  # Has the setting ``compatibility``, and reads stored SQL that names it.
     MATERIALIZED_VIEWS = 7  # Knows the tables that store materialized views, and the commands that refresh them.
     TABLE_REWRITES = 7  # Rewrites tables to another schema, and answers ``table/earlier_writes``.
     DECLARED_VARCHAR = 7  # Keeps ``ColumnDefinition.is_varchar`` in the cluster state.
     STAGED_SUBSCRIPTIONS = 8  # Knows the staging tables that replace subscribed tables and partitions.
+    LEVEL_8_FUNCTIONS = 8  # Has the built-in functions that are in none of the lists in ``functions/``.
+    MORE_ROLLUPS = 8  # Maintains rollups with joins, and with buckets of dates, integers and converted times.
     CONSTRAINT_VERIFICATIONS = 8  # Keeps ``TableDefinition.unverified``, and applies ``EndVerification`` as master.
     REPOSITORY_WAITS = 8  # Applies ``ReportRepositoryWait`` as master, and answers ``snapshot/verified``.
     AGENT_CREDENTIALS = 8  # Knows the privilege INSERT, named tokens and the limits of users.

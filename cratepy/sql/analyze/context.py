@@ -162,8 +162,7 @@ class Context:
     def require_function(self, name: str) -> None:
         """Raise UnsupportedFeature if the name is that of a built-in function which a node of the cluster lacks."""
         if registry.is_added(name):
-            needed = Capability.NEWEST_FUNCTIONS if registry.is_newest(name) else Capability.ADDED_FUNCTIONS
-            self.require(needed, f"The function {name}")
+            self.require(Capability(registry.protocol_level_of(name)), f"The function {name}")
 
     def start_ids_above(self, highest: int) -> None:
         """Make all further column ids greater than ``highest``."""

@@ -1,7 +1,8 @@
 """Analyzes calls of ``time_bucket``, ``time_bucket_gapfill``, ``locf`` and ``interpolate``.
 
-They follow TimescaleDB, so their optional arguments may be given by position or as ``name => value``. The last three
-become placeholder calls, which :mod:`cratepy.sql.analyze.query.gap_filling` replaces once the query is grouped.
+They follow TimescaleDB, so their optional arguments may be given by position, as ``name => value`` or as
+``name := value``. The last three become placeholder calls, which :mod:`cratepy.sql.analyze.query.gap_filling` replaces
+once the query is grouped.
 """
 
 from __future__ import annotations
@@ -13,12 +14,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy.errors import FunctionUnknown, SQLParseError, UnsupportedFeature
-from cratepy.functions.time_series.buckets import default_origin
-from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
-from cratepy.model.plan.walk import has_columns
+from cratepy.functions.time_series.buckets import INTEGER_PATTERN, default_origin
+from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Expression, Literal
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.session_zone import zone_argument
 from cratepy.sql.parse import tree
 from cratepy.types import intervals
 from cratepy.types.data_types import (
@@ -38,6 +39,7 @@ from cratepy.types.data_types import (
 BUCKET_CALLS: Final = frozenset({"time_bucket", "time_bucket_gapfill", "locf", "interpolate"})
 #: A string that names a time zone: it begins with a letter, or is an offset such as ``+05:30``.
 _ZONE: Final = re.compile(r"[A-Za-z].*|[+-]\d{1,2}(?::?\d\d)?", re.DOTALL)
+_INTEGER: Final = re.compile(INTEGER_PATTERN)
 _DATE: Final = re.compile(r"\d{4}-\d")
 #: Stands for an optional argument that was not given.
 ABSENT: Final = Literal(None, UNDEFINED)
@@ -56,7 +58,7 @@ def analyze_bucket_call(a: ExpressionAnalyzer, name: str, node: tree.Function) -
     return _analyze_locf(a, node) if name == "locf" else _analyze_interpolate(a, node)
 
 
-def _name_arguments(
+def name_arguments(
     node: tree.Function, positional: Sequence[str], *, required: int, others: Sequence[str] = ()
 ) -> dict[str, tree.Node]:
     """Return the arguments of a call by name, without optional ones that are written as NULL.
@@ -65,11 +67,8 @@ def _name_arguments(
     """
     found: dict[str, tree.Node] = {}
     for index, argument in enumerate(node.arguments):
-        match argument:
-            case tree.Binary("=>", tree.Name((name,)), value):
-                pass
-            case _:
-                name, value = positional[index] if index < len(positional) else "", argument
+        name, value = _split_name(argument)
+        name = name or (positional[index] if index < len(positional) else "")
         if name in found or name not in (*positional, *others):
             found.clear()
             break
@@ -80,10 +79,18 @@ def _name_arguments(
     return {k: v for k, v in found.items() if k in positional[:required] or not isinstance(v, tree.NullLiteral)}
 
 
+def _split_name(argument: tree.Node) -> tuple[str, tree.Node]:
+    """Return the name of an argument, which is empty if it is given by position, and its value."""
+    match argument:
+        case tree.Binary("=>", tree.Name((name,)), value):
+            return name, value
+    return "", argument
+
+
 def _analyze_time_bucket(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     """Analyze ``time_bucket``. The type of its third argument says whether that is a zone, an origin or an offset."""
     order = ("bucket_width", "ts", "third argument", "origin", "offset")
-    named = _name_arguments(node, order, required=2, others=("timezone",))
+    named = name_arguments(node, order, required=2, others=("timezone",))
     given = {name: a.analyze(argument) for name, argument in named.items()}
     if (third := given.pop("third argument", None)) is not None:
         role = "offset" if _counts_integers(given) else _role_of(third)
@@ -94,8 +101,13 @@ def _analyze_time_bucket(a: ExpressionAnalyzer, node: tree.Function) -> Expressi
 
 def _counts_integers(given: dict[str, Expression]) -> bool:
     """Return True if the call puts integers into buckets, as opposed to times."""
-    width = given["bucket_width"].type
-    return width.is_integer or (width == UNDEFINED and given["ts"].type.is_integer)
+    width = given["bucket_width"]
+    is_untyped = width.type == UNDEFINED or _is_quoted_integer(width)
+    return width.type.is_integer or (is_untyped and given["ts"].type.is_integer)
+
+
+def _is_quoted_integer(argument: Expression) -> bool:
+    return isinstance(argument, Literal) and argument.type == TEXT and bool(_INTEGER.fullmatch(argument.value or ""))
 
 
 def _role_of(argument: Expression) -> str:
@@ -112,13 +124,17 @@ def _build_bucket(a: ExpressionAnalyzer, given: dict[str, Expression], node: tre
     """Build the call of ``time_bucket`` that has all of its arguments, in the order of its signatures."""
     context, width, time = a.context, given["bucket_width"], given["ts"]
     if _counts_integers(given):
-        if "origin" in given or "timezone" in given or not (time.type.is_integer or time.type == UNDEFINED):
+        is_integer = time.type.is_integer or time.type == UNDEFINED or _is_quoted_integer(time)
+        if "origin" in given or "timezone" in given or not is_integer:
             raise FunctionUnknown(
                 f"Invalid arguments in: {a.format_node(node)}. An integer width needs an integer to round, and takes "
                 "only an offset. Write the width of a time bucket as an interval, such as '5 minutes'"
             )
         arguments = [cast_to(context, one, BIGINT) for one in (width, time, given.get("offset", Literal(0, BIGINT)))]
     else:
+        is_ambiguous = time.type.is_integer and width.type == TEXT and not isinstance(width, Literal)
+        if is_ambiguous and context.all_nodes_have(Capability.LEVEL_8_FUNCTIONS):
+            width = a.call("_width_with_unit", [width], node)
         zone = [cast_to(context, given["timezone"], TEXT)] if "timezone" in given else []
         if time.type.kind not in ((TypeKind.TIMESTAMPTZ,) if zone else DATETIME_KINDS):
             time = cast_to(context, time, TIMESTAMPTZ_MICROS if time.type.has_micros else TIMESTAMPTZ)
@@ -126,14 +142,14 @@ def _build_bucket(a: ExpressionAnalyzer, given: dict[str, Expression], node: tre
         if "origin" in given:
             is_alike = given["origin"].type.kind == time.type.kind
             origin = [given["origin"] if is_alike else cast_to(context, given["origin"], time.type)]
-        offset = _to_interval(a, given.get("offset", Literal(intervals.pack(0, 0, 0), INTERVAL)))
-        arguments = [_to_interval(a, width), time, *origin, offset, *zone]
+        offset = to_interval(a, given.get("offset", Literal(intervals.pack(0, 0, 0), INTERVAL)))
+        arguments = [to_interval(a, width), time, *origin, offset, *zone]
     bucket = a.call("time_bucket", arguments, node)
     assert isinstance(bucket, Call)
     return bucket
 
 
-def _to_interval(a: ExpressionAnalyzer, argument: Expression) -> Expression:
+def to_interval(a: ExpressionAnalyzer, argument: Expression) -> Expression:
     """Cast an argument to an interval. That includes a string parameter, which has no implicit cast."""
     is_text = argument.type.kind == TypeKind.TEXT and not isinstance(argument, Literal)
     return Cast(argument, INTERVAL) if is_text else cast_to(a.context, argument, INTERVAL)
@@ -151,26 +167,52 @@ def simplify_bucket(a: ExpressionAnalyzer, bucket: Call, node: tree.Node) -> Exp
 
 def _analyze_gapfill(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     """Analyze ``time_bucket_gapfill`` into a placeholder whose arguments are the bucket, the start and the finish."""
-    order = ["bucket_width", "ts", "start", "finish"]
-    match node.arguments[2:]:
-        case (tree.StringLiteral(text), *_) if _ZONE.fullmatch(text):
-            order.insert(2, "timezone")
-        case (tree.CastNode(type=tree.TypeName(name="text")), *_) | (_, _, _):
-            order.insert(2, "timezone")
-    named = _name_arguments(node, order, required=2, others=() if "timezone" in order else ("timezone",))
-    given = {name: a.analyze(argument) for name, argument in named.items()}
+    order = ["bucket_width", "ts", "start", "finish", "origin", "offset"]
+    positional = [one for one in node.arguments[2:] if not _split_name(one)[0]]
+    third = a.analyze(positional[0]) if positional else ABSENT
+    has_zone = _is_zone(third, node, len(positional))
+    if has_zone:
+        order.insert(2, "timezone")
+    named = name_arguments(node, order, required=2, others=() if has_zone else ("timezone",))
+    given = {name: third if positional and one is positional[0] else a.analyze(one) for name, one in named.items()}
+    is_open = third.type in (TEXT, UNDEFINED) and not isinstance(third, Literal) and len(positional) == 1
+    may_have_zone = not _counts_integers(given) and given["ts"].type.kind != TypeKind.DATE
+    if is_open and may_have_zone and "timezone" not in given:
+        given |= _split_zone_from_start(a, cast_to(a.context, third, TEXT), given["ts"], node)
     bucket = _build_bucket(a, given, node)
-    bounds = [cast_to(a.context, given[name], bucket.type) if name in given else ABSENT for name in order[-2:]]
-    if any(map(has_columns, (bucket.arguments[0], *bucket.arguments[2:], *bounds))):
-        raise SQLParseError(
-            "The bucket width, time zone, start and finish of time_bucket_gapfill cannot use columns or subqueries"
-        )
+    bounds = [cast_to(a.context, given[name], bucket.type) if name in given else ABSENT for name in ("start", "finish")]
     return Call("time_bucket_gapfill", (bucket, *bounds), bucket.type)
+
+
+def _is_zone(third: Expression, node: tree.Function, positional_count: int) -> bool:
+    """Return True if the third argument of ``time_bucket_gapfill`` is certainly a zone, and not the start.
+
+    ``positional_count`` counts the arguments without a name from the third on.
+    """
+    if isinstance(third, Literal) and third.type == TEXT and third.value is not None:
+        return _ZONE.fullmatch(third.value) is not None
+    if third.type not in (TEXT, UNDEFINED) or not positional_count:
+        return False
+    names = [_split_name(argument)[0] for argument in node.arguments]
+    is_cast = isinstance(node.arguments[2], tree.CastNode)
+    return is_cast or positional_count in (3, 5) or "start" in names
+
+
+def _split_zone_from_start(
+    a: ExpressionAnalyzer, text: Expression, time: Expression, node: tree.Function
+) -> dict[str, Expression]:
+    """Return the zone and the start for a string that is one of the two, which is known only when the query runs."""
+    is_zone = a.call("op_~", [text, Literal(f"^(?:{_ZONE.pattern})$", TEXT)], node)
+    default = zone_argument(a.context) if time.type.kind == TypeKind.TIMESTAMP else Literal("UTC", TEXT)
+    return {
+        "timezone": Case((Branch(is_zone, text),), default, TEXT),
+        "start": Case((Branch(is_zone, Literal(None, TEXT)),), text, TEXT),
+    }
 
 
 def _analyze_locf(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     """Analyze ``locf`` into a placeholder with the value, the value before the range, and whether NULL is a gap."""
-    named = _name_arguments(node, ("value", "prev", "treat_null_as_missing"), required=1)
+    named = name_arguments(node, ("value", "prev", "treat_null_as_missing"), required=1)
     value = default_to_any_json(a.analyze(named["value"]))
     previous = cast_to(a.context, a.analyze(named["prev"]) if "prev" in named else ABSENT, value.type)
     skips_nulls = named.get("treat_null_as_missing", tree.BooleanLiteral(False))
@@ -184,7 +226,7 @@ def _analyze_interpolate(a: ExpressionAnalyzer, node: tree.Function) -> Expressi
 
     Each point is two arguments, a time and a value.
     """
-    named = _name_arguments(node, ("value", "prev", "next"), required=1)
+    named = name_arguments(node, ("value", "prev", "next"), required=1)
     value = a.analyze(named["value"])
     if not value.type.is_numeric and value.type != UNDEFINED:
         raise FunctionUnknown(

@@ -38,12 +38,14 @@ from cratepy.sql.analyze.expression.naming import format_syntax_node, output_nam
 from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_table_arguments, numerics_to_doubles
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.statistics import STATISTICS_OF_PAIRS, expand_statistic
+from cratepy.sql.analyze.expression.summary_calls import SUMMARY_CALLS, analyze_summary_call, require_merging
 from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_interval_fields
 from cratepy.sql.analyze.expression.user_calls import analyze_user_call
 from cratepy.sql.analyze.query import view_texts
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS, rewrite_size_call
 from cratepy.sql.analyzed_statements import SESSION_CALLS
 from cratepy.sql.parse import tree
+from cratepy.sql.parse.other_systems import FUNCTION_HINTS
 from cratepy.sql.parse.tree import is_same_syntax
 from cratepy.types import intervals
 from cratepy.types.data_types import (
@@ -134,6 +136,10 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
         return analyze_bucket_call(a, plain, node)
     if name.removeprefix("pg_catalog.") == HIGHLIGHT:
         return analyze_highlight(a, node)
+    if name.removeprefix("pg_catalog.") in SUMMARY_CALLS:
+        return analyze_summary_call(a, plain, node)
+    if plain in FUNCTION_HINTS:
+        raise FunctionUnknown(f"Unknown function: {format_syntax_node(node)}. {FUNCTION_HINTS[plain]}")
     if plain in SIZE_FUNCTIONS:
         return a.analyze(rewrite_size_call(node))
     if plain in SESSION_CALLS:
@@ -202,6 +208,7 @@ def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) ->
     if node.is_star and node.name[-1] != "count":
         arguments = []
     chosen, arguments = _resolve_aggregate(a, name, arguments, node)
+    require_merging(a.context, chosen)
     condition = None if node.filter is None else inner.analyze_as_boolean(node.filter)
     # An ORDER BY key that repeats an argument reuses its expression, so that a subquery in it is analyzed once.
     known = list(zip(node.arguments, arguments, strict=False))
@@ -306,6 +313,7 @@ def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over:
     inner = ExpressionAnalyzer(a.context, a.scope, clause="a window function", allows=a.allows - {"window", "set"})
     arguments = [inner.analyze(argument) for argument in node.arguments]
     chosen, arguments = _resolve_window(a, name, arguments, node)
+    require_merging(a.context, chosen)
     full = _merge_base_window(a.windows, over)
     order_by = tuple(_analyze_sort_key(inner, item) for item in full.order_by)
     for key, item in zip(order_by, full.order_by, strict=True):

@@ -17,9 +17,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.plan.expressions import (
-    MIRRORED_COMPARISONS,
     TRUE,
     Aggregate,
     Branch,
@@ -35,6 +36,7 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.model.plan.relations import (
     Aggregation,
+    Apply,
     Filter,
     Item,
     OutputColumn,
@@ -47,12 +49,14 @@ from cratepy.model.plan.relations import (
     children,
     output_columns,
 )
+from cratepy.model.plan.renumbering import renumber_columns
 from cratepy.model.plan.walk import (
     column_ids,
     expression_key,
     has_columns,
     item_reference,
     map_child_expressions,
+    outer_columns,
     output_ids,
     reference,
     subexpressions,
@@ -61,8 +65,15 @@ from cratepy.model.plan.walk import (
 from cratepy.sql.analyze.expression.bucket_calls import ABSENT, simplify_bucket
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.query.gap_range import (
+    convert_bound,
+    find_comparisons,
+    find_unconverted_time,
+    list_conditions,
+    list_row_steps,
+)
 from cratepy.sql.parse import tree
-from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, DataType, TypeKind
+from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, DataType
 
 _BUCKET: Final = "time_bucket_gapfill"
 _PLACEHOLDERS: Final = (_BUCKET, "locf", "interpolate")
@@ -70,11 +81,16 @@ _CALL: Final = tree.Function((_BUCKET,))
 
 
 def find_gap_filler(
-    a: ExpressionAnalyzer, keys: Sequence[Expression], shown: Sequence[Expression], where: Expression | None
+    a: ExpressionAnalyzer,
+    keys: Sequence[Expression],
+    shown: Sequence[Expression],
+    rows: Relation,
+    where: Expression | None,
 ) -> GapFiller | None:
     """Return the gap filler of a SELECT with the group keys ``keys``, or None if it needs none.
 
-    ``shown`` are the expressions that follow the grouping. Raise SQLParseError for a misplaced placeholder.
+    ``shown`` are the expressions that follow the grouping, and ``rows`` is its input with all subqueries of the SELECT.
+    Raise SQLParseError for a misplaced placeholder.
     """
     used = [part for one in (*keys, *shown) for part in _placeholders_in(one)]
     if not used:
@@ -86,7 +102,7 @@ def find_gap_filler(
         raise SQLParseError(f"{used[0].function} needs a query whose GROUP BY has a call of {_BUCKET} as a key")
     if any(part.function != _BUCKET for key in keys for part in _placeholders_in(key)):
         raise SQLParseError("locf and interpolate are not allowed in GROUP BY")
-    return GapFiller(a, next(iter(buckets.values())), where)
+    return GapFiller(a, next(iter(buckets.values())), rows, where)
 
 
 def _placeholders_in(expression: Expression) -> Iterator[Call]:
@@ -96,15 +112,31 @@ def _placeholders_in(expression: Expression) -> Iterator[Call]:
 class GapFiller:
     """Builds the operators that fill the gaps of one SELECT."""
 
-    def __init__(self, a: ExpressionAnalyzer, placeholder: Call, where: Expression | None) -> None:
+    def __init__(self, a: ExpressionAnalyzer, placeholder: Call, rows: Relation, where: Expression | None) -> None:
         self._a = a
         bucket, start, finish = placeholder.arguments
         assert isinstance(bucket, Call)
         self._bucket = simplify_bucket(a, bucket, _CALL)
         width, time, *rest = bucket.arguments
         self._definition = (width, *rest)
-        self._low = self._infer_bound(time, where, "start") if start == ABSENT else start
-        self._high = self._infer_bound(time, where, "finish") if finish == ABSENT else self._adjacent(finish, -1)
+        steps = list(list_row_steps(rows))
+        self._subqueries = {one.id: one for one in steps if isinstance(one, Apply) and _is_constant_subquery(one, rows)}
+        if not column_ids(*self._definition, start, finish) <= self._subqueries.keys():
+            raise SQLParseError(
+                f"The bucket width, time zone, origin, offset, start and finish of {_BUCKET} cannot use columns"
+            )
+        self._where, self._conditions = conjuncts(where), list_conditions(steps)
+        low = start if isinstance(start, Literal) and start != ABSENT else self._infer_bound(time, 1)
+        if start != ABSENT and not isinstance(start, Literal):
+            low = start if low is None else a.call("coalesce", [start, low], _CALL)
+        high = self._infer_bound(time, -1) if finish == ABSENT else self._adjacent(finish, -1)
+        if low is None or high is None:
+            name = "start" if low is None else "finish"
+            raise SQLParseError(
+                f"{_BUCKET} cannot find its {name} in WHERE. Compare the time with a constant there, or pass {name} as "
+                "an argument"
+            )
+        self._low, self._high = low, high
         self._windows: list[Item] = []
         #: The window columns are computed over these keys, and ``_own`` is the bucket of a row before filling.
         self._series: tuple[Expression, ...] = ()
@@ -159,24 +191,51 @@ class GapFiller:
         rewrite_clauses(rewrite)
         count = Item(self._a.context.next_id(), "series", Window("count", (), BIGINT, filter=is_first))
         relation = WindowCalculation(WindowCalculation(relation, tuple(self._windows)), (count,))
-        arguments = (own, is_first, self._next, item_reference(count), self._low, self._high, *self._definition)
-        buckets = self._a.call("_gap_buckets", list(arguments), _CALL)
+        relation, constants = self._add_subqueries(relation)
+        buckets = self._a.call("_gap_buckets", [own, is_first, self._next, item_reference(count), *constants], _CALL)
         return ProjectSet(relation, (Item(self._filled.id, key.name, Call("unnest", (buckets,), own.type)),))
 
-    def _infer_bound(self, time: Expression, where: Expression | None, name: str) -> Expression:
-        """Return the first (``start``) or last (``finish``) time that the comparisons in WHERE allow."""
-        strict, direction = ("op_>", 1) if name == "start" else ("op_<", -1)
-        bounds = []
-        for operator, value in _comparisons_of(time, where):
-            if operator in (strict, f"{strict}=", "op_="):
-                inclusive = self._adjacent(value, direction) if operator == strict else value
-                bounds.append(inclusive if inclusive.type == time.type else Cast(inclusive, time.type))
-        if not bounds:
-            raise SQLParseError(
-                f"{_BUCKET} cannot find its {name} in WHERE. Compare the time with a constant there, or pass {name} as "
-                "an argument"
-            )
-        return bounds[0] if len(bounds) == 1 else self._a.call("greatest" if direction > 0 else "least", bounds, _CALL)
+    def _add_subqueries(self, groups: Relation) -> tuple[Relation, list[Expression]]:
+        """Add a copy of each subquery that the range or the buckets need, and return those arguments over the copies.
+
+        A subquery may find no row, as ``min`` of an empty table does. Then there is no range, and no row is added.
+        """
+        constants, next_id = (self._low, self._high, *self._definition), self._a.context.next_id
+        copies: dict[int, Expression] = {}
+        for subquery in (self._subqueries[number] for number in sorted(column_ids(*constants))):
+            groups = replace(subquery, left=groups, right=renumber_columns(subquery.right, next_id), id=next_id())
+            copies[subquery.id] = Column(groups.id, groups.name, groups.type)
+        low, high, *definition = (substitute(constant, copies) for constant in constants)
+        if has_columns(low) or has_columns(high):
+            is_empty = _call("op_or", _call("op_isnull", low), _call("op_isnull", high))
+            zero = Literal(0, low.type)
+            low, high = _case(is_empty, self._adjacent(zero, 1), low), _case(is_empty, zero, high)
+        return groups, [low, high, *definition]
+
+    def _infer_bound(self, time: Expression, direction: int) -> Expression | None:
+        """Return the first (1) or the last (-1) time that the query's conditions allow, or None if they do not say.
+
+        Comparisons of the time with constants in WHERE come first. Without any, joins and subqueries count too, and
+        then the conditions on the time from which this one is converted.
+        """
+        strict = "op_>" if direction > 0 else "op_<"
+        for compared, conditions, constant_ids in (
+            (time, self._where, None),
+            (time, self._conditions, self._subqueries.keys()),
+            (find_unconverted_time(time), self._conditions, self._subqueries.keys()),
+        ):
+            bounds = [
+                convert_bound(
+                    self._a.context, self._adjacent(value, direction) if operator == strict else value, compared, time
+                )
+                for operator, value in find_comparisons(compared, conditions, constant_ids)
+                if operator in (strict, f"{strict}=", "op_=")
+            ]
+            if len(bounds) > 1:
+                return self._a.call("greatest" if direction > 0 else "least", bounds, _CALL)
+            if bounds:
+                return bounds[0]
+        return None
 
     def _adjacent(self, value: Expression, direction: int) -> Expression:
         """Return the next value of the type in a direction, 1 or -1. That makes an exclusive bound inclusive."""
@@ -235,25 +294,9 @@ class GapFiller:
         )
 
 
-def _comparisons_of(time: Expression, where: Expression | None) -> Iterator[tuple[str, Expression]]:
-    """Yield the operator and the constant of each conjunct of WHERE of the form ``time <operator> constant``."""
-    wanted = expression_key(_without_implicit_casts(time))
-    for condition in conjuncts(where):
-        if isinstance(condition, Call) and condition.function in MIRRORED_COMPARISONS:
-            left, right = condition.arguments
-            for operator, one, other in (
-                (condition.function, left, right),
-                (MIRRORED_COMPARISONS[condition.function], right, left),
-            ):
-                is_discrete = other.type.is_integer or other.type.is_timestamp or other.type.kind == TypeKind.DATE
-                if is_discrete and not has_columns(other) and expression_key(_without_implicit_casts(one)) == wanted:
-                    yield operator, other
-
-
-def _without_implicit_casts(expression: Expression) -> Expression:
-    while isinstance(expression, Cast) and expression.is_implicit:
-        expression = expression.argument
-    return expression
+def _is_constant_subquery(subquery: Apply, rows: Relation) -> bool:
+    """Return True for a scalar subquery that has the same value for all of the rows."""
+    return subquery.kind == "scalar" and not outer_columns(subquery.right).keys() & output_ids(rows)
 
 
 def _is_kept_column(item: Item) -> bool:

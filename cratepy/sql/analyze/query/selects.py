@@ -126,7 +126,7 @@ def analyze_select(
     relation = source.relation()
     if where is not None:
         relation = Filter(with_applies(relation, where[1]), where[0])
-    if context.fills_gaps and (filler := _find_gap_filler(clauses, None if where is None else where[0])):
+    if context.fills_gaps and (filler := _find_gap_filler(clauses, relation, None if where is None else where[0])):
         relation = _add_filled_aggregation(clauses, relation, filler)
     elif clauses.is_grouped:
         relation = _add_aggregation(clauses, relation)
@@ -435,7 +435,7 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
     return result
 
 
-def _find_gap_filler(clauses: Clauses, where: Expression | None) -> GapFiller | None:
+def _find_gap_filler(clauses: Clauses, relation: Relation, where: Expression | None) -> GapFiller | None:
     """Return the gap filler if the query is grouped by ``time_bucket_gapfill``."""
     shown = [
         *(output.expression for output in clauses.outputs),
@@ -444,7 +444,8 @@ def _find_gap_filler(clauses: Clauses, where: Expression | None) -> GapFiller | 
         *filter(None, (clauses.qualify, *(apply.operand for apply in clauses.applies))),
     ]
     a = ExpressionAnalyzer(clauses.context, clauses.source.scope, clause="GROUP BY")
-    return find_gap_filler(a, [key for key, _ in clauses.group_keys], shown, where)
+    rows = with_applies(relation, clauses.applies)
+    return find_gap_filler(a, [key for key, _ in clauses.group_keys], shown, rows, where)
 
 
 def _add_filled_aggregation(clauses: Clauses, relation: Relation, filler: GapFiller) -> Relation:

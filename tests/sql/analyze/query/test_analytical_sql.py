@@ -28,6 +28,23 @@ def test_what_older_nodes_cannot_run_is_refused(text: str) -> None:
     assert "until all nodes of the cluster are upgraded" in error_of(text, STATE, session=BESIDE_OLDER_NODES)
 
 
+@pytest.mark.parametrize(
+    "call",
+    [
+        "histogram(v, 0, 1, 2)",
+        "time_weight('locf', ts, v)",
+        "interpolated_rate(counter_agg(ts, v), min(ts), '1 hour')",
+        "rollup([v])",
+        "rollup([k]) OVER ()",
+    ],
+)
+def test_summaries_are_merged_only_if_all_nodes_can(call: str) -> None:
+    session = SessionView(protocol_level=Capability.LEVEL_8_FUNCTIONS - 1)
+    analysis("SELECT delta(counter_agg(ts, v)), rollup([k::bigint]) FROM m", STATE, session=session)
+    analysis(f"SELECT {call} FROM m", STATE)
+    assert "until all nodes of the cluster are upgraded" in error_of(f"SELECT {call} FROM m", STATE, session=session)
+
+
 def test_a_covariance_is_split_only_if_all_nodes_can_merge_it() -> None:
     text = "SELECT k, covar_pop(v, k) FROM m GROUP BY ROLLUP (k)"
     assert "_merge_covariance" in repr(analysis(text, STATE).statement)
