@@ -244,8 +244,11 @@ def _parse_unary(cursor: Cursor) -> Node:
     return _parse_postfix(cursor)
 
 
-def _parse_postfix(cursor: Cursor) -> Node:
-    """Parse a primary expression followed by any casts, subscripts, field accesses and AT TIME ZONE."""
+def _parse_postfix(cursor: Cursor, *, is_zone: bool = False) -> Node:
+    """Parse a primary expression followed by any casts, subscripts, field accesses and AT TIME ZONE.
+
+    If the expression ``is_zone``, another AT TIME ZONE after it is left for the time that it converts.
+    """
     node = _parse_primary(cursor)
     if cursor.key not in _POSTFIX:
         return node
@@ -257,8 +260,9 @@ def _parse_postfix(cursor: Cursor) -> Node:
         elif cursor.key == "." and not isinstance(node, tree.Name):
             cursor.advance()
             node = tree.FieldOf(node, cursor.any_word())
-        elif cursor.key == "at" and cursor.peek() == "time" and cursor.take_words("at", "time", "zone"):
-            node = tree.Function(("timezone",), (_parse_unary(cursor), node))
+        elif not is_zone and cursor.key == "at" and cursor.peek() == "time" and cursor.take_words("at", "time", "zone"):
+            zone = _parse_unary(cursor) if cursor.key in ("+", "-") else _parse_postfix(cursor, is_zone=True)
+            node = tree.Function(("timezone",), (zone, node))
         else:
             return node
     raise StatementTooComplex(f"More than {_CHAIN_MAX} casts or subscripts in a chain")
