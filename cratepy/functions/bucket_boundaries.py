@@ -2,22 +2,33 @@
 
 A *boundary* is a time that splits both the timestamps and their buckets: a timestamp is before it exactly if its bucket
 is. A span between two boundaries therefore selects the same rows by their timestamp as by their bucket. Every start of
-a bucket is a boundary, except near a change of a time zone's clocks.
+a bucket is a boundary, except near a change of a time zone's clocks. Dates and integers count as timestamps here.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.time_buckets import as_time_bucket, strip_widening
+from cratepy.functions.time_conversions import (
+    TimeScale,
+    ZoneShift,
+    add_shift,
+    is_conversion,
+    list_shifts,
+    split_time_steps,
+    time_argument,
+)
 from cratepy.functions.volatility import is_foldable
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import NO_STATEMENT
+from cratepy.model.plan.walk import map_child_expressions
 from cratepy.records import dataclass
-from cratepy.types.data_types import TypeKind
+from cratepy.types.data_types import BIGINT, DATE, DATETIME_KINDS, TIMESTAMP, TypeKind
 from cratepy.types.temporal import MICROS, days_from_civil
 from cratepy.types.time_spans import EARLIEST, END, Spans, unite
 from cratepy.types.time_zones import TimeZone, find_iso_zone, find_zone_or_abbreviation
@@ -37,7 +48,7 @@ _LARGER_UNITS: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bucketing:
-    """An expression that rounds a timestamp column down to the start of its bucket, in the column's own ticks."""
+    """An expression that rounds a column of times down to the start of its bucket, in the column's own ticks."""
 
     expression: Expression
     column: Column
@@ -45,14 +56,34 @@ class Bucketing:
     width: int
     counts_months: bool
     zone: TimeZone | None
+    #: The zones of the conversions inside the expression, such as AT TIME ZONE.
+    shifted_zones: tuple[TimeZone, ...] = ()
+    #: For buckets of integers, which need not be times, the start of one of them.
+    integer_origin: int | None = None
+    #: True for one function of a timestamp column, which is the only bucket that the first rollups could have.
+    is_plain: bool = True
+
+    @property
+    def preference(self) -> tuple[bool, bool, int]:
+        """Sorts first the bucket by which a view with several is maintained. That choice must never change."""
+        return not self.is_plain, self.integer_origin is not None, self.width * self.column.type.unit.micros
+
+    @property
+    def zones(self) -> tuple[TimeZone, ...]:
+        """The zones whose clocks the buckets depend on."""
+        return self.shifted_zones if self.zone is None else (self.zone, *self.shifted_zones)
 
     def round_down(self, time: int) -> int:
         """Return the start of the bucket that contains a time."""
+        if self.integer_origin is not None:
+            return time - (time - self.integer_origin) % self.width
         start: int = evaluate_expression(self.expression, {self.column.id: time}, NO_STATEMENT)
         return start
 
     def boundary_before(self, time: int) -> int:
         """Return a boundary at or before a time: the latest that can be proved, or else ``EARLIEST``."""
+        if self.integer_origin is not None:
+            return max(self.round_down(time), EARLIEST)
         per_day = self.column.type.unit.per_day
         probe = min(time, _LAST_DAY * per_day)
         for _ in range(limits.BUCKET_BOUNDARY_ATTEMPTS_MAX if time >= _FIRST_DAY * per_day else 0):
@@ -63,6 +94,8 @@ class Bucketing:
 
     def boundary_after(self, time: int) -> int:
         """Return a boundary at or after a time: the earliest that can be proved, or else ``END``."""
+        if self.integer_origin is not None:
+            return min(self.round_down(time - 1) + self.width, END)
         per_day = self.column.type.unit.per_day
         if time > _LAST_DAY * per_day:
             return END
@@ -75,10 +108,9 @@ class Bucketing:
 
     def _is_boundary(self, start: int) -> bool:
         """Return True if the clocks do not change within a day of the start of a bucket."""
-        if self.zone is None:
-            return True
         unit = self.column.type.unit
-        return len({self.zone.offset_s(start + days * unit.per_day, unit) for days in (-1, 0, 1)}) == 1
+        times = [start + days * unit.per_day for days in (-1, 0, 1)]
+        return all(len({zone.offset_s(time, unit) for time in times}) == 1 for zone in self.zones)
 
     def widen(self, spans: Spans) -> Spans:
         """Return the spans, extended to whole buckets."""
@@ -97,10 +129,14 @@ class Bucketing:
 
         From then on, ``coarse`` gives the same result for a timestamp and for the start of its bucket.
         """
+        unit, zones = self.column.type.unit, (*self.zones, *coarse.zones)
+        recent = _RECENT_DAY * unit.per_day
+        if self.shifted_zones or (self.integer_origin is None) != (coarse.integer_origin is None):
+            return None
+        if self.column.type.kind == TypeKind.DATE and not _has_whole_days(self):
+            return None  # The start of a bucket would not be a date.
         if _is_larger_unit(self.expression, coarse.expression):
             return EARLIEST
-        unit, zones = self.column.type.unit, [zone for zone in (self.zone, coarse.zone) if zone is not None]
-        recent = _RECENT_DAY * unit.per_day
         if self.counts_months or (unit.per_day if coarse.counts_months else coarse.width) % self.width:
             return None
         if (coarse.round_down(recent) - self.round_down(recent)) % self.width:
@@ -115,10 +151,110 @@ class Bucketing:
 
 
 def as_bucketing(expression: Expression) -> Bucketing | None:
+    """Describe a time bucket whose values are in the ticks of its column. Return None for any other expression."""
+    found = find_time_bucket(expression)
+    return found[0] if found is not None and found[0].expression is expression else None
+
+
+def find_time_bucket(expression: Expression) -> tuple[Bucketing, TimeScale] | None:
     """Describe ``date_trunc``, ``date_bin``, ``time_bucket`` or a cast to date, with constant and valid arguments.
 
-    Return None for any other expression.
+    The time and the result may be converted, as by AT TIME ZONE. The expression of the bucketing is the given one,
+    converted back from the scale that is returned with it. Return None for any other expression.
     """
+    if (bucketing := _as_plain_bucketing(expression) or _as_integer_bucketing(expression)) is not None:
+        return bucketing, TimeScale(column_type=bucketing.column.type, type=expression.type)
+    if (split := split_time_steps(expression)) is None or not is_foldable(expression):
+        return None
+    column, steps = split
+    if (traced := _trace_steps(steps)) is None or (expression.type.has_micros and not column.type.has_micros):
+        return None
+    rounding, shifts, zones = traced
+    scale = TimeScale(column_type=column.type, type=expression.type, shifts=shifts)
+    found = Bucketing(
+        expression=scale.to_column_ticks(expression),
+        column=column,
+        width=rounding.width * rounding.column.type.unit.micros // column.type.unit.micros,
+        counts_months=rounding.counts_months,
+        zone=rounding.zone,
+        shifted_zones=zones,
+        is_plain=False,
+    )
+    return (found, scale) if _is_valid(found) else None
+
+
+def _trace_steps(steps: Sequence[Call | Cast]) -> tuple[Bucketing, tuple[ZoneShift, ...], tuple[TimeZone, ...]] | None:
+    """Return the step that rounds, the shifts that remain at the end, and the zones of all shifts.
+
+    Casts to date may come before and after that step, if they cut the same days that its buckets consist of.
+    """
+    shifts: tuple[ZoneShift, ...] | None = ()
+    zones: dict[str, TimeZone] = {}
+    roundings: list[Bucketing | None] = []
+    #: The clocks that each rounding and each cast to date has seen.
+    clocks: set[tuple[tuple[str, bool], ...]] = set()
+    has_date_cast = False
+    for step in steps:
+        for shift in list_shifts(step) if is_conversion(step) else ():
+            if shift is None or shifts is None:
+                return None
+            shifts, zones[shift.zone.name] = add_shift(shifts, shift), shift.zone
+        seen = shifts
+        if not is_conversion(step):
+            roundings.append(rounding := _describe_rounding(step))
+            if rounding is not None and rounding.zone is not None and shifts is not None:
+                seen = add_shift(shifts, ZoneShift(rounding.zone, True))
+        elif step.type.kind == TypeKind.DATE:
+            has_date_cast = True
+        else:
+            continue
+        if seen is None:
+            return None
+        clocks.add(tuple((shift.zone.name, shift.is_to_local) for shift in seen))
+    if has_date_cast and not roundings:
+        roundings.append(_as_plain_bucketing(Cast(Column(0, "", TIMESTAMP), DATE)))
+    if shifts is None or len(clocks) != 1 or len(roundings) != 1 or (rounding := roundings[0]) is None:
+        return None
+    return (rounding, shifts, tuple(zones.values())) if not has_date_cast or _has_whole_days(rounding) else None
+
+
+def _describe_rounding(step: Call | Cast) -> Bucketing | None:
+    """Describe a function that rounds a time, a date or epoch milliseconds, as if that were a timestamp column."""
+    time = time_argument(step)
+    if time.type.kind not in DATETIME_KINDS and time.type != BIGINT:
+        return None
+    column = Column(0, "", time.type if time.type.is_timestamp else TIMESTAMP)
+    return _as_plain_bucketing(map_child_expressions(step, lambda child: column if child is time else child))
+
+
+def _has_whole_days(bucketing: Bucketing) -> bool:
+    """Return True if all buckets start at midnight on the clocks of their zone."""
+    unit = bucketing.column.type.unit
+    start = bucketing.round_down(_RECENT_DAY * unit.per_day)
+    local = start if bucketing.zone is None else bucketing.zone.to_local(start, unit)
+    return not bucketing.width % unit.per_day and not local % unit.per_day
+
+
+def _as_integer_bucketing(expression: Expression) -> Bucketing | None:
+    """Describe ``time_bucket`` of an integer column."""
+    match expression:
+        case Call("time_bucket", (Literal(int(width)), time, Literal(int(origin)))) if 0 < width < END:
+            column = time.argument if isinstance(time, Cast) and not time.is_try else time
+            if isinstance(column, Column) and column.type.is_integer:
+                return Bucketing(
+                    expression=expression,
+                    column=column,
+                    width=width,
+                    counts_months=False,
+                    zone=None,
+                    integer_origin=origin,
+                    is_plain=False,
+                )
+    return None
+
+
+def _as_plain_bucketing(expression: Expression) -> Bucketing | None:
+    """Describe one rounding of a timestamp column that keeps its unit."""
     bucket = as_time_bucket(expression)
     if bucket is None or bucket.linear is not None or not is_foldable(expression):
         return None
@@ -152,11 +288,17 @@ def as_bucketing(expression: Expression) -> Bucketing | None:
         counts_months=counts_months,
         zone=None if zone is None or zone.is_utc else zone,
     )
+    return found if _is_valid(found) else None
+
+
+def _is_valid(bucketing: Bucketing) -> bool:
+    """Return True if the buckets are at most ten years long, and can be computed wherever boundaries are found."""
+    per_day = bucketing.column.type.unit.per_day
     try:
-        is_valid = all(isinstance(found.round_down(day * unit.per_day), int) for day in (_FIRST_DAY, _LAST_DAY))
+        is_computed = all(isinstance(bucketing.round_down(day * per_day), int) for day in (_FIRST_DAY, _LAST_DAY))
     except CrateError:
-        return None
-    return found if is_valid and 0 < found.width <= 366 * unit.per_day * 10 else None
+        return False
+    return is_computed and 0 < bucketing.width <= 366 * per_day * 10
 
 
 def _is_larger_unit(fine: Expression, coarse: Expression) -> bool:

@@ -13,7 +13,7 @@ from cratepy.cluster.state.diff import StateDiff
 from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.cluster.new_types import find_new_type
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.view_dependencies import has_materialized_views
+from cratepy.model.cluster.view_dependencies import has_materialized_views, list_materialized_views
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 
@@ -39,6 +39,11 @@ FEATURES: Final = (
     ),
     StateFeature(
         Capability.MATERIALIZED_VIEWS, "materialized views", lambda state: has_materialized_views(state.tables)
+    ),
+    StateFeature(
+        Capability.MORE_ROLLUPS,
+        "rollups with joins, or with buckets of dates, integers or converted times",
+        lambda state: any(not view.is_plain_rollup for _, view in list_materialized_views(state)),
     ),
     StateFeature(
         Capability.TABLE_REWRITES,

@@ -27,6 +27,8 @@ from cratepy.types.numeric_bounds import bounded_argument, bounded_result
 #: A type that holds the sum of as many 64-bit integers as a cluster can store.
 EXACT_SUM: Final = numeric(38, 0)
 _IDEMPOTENT: Final = frozenset({"min", "max", "any_value", "bool_and", "bool_or", "bit_and", "bit_or"})
+#: The aggregates whose result does not depend on how often a value occurs.
+IGNORE_DUPLICATES: Final = _IDEMPOTENT | {"hyperloglog_distinct"}
 _DISPERSION_FUNCTIONS: Final = frozenset({"variance", "var_samp", "stddev_pop", "stddev_samp"})
 
 

@@ -82,6 +82,9 @@ class MaterializedView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     #: Set if the view is maintained incrementally. Otherwise the reason says why it is not.
     rollup: RollupProgress | None = None
     not_incremental_reason: str = ""
+    #: False for a rollup with a join or with a kind of bucket that earlier versions lack. Whatever a rollup joins, the
+    #: first of its sources is the one that it aggregates.
+    is_plain_rollup: bool = True
 
     @property
     def sql(self) -> str:

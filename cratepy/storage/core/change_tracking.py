@@ -30,6 +30,7 @@ from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.blocks import SEQ_NO
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.types.fixed_width import view_numbers
+from cratepy.types.temporal import TICKS_PER_DAY
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, NULL_TIME, Span, Spans, between, cover, cover_times
 
 #: The memory of a block's spans in the column cache.
@@ -168,7 +169,10 @@ def _cover_column(column: pa.Array | None, positions: np.ndarray | None = None) 
         return ((NULL_TIME, EARLIEST),)
     if positions is not None:
         column = column.take(pa.array(positions))
-    return cover_times(view_numbers(column.drop_null()), has_null=column.null_count > 0)
+    times = view_numbers(column.drop_null()).astype(np.int64, copy=False)
+    return cover_times(
+        times * TICKS_PER_DAY if pa.types.is_date32(column.type) else times, has_null=column.null_count > 0
+    )
 
 
 def newer_than(mark: ShardMark) -> ColumnRange:

@@ -33,7 +33,7 @@ from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.parse.tokens import tokenize_statements
-from cratepy.sql.plan.rollups.definition import NotIncremental
+from cratepy.sql.plan.rollups.not_incremental import NotIncremental
 
 #: The prefixes of the session settings that choose among plans with the same result. A view does not keep them.
 _TUNING_SETTINGS: Final = (CLOSED_PATHS, VIEW_READS, "optimizer_", "enable_hashjoin", "insert_select_fail_fast")
@@ -96,6 +96,9 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
     assert table.materialized is not None
     try:
         rollup = analyze_rollup(table, context.catalog.state, context.fold)
+        is_plain = rollup.bucketing.is_plain and rollup.join is None
+        if not is_plain and not context.all_nodes_have(Capability.MORE_ROLLUPS):
+            raise NotIncremental("a node of the cluster has a version that cannot maintain its join or its time bucket")
     except NotIncremental as reason:
         context.notices.append(f'materialized view "{table.name.name}" is not incremental: {reason}')
         return replace(table, materialized=replace(table.materialized, not_incremental_reason=str(reason)))
@@ -105,7 +108,8 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
         context.notices.append(
             f"{source.name} has no partitions, so the rows that its retention deletes leave the view"
         )
-    view = replace(table.materialized, rollup=RollupProgress().start_generation(0))
+    view = replace(table.materialized, rollup=RollupProgress().start_generation(0), is_plain_rollup=is_plain)
+    view = replace(view, sources=tuple(sorted(view.sources, key=lambda one: one.name != source.name)))
     return replace(table, columns=complete_columns(rollup), materialized=view)
 
 

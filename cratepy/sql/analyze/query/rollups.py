@@ -14,12 +14,15 @@ from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.external import FilesWanted
 from cratepy.model.plan.relations import Scan
+from cratepy.model.plan.walk import operators
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Fold
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
-from cratepy.sql.plan.rollups.definition import NotIncremental, Rollup, define_rollup
+from cratepy.sql.plan.rollups.definition import Rollup, define_rollup
+from cratepy.sql.plan.rollups.not_incremental import NotIncremental
 from cratepy.sql.plan.rules.constants import fold_constants
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import BIGINT, BOOLEAN
@@ -63,15 +66,22 @@ def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> R
     except FilesWanted:
         raise NotIncremental("it reads files") from None
 
-    def find_lower(scan: Scan) -> Rollup | None:
+    def find_table(scan: Scan) -> TableDefinition:
         source = state.tables[scan.table_uuid].definition
-        if [one.name for one in view.sources] != [source.name]:
-            raise NotIncremental("it reads its table through a view, or names several tables")
+        scans = [one for one in operators(result.relation) if isinstance(one, Scan)]
+        if {one.name for one in view.sources} != {state.tables[one.table_uuid].definition.name for one in scans}:
+            raise NotIncremental("it reads a table through a view, or names a table that it does not read")
+        return source
+
+    def find_lower(scan: Scan) -> Rollup | None:
+        source = find_table(scan)
         if source.materialized is not None and source.rollup is None:
             raise NotIncremental(f"it reads materialized view '{source.name}', which is not incremental")
         return None if source.rollup is None else describe_rollup(source, state, fold)
 
-    return define_rollup(table, fold_constants(result.relation, fold), find_lower)
+    query = fold_constants(result.relation, fold)
+    merges_counters = all(node.protocol_level >= Capability.LEVEL_8_FUNCTIONS for node in state.nodes.values())
+    return define_rollup(table, query, find_table, find_lower, merges_counters=merges_counters)
 
 
 def complete_columns(rollup: Rollup) -> tuple[ColumnDefinition, ...]:

@@ -15,7 +15,8 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.functions.aggregate.partial import split_aggregate
-from cratepy.functions.bucket_boundaries import Bucketing, as_bucketing
+from cratepy.functions.bucket_boundaries import Bucketing, find_time_bucket
+from cratepy.functions.time_conversions import TimeScale
 from cratepy.functions.volatility import is_immutable
 from cratepy.model.catalog.rollups import BUCKET_COLUMN, HIDDEN_PREFIX, RollupProgress
 from cratepy.model.catalog.schema import TableDefinition
@@ -29,21 +30,21 @@ from cratepy.model.plan.walk import (
     item_reference,
     outer_column_ids,
     reference,
+    replace_subexpressions,
     subexpressions,
     substitute,
     transform,
+    unused_ids,
 )
 from cratepy.records import dataclass
 from cratepy.sql.plan.formatting import expression_text
+from cratepy.sql.plan.rollups.joins import RollupJoin, check_new_join, has_join, split_join
+from cratepy.sql.plan.rollups.not_incremental import NotIncremental
 from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER_KINDS, JSON_TEXT_KINDS, TEXT, DataType, TypeKind, innermost
 from cratepy.types.registry import definition_of
 
 COUNT_ALL: Final = Aggregate("count", (), BIGINT)
 _UNSTORED_KINDS: Final = JSON_TEXT_KINDS | {TypeKind.OBJECT, TypeKind.UNDEFINED, TypeKind.RECORD, TypeKind.GEO_SHAPE}
-
-
-class NotIncremental(Exception):
-    """A query cannot be maintained bucket by bucket. The message says why."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,9 +93,18 @@ class Rollup:
 
     #: The view's table.
     table: TableDefinition
-    #: The first key is the time bucket.
+    #: The first key is the time bucket, in the ticks of the table at the bottom of the views.
     groups: GroupedScan
     bucketing: Bucketing
+    #: The time of a row of the source, in those ticks.
+    time: Expression
+    #: The bucket as the query has it, and its scale. It is the first key unless it is a local time or in another unit.
+    written_bucket: Item
+    scale: TimeScale
+    #: The join of the groups with other tables, if the query has one. HAVING and the outputs then follow it.
+    join: RollupJoin | None
+    #: False while a node of the cluster computes summaries of counters that cannot be merged.
+    merges_counters: bool
     #: HAVING and the view's columns, as expressions of the keys and the aggregates.
     having: tuple[Expression, ...]
     outputs: tuple[Expression, ...]
@@ -129,7 +139,19 @@ class Rollup:
     def apply_to_bucket(self, expression: Expression, bucket: Column) -> Expression:
         """Return an expression of the source's time with the start of the bucket in place of that time."""
         time = self.bucketing.column
-        return substitute(expression, {time.id: cast_if_needed(bucket, time.type)})
+
+        def to_bucket(node: Expression) -> Expression | None:
+            # The first bucket of a small integer type may start below its range.
+            is_widened = (
+                isinstance(node, Cast) and node.argument == time and node.type == BIGINT and time.type.is_integer
+            )
+            return (
+                cast_if_needed(bucket, node.type)
+                if is_widened or (isinstance(node, Column) and node.id == time.id)
+                else None
+            )
+
+        return replace_subexpressions(expression, to_bucket)
 
 
 def canonical_key(expression: Expression) -> bytes:
@@ -197,24 +219,44 @@ def _flatten(
     return tuple(conditions), values
 
 
-def define_rollup(table: TableDefinition, query: Relation, find_lower: Callable[[Scan], Rollup | None]) -> Rollup:
+def define_rollup(
+    table: TableDefinition,
+    query: Relation,
+    find_table: Callable[[Scan], TableDefinition],
+    find_lower: Callable[[Scan], Rollup | None],
+    *,
+    merges_counters: bool,
+) -> Rollup:
     """Describe the analyzed and constant-folded query of a view as a rollup, or raise NotIncremental.
 
     ``find_lower`` returns the rollup that a scan reads, or None for a table.
     """
     aggregation, steps = _split_steps(query, (Filter, Project, Sort))
+    new_id, join, is_new = unused_ids(query).__next__, None, table.rollup is None
+    results = {column.id: reference(column) for column in output_columns(aggregation)}
+    if isinstance(aggregation, Aggregation) and has_join(aggregation):
+        aggregation, join = split_join(aggregation, new_id)
+        if is_new:
+            check_new_join(aggregation, join, find_table)
     groups = as_grouped_scan(aggregation) if isinstance(aggregation, Aggregation) else None
     if groups is None:
         raise NotIncremental(
-            "it does more than filter and group the columns of one table. It must have GROUP BY, and no join, "
+            "it does more than join, filter and group the columns of tables. It must have GROUP BY, and no "
             "subquery, DISTINCT, window function, LIMIT, MATCH or system column"
         )
     items = (*groups.keys, *groups.aggregates)
-    flat = _flatten(steps, {item.id: item_reference(item) for item in items})
+    flat = _flatten(steps, results)
     if flat is None or not all(map(is_immutable, (*flat[0], *groups.conditions, *(i.expression for i in items)))):
         raise NotIncremental("it has a very large expression, or a function whose result can change, such as now()")
     lower = find_lower(groups.scan)
-    bucket, bucketing = _choose_bucket(groups.keys, lower)
+    written, time, bucketing, scale = _choose_bucket(groups.keys, lower)
+    source_column = find_table(groups.scan).column(bucketing.column.name)
+    if is_new and source_column is not None and source_column.is_guessed and source_column.type.is_integer:
+        raise NotIncremental(
+            f"the type of '{source_column.name}' was guessed, and a fraction would widen it. Declare it"
+        )
+    start = scale.to_column_ticks(written.expression)
+    bucket = written if start is written.expression else Item(new_id(), written.name, start)
     keys = (bucket, *(key for key in groups.keys if key is not bucket))
     aggregates = [*_list_stored_aggregates(item.expression for item in groups.aggregates)]
     identity = (
@@ -223,34 +265,58 @@ def define_rollup(table: TableDefinition, query: Relation, find_lower: Callable[
         aggregates,
         None if lower is None else (lower.table.uuid, lower.fingerprint, lower.having, lower.outputs),
     )
+    # The stored summaries of an earlier version have to be computed again before they can be merged.
+    has_counters = any(isinstance(one, Aggregate) and one.function == "counter_agg" for one in aggregates)
     rollup = Rollup(
         table=table,
         groups=GroupedScan(scan=groups.scan, conditions=groups.conditions, keys=keys, aggregates=groups.aggregates),
         bucketing=bucketing,
+        time=time,
+        written_bucket=written,
+        scale=scale,
+        join=join,
+        merges_counters=merges_counters,
         having=flat[0],
         outputs=tuple(substitute(reference(column), flat[1]) for column in output_columns(query)),
         stored_keys=_name_columns([key.expression for key in keys], first=BUCKET_COLUMN),
         stored_aggregates=_name_columns(aggregates),
         lower=lower,
-        fingerprint=_digest(identity),
+        fingerprint=_digest((identity, "mergeable") if has_counters and merges_counters else identity),
     )
     _check_stored_values(rollup)
     return rollup
 
 
-def _choose_bucket(keys: Sequence[Item], lower: Rollup | None) -> tuple[Item, Bucketing]:
-    """Return the key with the shortest time buckets. Above a rollup, it must round that rollup's bucket."""
-    found = [(key, bucketing) for key in keys if (bucketing := as_bucketing(key.expression)) is not None]
+def _choose_bucket(keys: Sequence[Item], lower: Rollup | None) -> tuple[Item, Expression, Bucketing, TimeScale]:
+    """Return the key with the shortest time buckets, the time that it rounds, its bucketing and its scale.
+
+    Above a rollup, the key must round that rollup's bucket.
+    """
+    found = [(key, *bucket) for key in keys if (bucket := find_time_bucket(key.expression)) is not None]
     if not found:
-        raise NotIncremental("it does not group by date_trunc, date_bin or time_bucket of a timestamp column")
+        raise NotIncremental(
+            "it does not group by date_trunc, date_bin or time_bucket of a timestamp, date or integer column"
+        )
     if lower is not None:
-        bucket = item_reference(lower.groups.keys[0])
+        if lower.join is not None:
+            raise NotIncremental(f"it reads '{lower.table.name}', whose rows change with the tables that it joins")
+        below = item_reference(lower.written_bucket)
         oids = [
-            column.oid for column, output in zip(lower.table.columns, lower.outputs, strict=False) if output == bucket
+            column.oid for column, output in zip(lower.table.columns, lower.outputs, strict=False) if output == below
         ]
-        if not (found := [pair for pair in found if pair[1].column.id in oids]):
+        if not (found := [one for one in found if one[1].column.id in oids]):
             raise NotIncremental(f"it does not group by a time bucket of the bucket of '{lower.table.name}'")
-    return min(found, key=lambda pair: pair[1].width * pair[1].column.type.unit.micros)
+    key, bucketing, scale = min(found, key=lambda one: one[1].preference)
+    time = bucketing.column
+    if lower is None or lower.written_bucket is lower.groups.keys[0]:
+        return key, time, bucketing, scale
+    # The view below shows its buckets in another scale than it stores them in, and all views have to use the same.
+    stored = replace(time, type=lower.groups.keys[0].expression.type)
+    if (
+        rescaled := find_time_bucket(substitute(key.expression, {time.id: lower.scale.from_column_ticks(stored)}))
+    ) is None:
+        raise NotIncremental(f"its time bucket does not fit that of '{lower.table.name}'")
+    return key, lower.scale.to_column_ticks(time), *rescaled
 
 
 def _list_stored_aggregates(aggregates: Iterable[Expression]) -> Iterator[Expression]:
@@ -315,4 +381,4 @@ def _check_stored_values(rollup: Rollup) -> None:
     key_ids = {key.id for key in rollup.groups.keys}
     for name, output in rollup.filled_outputs.items():
         if not column_ids(output) <= key_ids:
-            raise NotIncremental(f"it is partitioned or clustered by '{name}', which is computed from an aggregate")
+            raise NotIncremental(f"it is partitioned or clustered by '{name}', which comes from an aggregate or a join")

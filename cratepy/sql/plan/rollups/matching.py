@@ -7,14 +7,14 @@ they are written, so an exact aggregate is never computed from a sketch.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import field
 from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy.functions.aggregate.partial import split_aggregate
-from cratepy.functions.bucket_boundaries import as_bucketing
+from cratepy.functions.aggregate.partial import IGNORE_DUPLICATES, split_aggregate
+from cratepy.functions.bucket_boundaries import find_time_bucket
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Aggregate, Call, Cast, Column, Expression
 from cratepy.model.plan.relations import Item
@@ -22,12 +22,12 @@ from cratepy.model.plan.rollup_reads import TimeBound
 from cratepy.model.plan.walk import column_ids, has_columns, replace_subexpressions, substitute
 from cratepy.records import dataclass
 from cratepy.sql.plan.rollups.definition import GroupedScan, Rollup, StoredValue, canonical_key
-from cratepy.types.data_types import FLOAT_KINDS, TypeKind, innermost
+from cratepy.types.data_types import DATETIME_KINDS, FLOAT_KINDS, INTEGER_DIGITS, DataType, TypeKind, innermost
 from cratepy.types.time_spans import EARLIEST, NULL_TIME
 
 INEQUALITIES: Final = frozenset({"op_<", "op_<=", "op_>", "op_>="})
-#: The aggregates whose result does not depend on how often a value occurs.
-_IGNORE_DUPLICATES: Final = frozenset({"min", "max", "bool_and", "bool_or", "hyperloglog_distinct"})
+#: The aggregates whose results ``rollup`` merges if their periods do not overlap.
+_SUMMARIES: Final = frozenset({"counter_agg", "time_weight"})
 #: The kinds of keys whose equal values, such as 0.0 and -0.0, form one group although functions tell them apart.
 _EQUAL_BUT_DIFFERENT: Final = FLOAT_KINDS | {TypeKind.NUMERIC, TypeKind.INTERVAL}
 
@@ -42,7 +42,7 @@ class GroupInputs:
     columns: dict[bytes, tuple[StoredValue, Column]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.find(self.rollup.bucketing.expression)
+        self.find(self.rollup.groups.keys[0].expression)
 
     @property
     def bucket(self) -> Column:
@@ -123,27 +123,52 @@ def match_rollup(query: GroupedScan, rollup: Rollup, new_id: Callable[[], int]) 
         if (derived := _derive(key.expression, found)) is None:
             return None
         found.keys.append(replace(key, expression=derived))
-    has_all_keys = rollup.stored_keys.keys() <= {canonical_key(key.expression) for key in query.keys}
+    missing = rollup.stored_keys.keys() - {canonical_key(key.expression) for key in query.keys}
+    stored_bucket, written_bucket = (
+        canonical_key(key.expression) for key in (rollup.groups.keys[0], rollup.written_bucket)
+    )
+    has_all_keys = missing <= {stored_bucket} and written_bucket not in missing
+    # Without the other keys, the groups that are merged would be several series with the same times.
+    has_one_series = missing <= {stored_bucket, *map(canonical_key, _list_fixed_values(query.conditions))}
+    merges_periods = has_one_series and not rollup.bucketing.zones and rollup.merges_counters
     is_stored = all(canonical_key(item.expression) in rollup.stored_aggregates for item in query.aggregates)
     if has_all_keys and is_stored and found.usable_from == NULL_TIME:
         found.has_same_groups = True
         found.results = [replace(item, expression=found.inputs.find(item.expression)) for item in query.aggregates]
         return found
-    return found if all(_add_aggregate(item, found) for item in query.aggregates) else None
+    return (
+        found if all(_add_aggregate(item, found, merges_periods=merges_periods) for item in query.aggregates) else None
+    )
+
+
+def _list_fixed_values(conditions: Iterable[Expression]) -> Iterator[Expression]:
+    """Yield the expressions that a condition makes equal to a constant."""
+    for condition in conditions:
+        if isinstance(condition, Call) and condition.function == "op_=":
+            left, right = condition.arguments
+            yield from (one for one, other in ((left, right), (right, left)) if not has_columns(other))
 
 
 def _as_time_bound(condition: Expression, time: Column) -> TimeBound | None:
-    """Return the bound that a condition puts on the timestamp column, or None if it is something else."""
+    """Return the bound that a condition puts on the time column, or None if it is something else."""
     match condition:
         case Call(operator, (left, right)) if operator in INEQUALITIES:
             if not has_columns(left):
                 left, right, operator = right, left, MIRRORED_COMPARISONS[operator]
-            if isinstance(left, Cast) and left.type.is_timestamp and left.type.precision == time.type.precision:
+            if isinstance(left, Cast) and _keeps_ticks(time.type, left.type):
                 left = left.argument
-            is_alike = right.type.is_timestamp and right.type.unit is time.type.unit
+            is_alike = right.type.is_integer if time.type.is_integer else right.type.kind in DATETIME_KINDS
+            is_alike = is_alike and right.type.unit is time.type.unit
             if left == time and is_alike and not has_columns(right) and not is_volatile(right):
                 return TimeBound(operator, right)
     return None
+
+
+def _keeps_ticks(source: DataType, target: DataType) -> bool:
+    """Return True if a cast of a time column changes no value."""
+    if source.is_integer:
+        return target.is_integer and INTEGER_DIGITS[target.kind] >= INTEGER_DIGITS[source.kind]
+    return target.is_timestamp and target.precision == source.precision
 
 
 def _derive(expression: Expression, found: Match) -> Expression | None:
@@ -161,8 +186,8 @@ def _derive(expression: Expression, found: Match) -> Expression | None:
         is_exact = node is expression or innermost(node.type).kind not in _EQUAL_BUT_DIFFERENT
         if is_exact and not isinstance(node, Aggregate) and (column := inputs.find(node)) is not None:
             return column
-        coarse = as_bucketing(node) if column_ids(node) == {own.column.id} else None
-        start = None if coarse is None else own.find_start_of_nesting(coarse)
+        coarse = find_time_bucket(node) if column_ids(node) == {own.column.id} else None
+        start = None if coarse is None else own.find_start_of_nesting(coarse[0])
         if start is not None and (inputs.bucket.type == own.column.type or own.column.type.precision in (None, 3, 6)):
             if start <= EARLIEST:
                 return inputs.rollup.apply_to_bucket(node, inputs.bucket)
@@ -175,16 +200,29 @@ def _derive(expression: Expression, found: Match) -> Expression | None:
     return derived if is_complete else None
 
 
-def _add_aggregate(item: Item, found: Match) -> bool:
-    """Add an aggregate of the query to the match, and return False if it cannot be computed from the rollup."""
+def _add_aggregate(item: Item, found: Match, *, merges_periods: bool) -> bool:
+    """Add an aggregate of the query to the match, and return False if it cannot be computed from the rollup.
+
+    ``merges_periods`` says that the stored groups which form one group of the query have separate times.
+    """
     aggregate = item.expression
     assert isinstance(aggregate, Aggregate)
     if (merged := found.inputs.merge(aggregate)) is None:
-        ignores_duplicates = aggregate.is_distinct or aggregate.function in _IGNORE_DUPLICATES
-        if not ignores_duplicates or (derived := _derive(aggregate, found)) is None:
+        derived: Expression | None = None
+        if aggregate.is_distinct or aggregate.function in IGNORE_DUPLICATES:
+            derived = _derive(aggregate, found)
+        elif merges_periods and _is_summary_over(aggregate, found.inputs.rollup.bucketing.column):
+            stored = found.inputs.find(aggregate)
+            derived = stored and Aggregate("rollup", (stored,), aggregate.type)
+        if derived is None:
             return False
         over_keys = Item(found.inputs.new_id(), item.name, derived)
         merged = [over_keys], Column(over_keys.id, item.name, aggregate.type)
     found.merges += merged[0]
     found.results.append(replace(item, expression=merged[1]))
     return True
+
+
+def _is_summary_over(aggregate: Aggregate, time: Column) -> bool:
+    """Return True if an aggregate summarizes readings in the order of this column."""
+    return aggregate.function in _SUMMARIES and aggregate.arguments[-2] == time
