@@ -8,6 +8,7 @@ from typing import Final
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.records import dataclass
+from cratepy.types.data_types import DATE
 
 COLUMN: Final = "retention.column"
 PERIOD: Final = "retention.period"
@@ -52,7 +53,7 @@ def retention_policy(table: TableDefinition) -> RetentionPolicy | None:
     if name is None:
         raise SQLParseError(f'Retention needs "{COLUMN}": the timestamp column that tells the age of a row')
     column = table.column(str(name))
-    if column is None or not column.type.is_timestamp:
+    if column is None or not (column.type.is_timestamp or (column.type == DATE and table.rollup is not None)):
         raise SQLParseError(f"""Table '{table.name}' needs a timestamp column '{name}': it is its "{COLUMN}\"""")
     if read_only_after_ms is not None and not table.partitioned_by:
         raise SQLParseError(f'"{READ_ONLY_AFTER}" is for tables that are partitioned by time')

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, VersionConflict
+from cratepy.errors import CrateError, UnsupportedFeature, VersionConflict
 from cratepy.execution.engine.constants import fold
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.cluster.commands import AlterTableSettings, DropPartitions, EndRefresh, ExpireRows
@@ -65,6 +65,8 @@ class Downsampler:
         """Remove the buckets of a rollup that end before a time, and keep them in the rollups above it."""
         assert view.materialized is not None
         rollup = describe_rollup(view, self._cluster.state, fold)
+        if rollup.bucketing.integer_origin is not None:
+            raise UnsupportedFeature(f"The buckets of '{view.name}' are integers, so retention cannot tell their age")
         kept_from = rollup.bucketing.boundary_before(bound_ms * rollup.bucketing.column.type.unit.per_millisecond)
         if not view.materialized.is_populated:
             return

@@ -171,7 +171,8 @@ class IncrementalRefresh:
         assert query is not None
         phases = (replace(p, shards=tuple(one for one in p.shards if reads(one.table_uuid))) for p in query.phases)
         query = replace(query, phases=tuple(phases))
-        await self._session.refresh_tables(sorted({uuid for _, uuid in find_scanned_tables(query)}))
+        joined = {scan.table_uuid for scan in rollup.join.scans} if rollup.join else set()
+        await self._session.refresh_tables(sorted({uuid for _, uuid in find_scanned_tables(query)} | joined))
         self._planned_version = compiled.state_version
         return _PreparedInsert(compiled, query, await self._reads.find_changes(query, compiled.state_version))
 

@@ -136,7 +136,9 @@ class _Rewriter:
         assert table.definition.materialized is not None
         if not table.definition.materialized.is_populated:
             raise ViewNotPopulated(f'materialized view "{scan.table}" has not been populated')
-        rollup = (self._describe_for_owner if self._is_fresh else self._catalog.describe)(table.definition)
+        rollup = self._catalog.describe(table.definition)
+        if self._is_fresh or rollup.join is not None:
+            self._describe_for_owner(table.definition)
         inputs = GroupInputs(rollup, self._new_id)
         keys = [Item(self._new_id(), key.name, _find(inputs, key.expression)) for key in rollup.groups.keys]
         outputs = [_find_output(rollup, column) for column in scan.columns]
@@ -144,13 +146,17 @@ class _Rewriter:
         values: dict[int, Expression] = {
             old.id: item_reference(new) for old, new in zip(rollup.groups.keys, keys, strict=True)
         }
-        has_parts = rollup.progress.has_expired_rows
+        has_parts = rollup.progress.has_expired_rows or rollup.join is not None
         for item in (item for item in rollup.groups.aggregates if item.id in used):
             more, values[item.id] = _merge_parts(inputs, item) if has_parts else ([], _find(inputs, item.expression))
             merges += more
         read = self._add_read(rollup, str(rollup.table.name), is_fresh=self._is_fresh)
         groups = self._read_groups(inputs, read, rollup.groups.scan, (), with_expired=True)
-        if has_parts:
+        if rollup.join is not None:
+            stored_keys = {old.id: new.expression for old, new in zip(rollup.groups.keys, keys, strict=True)}
+            groups, joined = rollup.join.apply(groups, stored_keys, merges, self._new_id)
+            values |= joined
+        elif has_parts:
             groups = Aggregation(groups, tuple(keys), tuple(merges))
         else:
             values |= {old.id: new.expression for old, new in zip(rollup.groups.keys, keys, strict=True)}
@@ -162,8 +168,8 @@ class _Rewriter:
         """Describe a rollup whose source is about to be read, after checking that its owner may still read that."""
         assert table.materialized is not None
         rollup = self._catalog.describe(table)
-        source = rollup.groups.scan.table
-        Access(self._state.roles, table.materialized.owner).require("DQL", source.schema, source.name)
+        for source in table.materialized.sources:
+            Access(self._state.roles, table.materialized.owner).require("DQL", source.name.schema, source.name.name)
         return rollup
 
     def _recompute(self, scan: Scan, rollup: Rollup) -> Relation:
@@ -274,7 +280,7 @@ class _Rewriter:
     ) -> Relation:
         """Return the columns of ``inputs``, in their order, computed from the rows of the changed buckets."""
         rollup = inputs.rollup
-        is_changed = build_placeholder(IS_RECOMPUTED, rollup.bucketing.column, read.slot)
+        is_changed = build_placeholder(IS_RECOMPUTED, rollup.time, read.slot)
         conditions = (is_changed, *rollup.groups.conditions, *conditions)
         expressions = (*conditions, *(value.expression for value, _ in inputs.columns.values()))
         used = {node.id: node for one in expressions for node in subexpressions(one) if isinstance(node, Column)}

@@ -1,0 +1,235 @@
+"""Tests rollups of dates, integers and local times, of summaries, and with joins, on three nodes.
+
+The expected rows are those of the same query over the raw rows.
+"""
+
+from __future__ import annotations
+
+import itertools
+
+import psycopg
+import pytest
+
+from tests import effort
+from tests.processes.test_rollups import NEVER, START_MS, Client, retention  # noqa: F401 (a fixture)
+from tests.processes.waiting import wait_for
+
+OPTIONS = f"CLUSTERED INTO 1 SHARDS WITH ({NEVER})"
+BERLIN = "AT TIME ZONE 'Europe/Berlin'"
+_SCHEMAS = itertools.count()
+
+
+@pytest.fixture
+def client(cluster):
+    client = Client(cluster.nodes[1], f"rollup_kinds_{next(_SCHEMAS)}")
+    client.run(
+        "CREATE TABLE readings (id INT, ts TIMESTAMPTZ, fine TIMESTAMPTZ(6), local TIMESTAMP, day DATE, ms BIGINT, "
+        "n SMALLINT, device INT, v INT) CLUSTERED INTO 3 SHARDS",
+        "CREATE TABLE devices (id BIGINT PRIMARY KEY, site TEXT) CLUSTERED INTO 1 SHARDS",
+        "INSERT INTO devices VALUES (0, 'north'), (1, 'north'), (2, 'south')",
+    )
+    add_readings(client, "generate_series(-150, 250)")
+    yield client
+    client.run("DROP TABLE readings CASCADE", "DROP TABLE devices")
+    client.connection.close()
+
+
+def add_readings(client, numbers):
+    """Add readings 37 minutes apart. Europe's clocks go back between the numbers 77 and 81."""
+    client.run(
+        "INSERT INTO readings SELECT i, ts, ts, ts AT TIME ZONE 'UTC', (ts AT TIME ZONE 'UTC')::date, ts::bigint, "
+        "CASE i WHEN -150 THEN -32768 WHEN 250 THEN 32767 ELSE i END, abs(i) % 4, abs(i) * 7 % 31 "
+        f"FROM (SELECT i, ({START_MS} + i * 2220000::bigint)::timestamptz AS ts FROM {numbers} AS s (i)) AS r",
+        "REFRESH TABLE readings",
+    )
+
+
+def change_readings(client):
+    client.run("DELETE FROM readings WHERE id IN (-150, -97, 78, 200)", "UPDATE readings SET v = 99 WHERE id = 15")
+    add_readings(client, "unnest([79, 80, 155, 156, 250, 1500, -4000, NULL])")
+
+
+def create_views(client, queries, prefix="v"):
+    views = {f"{prefix}{number}": query for number, query in enumerate(queries)}
+    for name, query in views.items():
+        client.run(f"CREATE MATERIALIZED VIEW {name} {OPTIONS} AS {query}")
+        assert client.notices[-1].endswith("is incremental"), query
+    return views
+
+
+def check_views(client, views, *, refreshes=False):
+    for name, query in views.items():
+        expected = client.run_on_raw_rows(query)
+        if refreshes:
+            client.run(f"REFRESH MATERIALIZED VIEW {name}", "SET materialized_view_reads = stored")
+        assert client.run(f"SELECT * FROM {name}") == expected != [], query
+        client.run("RESET materialized_view_reads")
+
+
+#: The zone of the session, a bucket, and a longer bucket of the column ``b``. The short form takes the first six.
+BUCKETS = (
+    ("UTC", "time_bucket('2 days', day)", "time_bucket('1 month', b)"),
+    ("UTC", "time_bucket(7, n, 2)", "time_bucket('100', b)"),
+    ("UTC", f"time_bucket('1 hour', ts {BERLIN})", "date_trunc('day', b)"),
+    ("UTC", f"date_trunc('day', fine {BERLIN}) {BERLIN}", f"date_trunc('week', b {BERLIN})"),
+    (
+        "UTC",
+        "date_trunc('day', local AT TIME ZONE 'UTC' AT TIME ZONE 'America/Los_Angeles')::date",
+        "time_bucket('1 week', b)",
+    ),
+    ("Europe/Berlin", "fine::date", "date_trunc('month', b)"),
+    ("UTC", "date_trunc('month', day)", "date_trunc('year', b)"),
+    ("UTC", "time_bucket('1 hour', ms)", f"(b {BERLIN})::date"),
+    ("UTC", "time_bucket(3600000, ms)", "date_trunc('day', b)"),
+    ("UTC", "time_bucket('1 week', fine::date)", "time_bucket('2 weeks', b)"),
+    ("UTC", f"time_bucket('90 minutes', local {BERLIN})", "time_bucket('1 day', b)"),
+    ("UTC", f"date_trunc('hour', ts) {BERLIN}", "b::date"),
+    ("UTC", f"date_trunc('hour', local {BERLIN} AT TIME ZONE 'Asia/Kolkata')", "date_trunc('day', b)"),
+    ("UTC", "date_trunc('day', ts AT TIME ZONE '-03:30')", "date_trunc('week', b)"),
+    ("America/New_York", "date_trunc('day', ts)::date", "time_bucket('1 week', b)"),
+    ("Asia/Tokyo", "date_trunc('week', day)", "date_trunc('month', b)"),
+)
+
+
+@pytest.mark.parametrize(("zone", "bucket", "longer"), BUCKETS if effort.is_long else BUCKETS[:6])
+def test_views_of_dates_integers_and_local_times_are_incremental_and_can_be_stacked(
+    client, cluster, zone, bucket, longer
+):
+    client.run(f"SET TIME ZONE '{zone}'")
+    query = f"SELECT {bucket} AS b, count(*) AS n, median(v) AS middle FROM readings GROUP BY 1"
+    above = f"SELECT {longer} AS b, sum(n) AS n, max(middle) AS most FROM {{}} AS below GROUP BY 1"
+    create_views(client, [query, above.format("v0")])
+    views = {"v0": query, "v1": above.format(f"({query})")}
+    change_readings(client)
+    check_views(client, views)
+    assert client.uses_rollup(query)
+    assert client.run(query) == client.run_on_raw_rows(query)
+    check_views(client, views, refreshes=True)
+    add_readings(client, "unnest([-140])")
+    assert cluster.nodes[0].sql(f"REFRESH MATERIALIZED VIEW {client.schema}.v0")["rowcount"] == 1
+    check_views(client, views)
+
+
+def test_queries_of_the_table_use_rollups_of_dates_integers_and_hours(client):
+    buckets = "time_bucket('1 day', day)", "time_bucket(10, n)", "date_trunc('hour', ts)"
+    create_views(client, (f"SELECT {bucket} AS b, sum(v) AS total FROM readings GROUP BY 1" for bucket in buckets))
+    add_readings(client, "unnest([5, NULL])")
+    for text in (
+        "SELECT time_bucket('1 week', day), sum(v) FROM readings WHERE day > '2024-10-22' GROUP BY 1",
+        "SELECT sum(v) FROM readings WHERE day > '2024-10-22 12:00'::timestamp AND day <= '2024-10-27'",
+        "SELECT time_bucket(30, n), sum(v) FROM readings WHERE n <= 95 GROUP BY 1",
+        "SELECT sum(v) FROM readings WHERE n > -13 AND n < 100000",
+        f"SELECT date_trunc('day', ts {BERLIN}), sum(v) FROM readings GROUP BY 1",
+        "SELECT (ts AT TIME ZONE 'Asia/Tokyo')::date, sum(v) FROM readings GROUP BY 1",
+    ):
+        assert client.uses_rollup(text), text
+        assert client.run(text) == client.run_on_raw_rows(text), text
+    for bucket in "time_bucket(15, n)", "time_bucket(20, n, 5)", "date_trunc('day', ts AT TIME ZONE 'Asia/Kolkata')":
+        assert not client.uses_rollup(f"SELECT {bucket}, sum(v) FROM readings GROUP BY 1")
+
+
+def test_summaries_and_histograms_merge_from_hours_into_days(client):
+    summaries = "counter_agg(ts, v) AS c, time_weight('locf', ts, v) AS w, histogram(v, 0, 30, 3) AS h"
+    query = f"SELECT time_bucket('{{}}', ts) AS b, device, {summaries} FROM readings GROUP BY 1, 2"
+    merged = "SELECT time_bucket('1 day', b) AS b, device, rollup(c) AS c, rollup(w) AS w, rollup(h) AS h"
+    create_views(client, [query.format("6 hours"), f"{merged} FROM v0 GROUP BY 1, 2"])
+    views = {"v0": query.format("6 hours"), "v1": query.format("1 day")}
+    change_readings(client)
+    check_views(client, views)
+    check_views(client, views, refreshes=True)
+    total = "SELECT delta(counter_agg(ts, v)) FROM readings WHERE ts > '2024-10-23 01:00'"
+    for text, is_used in (views["v1"], True), (f"{total} AND device = 1", True), (total, False):
+        assert client.uses_rollup(text) == is_used
+        assert client.run(text) == client.run_on_raw_rows(text)
+
+
+DAY = "time_bucket('1 day', ts) AS b"
+JOINS = (
+    f"SELECT {DAY}, site, count(*), avg(v), count(DISTINCT device) AS devices FROM readings r "
+    "JOIN devices d ON d.id = r.device AND v > 2 WHERE site <> 'east' GROUP BY 1, 2 HAVING sum(v) > 20",
+    f"SELECT {DAY}, coalesce(site, 'device ' || device) AS place, sum(v), max(d.id) FROM readings r "
+    "LEFT JOIN devices d ON d.id = r.device AND v > 9 GROUP BY 1, 2",
+    "SELECT time_bucket('2 days', day) AS b, d.id, site, median(v) FROM devices d, readings r WHERE d.id = device "
+    "GROUP BY 1, 2",
+    f"SELECT date_trunc('day', ts {BERLIN}) AS b, tag, sum(v), min(site) FROM readings r JOIN tags t USING (device) "
+    "LEFT JOIN devices d ON d.id = t.device GROUP BY 1, 2",
+)
+
+
+def test_a_view_with_a_join_follows_both_tables(client):
+    client.run("CREATE TABLE tags (device INT, tag TEXT) CLUSTERED INTO 1 SHARDS")
+    client.run("INSERT INTO tags VALUES (1, 'a'), (1, 'a'), (1, 'b'), (3, 'a')")
+    views = create_views(client, JOINS)
+    check_views(client, views)
+    change_readings(client)
+    client.run(
+        "UPDATE devices SET site = 'south' WHERE id = 1",
+        "DELETE FROM devices WHERE id = 0",
+        "INSERT INTO devices VALUES (3, 'west')",
+        "REFRESH TABLE devices",
+    )
+    check_views(client, views)
+    check_views(client, views, refreshes=True)
+    selected = (
+        "SELECT count(*), sum(a.count) FROM {} AS a JOIN {} AS b USING (b) WHERE a.site = 'south' AND b > '2024-10-25'"
+    )
+    assert client.run(selected.format("v0", "v0")) == client.run_on_raw_rows(selected.format(*[f"({JOINS[0]})"] * 2))
+    with pytest.raises(psycopg.errors.DependentObjectsStillExist):
+        client.run("DROP TABLE tags")
+    client.run("DROP TABLE tags CASCADE")
+
+
+def test_create_says_why_a_join_or_a_bucket_is_not_incremental(client):
+    create_views(client, JOINS[:1])
+    client.run("CREATE TABLE guessed (v INT) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
+    client.run("INSERT INTO guessed (v, t) VALUES (1, 1)")
+    joined = "FROM readings r JOIN devices d ON d.id = r.device"
+    for number, (query, words) in enumerate(
+        (
+            (f"SELECT {DAY}, sum(v * d.id) {joined} GROUP BY 1", "reads a joined table"),
+            (f"SELECT {DAY}, site, median(v) {joined} GROUP BY 1, 2", "cannot be merged"),
+            (f"SELECT {DAY}, count(*) {joined} AND v > d.id GROUP BY 1", "by more than equality"),
+            (f"SELECT {DAY}, count(*) {joined} AND ts = d.id::timestamptz GROUP BY 1", "needs the time 'ts'"),
+            (f"SELECT {DAY}, count(*) FROM readings r RIGHT JOIN devices d ON d.id = device GROUP BY 1", "joins keep"),
+            (f"SELECT {DAY}, count(*) FROM readings r FULL JOIN devices d ON d.id = device GROUP BY 1", "FULL"),
+            (f"SELECT {DAY}, count(*) {joined} GROUP BY 1 OFFSET 0", "LIMIT"),
+            ("SELECT time_bucket('1 week', b) AS b, count(*) FROM v0 GROUP BY 1", "whose rows change"),
+            ("SELECT time_bucket(10, t) AS b, count(*) FROM guessed GROUP BY 1", "was guessed"),
+            ("SELECT time_bucket('7 hours', ts)::date AS b, count(*) FROM readings GROUP BY 1", "does not group by"),
+            ("SELECT time_bucket('1 day', ts, 'Asia/Tokyo')::date AS b FROM readings GROUP BY 1", "does not group by"),
+        )
+    ):
+        client.run(f"CREATE MATERIALIZED VIEW full{number} CLUSTERED INTO 1 SHARDS AS {query} WITH NO DATA")
+        assert words in client.notices[-1], query
+    client.run("DROP TABLE guessed CASCADE")
+
+
+def test_expired_buckets_are_kept_and_joined_to_the_current_devices(client, retention):  # noqa: F811
+    client.run(
+        "CREATE TABLE recent (ts TIMESTAMPTZ, day DATE, n SMALLINT, device INT, v INT, "
+        "month AS date_trunc('month', ts)) CLUSTERED INTO 1 SHARDS PARTITIONED BY (month)",
+        "INSERT INTO recent (ts, day, n, device, v) SELECT ts, day, n, device, v FROM readings",
+    )
+    queries = (
+        JOINS[0],
+        "SELECT time_bucket('1 week', day) AS b, sum(v) FROM readings GROUP BY 1",
+        "SELECT time_bucket(100, n) AS b, sum(v) FROM readings GROUP BY 1",
+        f"SELECT date_trunc('day', ts {BERLIN}) AS b, sum(v) AS v, delta(counter_agg(ts, v)) FROM readings GROUP BY 1",
+    )
+    views = dict(
+        zip(create_views(client, (one.replace("readings", "recent") for one in queries)), queries, strict=True)
+    )
+    create_views(client, ["SELECT date_trunc('week', b) AS b, sum(v) FROM v3 GROUP BY 1"], "weekly")
+    weekly = {"weekly0": f"SELECT date_trunc('week', b), sum(v) FROM ({queries[3]}) AS days GROUP BY 1"}
+    expire = """ALTER {} SET ("retention.column" = '{}', "retention.period" = '30 days')"""
+    client.run(expire.format("TABLE recent", "ts"))
+    wait_for(retention, f"SELECT count(*) FROM {client.schema}.recent", [[0]])
+    client.run("DELETE FROM devices WHERE id = 1", "REFRESH TABLE devices")
+    check_views(client, views | weekly)
+    client.run("INSERT INTO devices VALUES (1, 'west'), (3, 'west')", "REFRESH TABLE devices")
+    check_views(client, {"v0": JOINS[0]})
+    for name in "v1", "v3":
+        client.run(expire.format(f"MATERIALIZED VIEW {name}", "b"))
+        wait_for(retention, f"SELECT count(*) FROM {client.schema}.{name}", [[0]])
+    check_views(client, weekly)
+    client.run("DROP TABLE recent CASCADE")
