@@ -1027,6 +1027,14 @@ PUBLISHER_REQUEST_S: Final = 60.0
 #: The default of ``cluster.retention.interval``, and how often a node checks whether the interval has passed.
 RETENTION_INTERVAL_MS: Final = 60_000
 RETENTION_WATCH_S: Final = 1.0
+#: How often the master looks whether a table still has the rows that its rollups skip.
+RETENTION_SEAL_CHECK_S: Final = 3.0
+#: How long retention waits, to claim it and again to refresh it, for a rollup that may not hold retention back.
+RETENTION_UNPROTECTED_VIEW_S: Final = 15.0
+#: How long the expired rows of a published table stay unchanged before they go, so that subscribers get the last ones.
+RETENTION_PUBLISHED_WAIT_S: Final = 1.0
+#: Rows expire into rollups in steps of at most this share of the retention period.
+RETENTION_STEP_SHARE_MAX: Final = 0.1
 #: How long retention works on one table before it is shown as running.
 RETENTION_SLOW_S: Final = 10.0
 

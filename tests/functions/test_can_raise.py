@@ -15,6 +15,7 @@ from cratepy.functions.signatures import TypeVariable, substitute
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import StatementContext
 from cratepy.types.cast_rules import can_cast
+from cratepy.model.plan.rollup_reads import PLACEHOLDERS
 from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, NUMERIC, TEXT, DataType
 from cratepy.types.registry import TYPE_NAMES
 from tests.functions.edge_values import VALUES, values_of
@@ -64,7 +65,7 @@ def test_a_total_function_never_raises(call: Call) -> None:
 
 
 def test_every_function_that_is_declared_never_to_raise_is_exercised() -> None:
-    special = {"op_and", "op_or", "op_not", "if", "concat_ws", "_bind", "_is_stored", "_is_recomputed"}
+    special = {"op_and", "op_or", "op_not", "if", "concat_ws", "_bind", *PLACEHOLDERS}
     assert {one.name for one in SCALARS if not one.can_raise} - {call.function for call in TOTAL_CALLS} <= special
 
 

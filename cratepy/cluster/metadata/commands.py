@@ -92,6 +92,7 @@ from cratepy.model.cluster.commands import (
     EndSnapshot,
     EndVerification,
     ExpireRows,
+    SealRows,
     GrantRoles,
     MoveCopies,
     PutObjects,
@@ -112,6 +113,7 @@ from cratepy.model.cluster.commands import (
     SwapTables,
     SyncSubscription,
 )
+from cratepy.cluster.metadata import expiry
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_dependent_views, list_materialized_views
 
@@ -146,7 +148,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case AddColumns():
             return table_commands.add_columns(state, command)
         case ChangeTable():
-            return table_commands.change_table(state, command)
+            altered = table_commands.change_table(state, command)
+            return expiry.follow_column_changes(state, altered, command.definition.uuid)
         case EndVerification():
             return end_verification(state, command)
         case CreateView():
@@ -159,7 +162,9 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case BeginRefresh():
             return materialized_views.begin_refresh(state, command, avoided)
         case ExpireRows():
-            return materialized_views.expire_rows(state, command)
+            return expiry.expire_rows(state, command)
+        case SealRows():
+            return expiry.seal_rows(state, command)
         case EndRefresh():
             return materialized_views.end_refresh(state, command)
         case CreateSchema():
@@ -172,7 +177,7 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return materialized_views.follow_rename(table_commands.rename_table(state, command), command)
         case SwapTables():
             materialized_views.check_swap(state, command)
-            return table_commands.swap_tables(state, command)
+            return expiry.follow_swap(table_commands.swap_tables(state, command), (command.source, command.target))
         case CreateAnalyzer():
             return _create_analyzer(state, command)
         case DropAnalyzer():

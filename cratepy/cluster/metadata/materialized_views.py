@@ -69,7 +69,7 @@ def begin_refresh(state: ClusterState, command: BeginRefresh, avoided: Collectio
     view = replace(
         table.materialized,
         claim=command.claim,
-        rollup=table.rollup and table.rollup.start_generation(command.claim.started_ms),
+        rollup=table.rollup and table.rollup.start_generation(command.claim.started_ms, command.outdated),
     )
     if command.columns:
         next_oid = max(column.oid for column in command.columns) + 1
@@ -120,30 +120,21 @@ def end_refresh(state: ClusterState, command: EndRefresh) -> ClusterState:
         duration_ms=max(0, command.ended_ms - claim.started_ms) if command.is_populated else None,
         error="",
         failed_ms=None,
-        rollup=view.rollup and (command.progress or RollupProgress(started=view.rollup.started)),
+        rollup=view.rollup and _publish_progress(view.rollup, command),
     )
     table = replace(table, materialized=view)
     state = with_definitions(state, (table,))
     return _switch_to_staging(state, table, claim.staging_uuid) if claim.staging_uuid else state
 
 
-def expire_rows(state: ClusterState, command: ExpireRows) -> ClusterState:
-    """End the refreshes of the rollups above a relation and drop its expired partitions, in one step.
-
-    Raises VersionConflict if a refresh has lost its claim, or if the relation has other rollups by now.
-    """
-    definitions = (table.definition for table in state.tables.values() if table.definition.is_relation)
-    source = next((table for table in definitions if table.oid == command.source_oid), None)
-    ended = {end.view_oid for end in command.ends} - {command.source_oid}
-    if source is None or {view.oid for view in find_rollups_above(state, source.name)} != ended:
-        raise VersionConflict("The materialized views of the table were changed while its rows expired")
-    for end in command.ends:
-        state = end_refresh(state, end)
-    if command.drop is None:
-        return state
-    if not state.tables.keys() >= set(command.drop.partitions):
-        raise VersionConflict("A partition was dropped or resized while it expired")
-    return drop_partitions(state, command.drop)
+def _publish_progress(current: RollupProgress, command: EndRefresh) -> RollupProgress:
+    """Return the progress that a refresh has written, with the boundaries as they are now."""
+    if command.progress is None:
+        return RollupProgress(started=current.started)
+    progress = replace(
+        command.progress, expired=current.expired, expired_ms=current.expired_ms, skipped=current.skipped
+    )
+    return progress if command.expired_before_us is None else progress.with_history_before(command.expired_before_us)
 
 
 def _switch_to_staging(state: ClusterState, view: TableDefinition, staging_uuid: str) -> ClusterState:

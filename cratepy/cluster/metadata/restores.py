@@ -16,9 +16,11 @@ from cratepy import limits
 from cratepy.cluster.allocation import allocation
 from cratepy.cluster.metadata import table_commands
 from cratepy.cluster.metadata.catalog_objects import put_objects
+from cratepy.cluster.metadata.expiry import skip_counted_rows
 from cratepy.cluster.metadata.restored_partitions import check_partition_fits
 from cratepy.cluster.metadata.snapshots import get_repository, trim_finished
 from cratepy.errors import OperationOnInaccessibleRelation, PartitionAlreadyExists, RelationAlreadyExists
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_replication
 from cratepy.model.cluster.commands import BeginRestore, RestoredTable
@@ -108,19 +110,34 @@ def _add_restored_tables(
         next_oid=state.next_oid + len(made),
     )
     relations = tuple(uuid for uuid, definition in made.items() if definition.partition is None)
-    _refuse_rows_counted_twice(state, relations)
+    state = _skip_counted_rows(state, relations, joined.values())
     return state, replace(restore, relations=relations)
 
 
-def _refuse_rows_counted_twice(state: ClusterState, restored: Collection[str]) -> None:
-    """Raise DependentObjects if a rollup or its table is restored alone, and both have the rows of a partition.
+def _skip_counted_rows(state: ClusterState, restored: Collection[str], joined: Collection[str]) -> ClusterState:
+    """Make the rollups skip the rows that they may have counted, in the restored tables and those that get partitions.
 
-    If they are restored together, such a partition has only the late rows that arrived after it had expired.
+    A rollup that is restored with its table skips what it did in the snapshot. If only one of them is restored, the
+    table's old rows are late ones unless the rollup is the newer. Raises DependentObjects for a rollup of an earlier
+    version, which has no boundary, if it has the rows of a partition.
     """
+    skipping: dict[RelationName, list[TableDefinition]] = {}
     for view, record in list_materialized_views(state):
         source = None if record.rollup is None else state.table(record.sources[0].name)
-        if source is not None and (view.uuid in restored) != (source.definition.uuid in restored):
-            check_not_expired(view, partitions_of(state, source.definition.uuid).by_values)
+        if source is None or record.rollup is None:
+            continue
+        table = source.definition
+        if view.uuid in restored or table.uuid in restored or table.uuid in joined:
+            views = skipping.setdefault(table.name, [])
+            is_alone = (view.uuid in restored) != (table.uuid in restored)
+            if is_alone:
+                check_not_expired(view, partitions_of(state, table.uuid).by_values)
+            is_newer = record.rollup.expired_ms > (table.expiry.clean_ms if table.expiry else 0)
+            if table.uuid in joined or (is_alone and is_newer):
+                views.append(view)
+    for name, views in skipping.items():
+        state = skip_counted_rows(state, name, views)
+    return state
 
 
 def _attach_partition(state: ClusterState, partition: TableDefinition, table_uuid: str) -> TableDefinition:

@@ -12,6 +12,7 @@ from typing import Final
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.cluster.new_types import find_new_type
+from cratepy.model.cluster.rollup_sources import has_new_history
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import has_materialized_views
 from cratepy.protocols.node.capabilities import Capability
@@ -39,6 +40,11 @@ FEATURES: Final = (
     ),
     StateFeature(
         Capability.MATERIALIZED_VIEWS, "materialized views", lambda state: has_materialized_views(state.tables)
+    ),
+    StateFeature(
+        Capability.EXPIRY_BOUNDARIES,
+        "rollups with the history of tables without partitions, of other rollups or of their owners",
+        lambda state: any(has_new_history(table.definition) for table in state.tables.values()),
     ),
     StateFeature(
         Capability.TABLE_REWRITES,

@@ -90,6 +90,7 @@ from cratepy.model.cluster.commands import (
     EndSnapshot,
     EndVerification,
     ExpireRows,
+    SealRows,
     GrantRoles,
     MoveCopies,
     PutObjects,
@@ -365,6 +366,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | BeginRefresh()
             | EndRefresh()
             | ExpireRows()
+            | SealRows()
             | BeginResize()
             | BeginRewrite()
             | AdvanceResize()

@@ -21,6 +21,7 @@ from cratepy.execution.distributed.unroutable import Unroutable, missing_shards_
 from cratepy.functions.bucket_boundaries import Bucketing, as_bucketing
 from cratepy.functions.shard_pruning import prune_phases
 from cratepy.functions.span_conditions import build_span_condition
+from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.rollups import ShardMark, shard_key
 from cratepy.model.plan.expressions import FALSE, TRUE, Expression, conjuncts
 from cratepy.model.plan.plans import Phase, QueryPlan, StatementContext
@@ -34,7 +35,7 @@ from cratepy.model.plan.relations import (
     SetOperation,
     output_columns,
 )
-from cratepy.model.plan.rollup_reads import IS_RECOMPUTED, IS_STORED, RollupRead, as_placeholder
+from cratepy.model.plan.rollup_reads import IS_KEPT, IS_RECOMPUTED, IS_SELECTED, IS_STORED, RollupRead, as_placeholder
 from cratepy.model.plan.walk import (
     conjunction,
     map_expressions,
@@ -46,7 +47,7 @@ from cratepy.model.plan.walk import (
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.refresh import prepare_for_search
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
-from cratepy.types.time_spans import EARLIEST, END, NULL_TIME, Span, Spans, cover, intersect, subtract, unite
+from cratepy.types.time_spans import ALL_TIMES, EARLIEST, END, NULL_TIME, Span, Spans, cover, intersect, subtract, unite
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -75,12 +76,14 @@ class AskedShard(msgspec.Struct, frozen=True, array_like=True):
 class FindChanges(msgspec.Struct, frozen=True):
     """Asks a node to pin shards and report their changes, once it has the cluster state with this version.
 
-    ``generations`` has the generation in which each rollup is read, by uuid.
+    ``generations`` has the generation in which each rollup is read, by uuid, and ``skipped`` the boundaries of those
+    that the plan takes to skip rows.
     """
 
     state_version: int
     shards: list[AskedShard] = []
     generations: dict[str, int] = {}
+    skipped: dict[str, Boundary] = {}
 
 
 class FoundChanges(msgspec.Struct, frozen=True):
@@ -139,8 +142,9 @@ class RollupReads:
                     ]
                     asked.setdefault(source.node_id, {})[key] = AskedShard(source.table_uuid, number, questions)
         generations = {read.view_uuid: read.generation for read in plan.rollups}
+        skipped = {read.view_uuid: read.skipped for read in plan.rollups if read.skipped is not None}
         replies = await self._ask(
-            {node_id: FindChanges(state_version, [*shards.values()], generations) for node_id, shards in asked.items()}
+            {node: FindChanges(state_version, [*found.values()], generations, skipped) for node, found in asked.items()}
         )
         marks: dict[int, dict[str, ShardMark]] = {read.slot: {} for read in plan.rollups}
         times = {read.slot: list(read.changed) for read in plan.rollups}
@@ -211,8 +215,13 @@ class RollupReads:
         # This comes after the pins: a refresh deletes rows only once every node with a copy knows that it may.
         for uuid, generation in request.generations.items():
             view = self._cluster.state.tables.get(uuid)
-            if view is not None and view.definition.rollup and view.definition.rollup.readable_from > generation:
+            if view is None or (progress := view.definition.rollup) is None:
+                continue
+            if progress.readable_from > generation:
                 raise StaleRouting("a materialized view was refreshed twice since the statement was planned")
+            # Likewise, expired rows are deleted and late ones accepted only once every node knows what is skipped.
+            if progress.skipped != request.skipped.get(uuid):
+                raise StaleRouting("rows have expired since the statement was planned")
         return found
 
 
@@ -232,19 +241,22 @@ def to_buckets(bucketings: Iterable[Bucketing], times: Iterable[Span]) -> Spans:
 
 
 def bind_plan(
-    plan: QueryPlan, changes: Changes, context: StatementContext, recomputed: Mapping[int, Spans] = {}
+    plan: QueryPlan, changes: Changes, context: StatementContext, chosen: Mapping[tuple[str, int], Spans] = {}
 ) -> QueryPlan:
     """Replace a plan's placeholders, and fix its scans to the snapshots in which the changes were found.
 
-    A refresh gives in ``recomputed`` the times that it computes for a slot.
+    A refresh has ``chosen`` the times for some placeholders, by their function and slot.
     """
     times: dict[tuple[str, int], Spans] = {}
     for read in plan.rollups:
-        asked = _evaluate_bounds(read, context)
-        whole = () if asked is None else list_bucketings(read)[-1].narrow(max(asked[0], read.usable_from), asked[1])
-        times[IS_STORED, read.slot] = stored = subtract(whole, changes.buckets[read.slot])
-        rest = subtract(read.wanted if asked is None else intersect(read.wanted, unite([asked])), stored)
-        times[IS_RECOMPUTED, read.slot] = recomputed.get(read.slot, rest)
+        asked, bucketing, wanted = _evaluate_bounds(read, context), list_bucketings(read)[-1], read.wanted
+        whole = () if asked is None else bucketing.narrow(max(asked[0], read.usable_from), asked[1])
+        stored = subtract(whole, changes.buckets[read.slot])
+        rest = subtract(wanted if asked is None else intersect(wanted, unite([asked])), stored)
+        if read.reader is not None and read.usable_from > NULL_TIME:
+            rest = intersect(rest, bucketing.widen(times.get((IS_RECOMPUTED, read.reader), ALL_TIMES)))
+        for function, spans in (IS_STORED, stored), (IS_RECOMPUTED, rest), (IS_KEPT, wanted), (IS_SELECTED, ALL_TIMES):
+            times[function, read.slot] = chosen.get((function, read.slot), spans)
 
     def to_condition(expression: Expression) -> Expression | None:
         if (found := as_placeholder(expression)) is None:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from cratepy.functions.scalar.operators import make_comparator
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.plan.expressions import BIND, BOUND_OPERAND
-from cratepy.model.plan.rollup_reads import IS_RECOMPUTED, IS_STORED
+from cratepy.model.plan.rollup_reads import PLACEHOLDERS
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.ordering import order_key
 
@@ -107,7 +107,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     # The handler node replaces these before a query runs.
     *(
         Declaration(name=name, signatures=(), row=_computed_by_evaluator, can_raise=False, is_costly=True)
-        for name in (IS_STORED, IS_RECOMPUTED)
+        for name in PLACEHOLDERS
     ),
     Declaration(
         name="case",

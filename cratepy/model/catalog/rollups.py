@@ -8,13 +8,14 @@ deleted only after they have stopped counting. ``docs/architecture/rollups.md`` 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.types.time_spans import ALL_TIMES, EARLIEST, Spans, subtract
+from cratepy.model.catalog.expiry import Boundary
+from cratepy.types.time_spans import ALL_TIMES, EARLIEST, Spans, subtract, unite
 
 #: The names of the columns of a rollup's table that statements do not see begin with this.
 HIDDEN_PREFIX: Final = "_rollup_"
@@ -23,6 +24,13 @@ BUCKET_COLUMN: Final = f"{HIDDEN_PREFIX}bucket"
 GENERATION_COLUMN: Final = f"{HIDDEN_PREFIX}generation"
 #: True if the row aggregates rows that retention has removed. Such a row is added to its group and is never replaced.
 EXPIRED_COLUMN: Final = f"{HIDDEN_PREFIX}expired"
+#: The hidden columns that only expired rows fill. A rollup gets each of them when it first needs it.
+HISTORY_PREFIX: Final = f"{HIDDEN_PREFIX}history_"
+#: Set in a *whole row*, to the number of rows in its group. Such a row is no part of its group. It has only the
+#: aggregates that cannot be merged, as they were before the group began to expire in parts.
+WHOLE_COLUMN: Final = f"{HISTORY_PREFIX}whole"
+#: True in a row that the view's owner has inserted.
+IMPORTED_COLUMN: Final = f"{HISTORY_PREFIX}imported"
 #: More generations than a view can start while a snapshot of it is being taken.
 _GENERATIONS_PER_SNAPSHOT_MAX: Final = 2**26
 
@@ -44,7 +52,7 @@ class ObsoleteRows(msgspec.Struct, frozen=True, gc=False):
     first_generation: int
     last_generation: int
     buckets: Spans
-    spares_expired: bool
+    kind: Literal["live", "expired", "all"]
 
 
 class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
@@ -67,13 +75,27 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
     marks: dict[str, ShardMark] = {}
     #: Times whose buckets may have changed although the shards of the base table do not show that.
     pending: Spans = ()
-    #: The view's own retention has removed the buckets before this time.
+    #: The view's own retention has removed the buckets before this time. The rollups above it still read them.
+    shown_from: int | None = None
+    #: As ``shown_from``, set by earlier versions. The rollups above have all earlier rows as expired, and read none.
     kept_from: int = EARLIEST
+    #: Generations with a time before which they remove the older expired rows, until those rows have been deleted.
+    removed: tuple[tuple[int, int], ...] = ()
     has_expired_rows: bool = False
-    #: The values of the last partitions of the base table whose rows have expired into the view.
+    #: All rows of the source that have expired into the view were before this boundary, and when the last ones did.
+    expired: Boundary | None = None
+    expired_ms: int = 0
+    #: The table's rows before this boundary do not count, because the view has them as expired rows.
+    skipped: Boundary | None = None
+    #: The values of the last partitions that have expired into the view while the cluster could record no boundary.
     expired_partitions: tuple[tuple[str | None, ...], ...] = ()
 
-    def start_generation(self, now_ms: int) -> RollupProgress:
+    @property
+    def start(self) -> int:
+        """The start of the first bucket that the view shows."""
+        return self.kept_from if self.shown_from is None else self.shown_from
+
+    def start_generation(self, now_ms: int, outdated: Spans = ()) -> RollupProgress:
         """Return the progress with the generations of a new refresh, which may delete the rows that no longer count."""
         is_recent = 0 <= now_ms - self.replaced_ms < limits.ROLLUP_REPLACED_KEPT_MS
         keeps_rows = is_recent and len(self.replaced) < limits.ROLLUP_REPLACED_GENERATIONS_MAX
@@ -81,6 +103,7 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
             self,
             started=self.started + limits.ROLLUP_WRITE_ATTEMPTS_MAX,
             readable_from=self.readable_from if keeps_rows else self.generation,
+            pending=unite((*self.pending, *outdated)),
         )
 
     def for_attempt(self, attempt: int) -> RollupProgress:
@@ -97,6 +120,28 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
         """Return the progress in which the last generation replaces the older rows of these buckets."""
         return replace(self, replaced=(*self.replaced, (self.generation, buckets)), replaced_ms=now_ms)
 
+    def with_start(self, start: int) -> RollupProgress:
+        """Return the progress of a view that shows the buckets from this time on."""
+        if self.shown_from is None and self.kept_from > EARLIEST:
+            # The rows that an earlier version has removed may not have been deleted yet.
+            return replace(
+                self,
+                shown_from=start,
+                replaced=(*self.replaced, (self.generation, ((EARLIEST, self.kept_from),))),
+                removed=(*self.removed, (self.generation, self.kept_from)),
+            )
+        return replace(self, shown_from=start)
+
+    def with_history_before(self, end_us: int) -> RollupProgress:
+        """Return the progress of a view whose expired rows are all before a time, or that has none with EARLIEST."""
+        if end_us <= EARLIEST:
+            return replace(self, expired=None, skipped=None, expired_partitions=())
+
+        def lower(boundary: Boundary | None) -> Boundary | None:
+            return boundary and replace(boundary, before_us=min(boundary.before_us, end_us))
+
+        return replace(self, expired=lower(self.expired), skipped=lower(self.skipped))
+
     def with_expired_partitions(self, values: Iterable[tuple[str | None, ...]]) -> RollupProgress:
         """Return the progress that also remembers the partitions with these values as expired."""
         known = tuple(dict.fromkeys((*self.expired_partitions, *values)))
@@ -104,13 +149,14 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
 
     def list_obsolete_rows(self, failed: tuple[tuple[int, int], ...]) -> list[ObsoleteRows]:
         """Return the rows that were replaced, were removed by retention, or are of the ``failed`` generations."""
-        obsolete = [ObsoleteRows(first, last, ALL_TIMES, False) for first, last in failed]
+        obsolete = [ObsoleteRows(first, last, ALL_TIMES, "all") for first, last in failed]
         for later, (generation, buckets) in enumerate(self.replaced, 1):
             # Every reader tests each entry, so one that a later generation covers is left out.
             if all(subtract(buckets, others) for _, others in self.replaced[later:]):
-                obsolete.append(ObsoleteRows(0, generation - 1, buckets, True))
-        if self.kept_from > EARLIEST:
-            obsolete.append(ObsoleteRows(0, self.generation, ((EARLIEST, self.kept_from),), False))
+                obsolete.append(ObsoleteRows(0, generation - 1, buckets, "live"))
+        obsolete += (ObsoleteRows(0, later - 1, ((EARLIEST, end),), "expired") for later, end in self.removed)
+        if self.shown_from is None and self.kept_from > EARLIEST:
+            obsolete.append(ObsoleteRows(0, self.generation, ((EARLIEST, self.kept_from),), "all"))
         return obsolete
 
     def after_restore(self) -> RollupProgress:
@@ -119,6 +165,16 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
         Its shards were copied at other moments than this record, so only its expired rows are trusted.
         """
         return replace(self, fingerprint="", started=self.started + _GENERATIONS_PER_SNAPSHOT_MAX)
+
+
+def name_unknown_column(position: int) -> str:
+    """Return the hidden column that is true in the rows which lack the partial results for a column of the view."""
+    return f"{HISTORY_PREFIX}unknown_{position}"
+
+
+def name_given_column(position: int, kind: str = "") -> str:
+    """Return the hidden column with the values of this kind that the owner has inserted into a column of the view."""
+    return f"{HISTORY_PREFIX}given_{position}_{kind}"
 
 
 def shard_key(table_uuid: str, shard: int) -> str:

@@ -12,6 +12,7 @@ import msgspec
 
 from cratepy.errors import Obstacle, SQLParseError
 from cratepy.limits import TABLE_COLUMNS_MAX
+from cratepy.model.catalog.expiry import Seal, TableExpiry
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
 from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
@@ -199,6 +200,8 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     comment: str = ""
     #: Set if the table stores a materialized view. Its partitions do not have the record.
     materialized: MaterializedView | None = None
+    #: Set once retention has moved rows into a rollup, or has removed rows that are published.
+    expiry: TableExpiry | None = None
     #: True for the table, and its partitions, that is filled to replace a materialized view or a subscribed table.
     is_staging: bool = False
     #: For a subscribed table, the uuid of the staging table that is filled to replace it or some of its partitions.
@@ -227,6 +230,11 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     def rollup(self) -> RollupProgress | None:
         """The progress of an incrementally maintained view, or None for any other table."""
         return None if self.materialized is None else self.materialized.rollup
+
+    @property
+    def seal(self) -> Seal | None:
+        """What keeps writes away from the times whose rows are expiring, or None."""
+        return None if self.expiry is None else self.expiry.seal
 
     @property
     def visible_columns(self) -> tuple[ColumnDefinition, ...]:
@@ -278,6 +286,7 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
             restored_from=None,
             settings=settings,
             materialized=view,
+            expiry=self.expiry and self.expiry.for_copy(),
         )
 
     def has_constraint(self, constraint: str | int) -> bool:

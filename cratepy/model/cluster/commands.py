@@ -11,6 +11,8 @@ from typing import Literal
 import msgspec
 
 from cratepy.model.catalog.catalog_objects import CatalogObject
+from cratepy.model.catalog.expiry import Boundary, Removal, Seal
+from cratepy.types.time_spans import Spans
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition
 from cratepy.model.catalog.materialized_views import RefreshClaim
 from cratepy.model.catalog.mirrors import MirrorCheckpoint
@@ -147,6 +149,8 @@ class BeginRefresh(msgspec.Struct, frozen=True, tag_field="$", tag="begin_refres
     column_types: tuple[DataType, ...] = ()
     #: The new columns of a rollup, if the types in its query have changed.
     columns: tuple[ColumnDefinition, ...] = ()
+    #: Times whose buckets in a rollup are not current from now on, even if the refresh fails.
+    outdated: Spans = ()
 
 
 class EndRefresh(msgspec.Struct, frozen=True, tag_field="$", tag="end_refresh", kw_only=True):
@@ -159,15 +163,35 @@ class EndRefresh(msgspec.Struct, frozen=True, tag_field="$", tag="end_refresh", 
     error: str = ""
     #: For a rollup, the progress with the generation that the refresh has written.
     progress: RollupProgress | None = None
+    #: For a rollup whose expired rows were deleted, a time after all that remain, if that may be before its boundary.
+    expired_before_us: int | None = None
 
 
 class ExpireRows(msgspec.Struct, frozen=True, tag_field="$", tag="expire_rows", kw_only=True):
-    """Ends the refreshes of all rollups above a relation, which have taken over its old rows, and drops those rows."""
+    """Ends the refreshes of all rollups above a relation, which have taken over its old rows."""
 
     source_oid: int
     ends: tuple[EndRefresh, ...]
-    #: None if the relation is a rollup. Its own progress, among ``ends``, then leaves the rows out.
+    #: The expired partitions of a table. A rollup's own progress, among ``ends``, leaves its rows out.
     drop: DropPartitions | None
+    #: The time of the expiry, or 0 if no boundary is to be recorded.
+    at_ms: int = 0
+    #: All rows that were taken over are before this. With None, each rollup has taken those before its own boundary.
+    boundary: Boundary | None = None
+    #: The table's seal, if the rows are still in the table. The rollups skip them from now on.
+    seal_id: str = ""
+    #: What retention removes from a table.
+    removal: Removal | None = None
+
+
+class SealRows(msgspec.Struct, frozen=True, tag_field="$", tag="seal_rows", kw_only=True):
+    """Replaces the seal of a table, if it has the expected one."""
+
+    table_oid: int
+    expected: Seal | None
+    seal: Seal | None
+    #: True if the table no longer has rows that its rollups have counted as expired.
+    ends_skipping: bool = False
 
 
 class CreateSchema(msgspec.Struct, frozen=True, tag_field="$", tag="create_schema", kw_only=True):
@@ -694,6 +718,7 @@ Command = (
     | BeginRefresh
     | EndRefresh
     | ExpireRows
+    | SealRows
     | CreateSchema
     | DropSchema
     | AlterTableSettings

@@ -66,9 +66,11 @@ def refuse_expired_partitions(
 
 
 def check_not_expired(view: TableDefinition, partitions: Collection[tuple[str | None, ...]]) -> None:
-    """Raise DependentObjects if a rollup has the expired rows of one of these partitions of its table."""
+    """Raise DependentObjects if a rollup without a boundary has the expired rows of one of these partitions."""
     assert view.materialized is not None
     assert view.rollup is not None
+    if view.rollup.expired is not None:
+        return
     for values in filter(partitions.__contains__, view.rollup.expired_partitions):
         raise DependentObjects(
             f"Partition '{partition_ident(values)}' cannot be in '{view.materialized.sources[0].name}': its rows have "

@@ -215,6 +215,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.BeginRefresh()
             | commands.EndRefresh()
             | commands.ExpireRows()
+            | commands.SealRows()
             | commands.EndVerification()
             | commands.BeginResize()
             | commands.BeginRewrite()

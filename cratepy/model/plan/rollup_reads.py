@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.model.plan.expressions import Call, Expression, Literal
 from cratepy.types.data_types import BOOLEAN, INTEGER
@@ -19,6 +20,11 @@ from cratepy.types.time_spans import ALL_TIMES, NULL_TIME, Spans
 #: are computed from the base table.
 IS_STORED: Final = "_is_stored"
 IS_RECOMPUTED: Final = "_is_recomputed"
+#: True for the buckets whose expired rows are read.
+IS_KEPT: Final = "_is_kept"
+#: True for the times, in the column of a table's seal, whose rows a refresh aggregates.
+IS_SELECTED: Final = "_is_selected"
+PLACEHOLDERS: Final = (IS_STORED, IS_RECOMPUTED, IS_KEPT, IS_SELECTED)
 
 
 class TimeBound(msgspec.Struct, frozen=True):
@@ -50,6 +56,10 @@ class RollupRead(msgspec.Struct, frozen=True, kw_only=True):
     bounds: tuple[TimeBound, ...] = ()
     wanted: Spans = ALL_TIMES
     usable_from: int = NULL_TIME
+    #: The slot of the rollup above whose changed buckets are computed from this read, or None.
+    reader: int | None = None
+    #: What the plan takes the rollup to skip in its table.
+    skipped: Boundary | None = None
 
 
 def build_placeholder(function: str, time: Expression, slot: int) -> Call:
@@ -60,6 +70,6 @@ def build_placeholder(function: str, time: Expression, slot: int) -> Call:
 def as_placeholder(expression: Expression) -> tuple[str, Expression, int] | None:
     """Return the function, the time and the slot of a placeholder, or None for any other expression."""
     match expression:
-        case Call(function, (time, Literal(slot))) if function in (IS_STORED, IS_RECOMPUTED):
+        case Call(function, (time, Literal(slot))) if function in PLACEHOLDERS:
             return function, time, slot
     return None

@@ -37,6 +37,7 @@ class Capability(IntEnum):
     CONSTRAINT_VERIFICATIONS = 8  # Keeps ``TableDefinition.unverified``, and applies ``EndVerification`` as master.
     REPOSITORY_WAITS = 8  # Applies ``ReportRepositoryWait`` as master, and answers ``snapshot/verified``.
     AGENT_CREDENTIALS = 8  # Knows the privilege INSERT, named tokens and the limits of users.
+    EXPIRY_BOUNDARIES = 8  # Keeps the boundaries between expired and live rows, and obeys the seals of tables.
     SNAPSHOT_POLICIES = 8  # Knows snapshot policies, and keeps the outcomes of backups and of retention.
 
 

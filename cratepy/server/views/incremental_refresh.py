@@ -7,14 +7,14 @@ refresh can stop at any point.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection
-from typing import Any
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final, Literal
 
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService
-from cratepy.errors import NodeUnavailable, ShardUnavailable, StaleRouting
+from cratepy.cluster.service import ClusterService, lowest_protocol_level
+from cratepy.errors import NodeUnavailable, ShardUnavailable, StaleRouting, VersionConflict
 from cratepy.execution.distributed.rollup_reads import Changes, bind_plan, list_bucketings, to_buckets
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.engine.constants import fold
@@ -24,6 +24,7 @@ from cratepy.model.catalog.rollups import (
     BUCKET_COLUMN,
     EXPIRED_COLUMN,
     GENERATION_COLUMN,
+    WHOLE_COLUMN,
     ObsoleteRows,
     RollupProgress,
     ShardMark,
@@ -34,22 +35,40 @@ from cratepy.model.cluster.commands import DropPartitions
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.plan.plans import NO_STATEMENT, CompiledStatement, InsertPlan, QueryPlan
 from cratepy.model.plan.scanned_tables import find_scanned_tables
+from cratepy.model.catalog.expiry import Boundary
+from cratepy.model.plan.rollup_reads import IS_KEPT, IS_RECOMPUTED, IS_SELECTED, IS_STORED
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.server.views.expiry_bounds import find_view_start
+from cratepy.sql.plan.rollups.definition import COUNT_ALL, Rollup, canonical_key
+from cratepy.sql.plan.rollups.group_parts import list_unmergeable
 from cratepy.records import dataclass
 from cratepy.server.session.session import SessionServices
 from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 from cratepy.shards.primary.primary_routing import wait_until_opened
 from cratepy.sql.analyze.query.rollups import describe_rollup
-from cratepy.types.time_spans import ALL_TIMES, EARLIEST, END, NULL_TIME, Spans, intersect, subtract, unite
+from cratepy.types.time_spans import ALL_TIMES, EARLIEST, END, NULL_TIME, Spans, between, complement, intersect, subtract, unite
 
 logger = logging.getLogger(__name__)
+
+#: What an insert writes: the rows for what stays in the source, expired rows, or whole rows.
+_RowKind = Literal["live", "expired", "whole"]
+#: The times for placeholders, by their function and slot.
+_ChosenTimes = Mapping[tuple[str, int], Spans]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExpiringRows:
-    """The rows of a rollup's source that retention is about to remove: partitions of a table, or buckets of a view."""
+    """The rows of a rollup's source that it takes over as expired rows. At most one field is set."""
 
+    #: The rows of these partitions of a table.
     partitions: Collection[str] = ()
+    #: The rows of a sealed table before a boundary.
+    before: Boundary | None = None
+    #: The expired rows of a rollup in these buckets.
     buckets: Spans = ()
+
+    def __bool__(self) -> bool:
+        return bool(self.partitions or self.before or self.buckets)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,8 +109,9 @@ class IncrementalRefresh:
 
     async def is_needed(self) -> bool:
         """Return True if a bucket has changed or rows wait to be deleted. This needs no claim. Raises StaleRouting."""
-        prepared = await self._prepare(is_expired=False)
-        return bool(self._progress.replaced or prepared.changes.buckets[prepared.slot])
+        prepared, progress = await self._prepare("live"), self._progress
+        has_work = progress.replaced or progress.removed or prepared.changes.buckets[prepared.slot]
+        return bool(has_work) or self._find_start() < progress.start
 
     async def write(self, expiring: ExpiringRows) -> Generation:
         """Write a generation, which also keeps the aggregates of the ``expiring`` rows for good.
@@ -112,75 +132,142 @@ class IncrementalRefresh:
 
     async def _write_once(self, expiring: ExpiringRows) -> Generation:
         progress = self._progress
-        aborted, replaced = progress.failed_generations, progress.replaced
-        if progress.readable_from == progress.generation and await self._delete_obsolete_rows():
-            aborted, replaced = aborted[-limits.ROLLUP_ABORTED_RUNS_KEPT :], ()
-        live = await self._prepare(is_expired=False, reads=lambda uuid: uuid not in expiring.partitions)
-        read = live.query.rollups[0]
-        leaving = (mark.extent for key, mark in read.marks.items() if table_of_shard(key) in expiring.partitions)
-        bucketings = list_bucketings(read)
-        changed = unite(
-            (
-                *live.changes.buckets[live.slot],
-                *to_buckets(bucketings, (span for extent in leaving for span in extent)),
-                *bucketings[-1].widen(expiring.buckets),
-            )
-        )
-        rows = await self._insert(live, subtract(intersect(changed, read.wanted), expiring.buckets))
-        expired_rows, expired_marks = 0, {}
-        if expiring.partitions or expiring.buckets:
-            expired = await self._prepare(
-                is_expired=True, reads=lambda uuid: not expiring.partitions or uuid in expiring.partitions
-            )
-            expired_rows = await self._insert(expired, intersect(expiring.buckets or ALL_TIMES, read.wanted))
-            expired_marks = expired.changes.marks[expired.slot]
+        progress = replace(progress, aborted=progress.failed_generations, generation=progress.started, pending=())
+        if progress.readable_from == self._progress.generation and await self._delete_obsolete_rows():
+            aborted = progress.aborted[-limits.ROLLUP_ABORTED_RUNS_KEPT :]
+            progress = replace(progress, aborted=aborted, replaced=(), removed=())
+        expired_rows, leaving, expired_marks = await self._write_expired(expiring) if expiring else (0, (), {})
+        live = await self._prepare("live", reads=lambda uuid: uuid not in expiring.partitions)
+        read, start = live.query.rollups[0], self._find_start()
+        changed = unite((*live.changes.buckets[live.slot], *leaving, (start, progress.start)))
+        times = subtract(changed, unite([(EARLIEST, start)]))
+        rows = expired_rows + await self._insert(live, times, self._select(live, expiring, is_expired=False))
+        if expired_rows:
+            rows += await self._write_whole_rows(intersect(leaving, self._find_remaining(live, expiring)))
         completed = replace(
-            progress,
+            progress.with_start(start) if start < progress.start else progress,
             fingerprint=read.fingerprint,
-            generation=progress.started,
-            aborted=aborted,
-            replaced=replaced,
             marks=live.changes.marks[live.slot],
-            pending=(),
             has_expired_rows=progress.has_expired_rows or expired_rows > 0,
         )
-        if changed and progress.generation:
+        if changed and self._progress.generation:
             completed = completed.with_replaced(changed, self._services.clock.wall_ms())
-        return Generation(progress=completed, rows=rows + expired_rows, expired_marks=expired_marks)
+        return Generation(progress=completed, rows=rows, expired_marks=expired_marks)
+
+    def _find_start(self) -> int:
+        """Return the start of the view, which is earlier than before if its retention period has been lengthened."""
+        start = self._progress.start
+        if start == EARLIEST or lowest_protocol_level(self._cluster) < Capability.EXPIRY_BOUNDARIES:
+            return start
+        return min(start, find_view_start(self._describe(), self._services.clock.wall_ms()))
+
+    def _describe(self) -> Rollup:
+        return describe_rollup(self._view, self._cluster.state, fold)
+
+    # --- expiring rows -----------------------------------------------------------------------------------------------
+
+    async def _write_expired(self, expiring: ExpiringRows) -> tuple[int, Spans, dict[str, ShardMark]]:
+        """Write the expired rows. Return their number, the buckets that lose rows, and the marks of what was read."""
+        prepared = await self._prepare("expired", reads=lambda uuid: not expiring.partitions or uuid in expiring.partitions)
+        bucketings, marks = list_bucketings(prepared.query.rollups[0]), prepared.changes.marks[prepared.slot]
+        # The rollups above may need the buckets that this one no longer shows.
+        times = subtract(bucketings[-1].widen(expiring.buckets) or ALL_TIMES, unite([(EARLIEST, self._find_floor())]))
+        rows = await self._insert(prepared, times, self._select(prepared, expiring, is_expired=True))
+        if expiring.partitions:
+            return rows, to_buckets(bucketings, (span for mark in marks.values() for span in mark.extent)), marks
+        return rows, await self.find_written_buckets() if rows else (), {}
+
+    def _find_floor(self) -> int:
+        """Return the time before which neither this view nor those above it read its expired rows."""
+        return min(self._progress.kept_from, self._progress.start)
+
+    def _select(self, prepared: _PreparedInsert, expiring: ExpiringRows, *, is_expired: bool) -> _ChosenTimes:
+        """Return the times for the placeholders of an insert that reads only the expiring rows, or only the others."""
+        if expiring.before is not None:
+            table = self._cluster.state.tables[prepared.query.rollups[0].base_uuid].definition
+            column = table.column(expiring.before.column)
+            if column is None or table.seal is None or table.seal.boundary.unite(expiring.before) != table.seal.boundary:
+                raise VersionConflict("The table was swapped or restored while its rows expired")
+            old = unite([(EARLIEST, expiring.before.to_ticks(column.type.unit))])
+            return {(IS_SELECTED, prepared.slot): old if is_expired else complement(old)}
+        if not expiring.buckets:
+            return {}
+        lower = prepared.query.rollups[1]
+        if not is_expired:
+            return {(IS_KEPT, lower.slot): subtract(lower.wanted, expiring.buckets)}
+        old = intersect(lower.wanted, expiring.buckets)
+        return {(IS_KEPT, lower.slot): old, (IS_STORED, lower.slot): (), (IS_RECOMPUTED, lower.slot): ()}
+
+    def _find_remaining(self, live: _PreparedInsert, expiring: ExpiringRows) -> Spans:
+        """Return buckets that contain all rows which stay in the source, and which may share one with expiring rows."""
+        bucketings = list_bucketings(live.query.rollups[0])
+        if expiring.buckets:
+            return bucketings[-1].widen(complement(expiring.buckets))
+        times = unite(span for mark in live.changes.marks[live.slot].values() for span in mark.extent)
+        time = bucketings[0].column
+        if expiring.before is not None and expiring.before.column == time.name:
+            times = subtract(times, unite([(EARLIEST, expiring.before.to_ticks(time.type.unit))]))
+        return to_buckets(bucketings, times)
+
+    async def _write_whole_rows(self, buckets: Spans) -> int:
+        """Keep the aggregates that cannot be merged for the buckets that begin to expire in parts."""
+        if not buckets or self._view.column(WHOLE_COLUMN) is None:
+            return 0
+        return await self._insert(await self._prepare("whole"), buckets, {})
+
+    async def find_written_buckets(self) -> Spans:
+        """Return buckets that contain all rows of the generation that is being written."""
+        ((first, last, has_null),) = await self._session.fetch(
+            f"SELECT min({BUCKET_COLUMN}), max({BUCKET_COLUMN}), bool_or({BUCKET_COLUMN} IS NULL) "
+            f"FROM {MAINTAINED_SQL} WHERE {GENERATION_COLUMN} = {self._progress.started}"
+        )
+        spans = [(NULL_TIME, EARLIEST)] * bool(has_null) + ([] if first is None else [between(first, last)])
+        return self._describe().bucketing.widen(unite(spans))
 
     async def find_marks(self, partitions: Collection[str]) -> dict[str, ShardMark]:
         """Return the current contents of the shards of these partitions of the base table."""
         try:
-            prepared = await self._prepare(is_expired=True, reads=partitions.__contains__)
+            prepared = await self._prepare("expired", reads=partitions.__contains__)
         except StaleRouting as stale:
             raise unroutable_error(stale) from stale
         return prepared.changes.marks[prepared.slot]
 
-    async def _prepare(self, *, is_expired: bool, reads: Callable[[str], bool] = lambda _uuid: True) -> _PreparedInsert:
+    # --- statements --------------------------------------------------------------------------------------------------
+
+    async def _prepare(self, kind: _RowKind, *, reads: Callable[[str], bool] = lambda _uuid: True) -> _PreparedInsert:
         """Compile the insert, with only the tables and partitions that ``reads`` accepts, and find their changes."""
-        rollup = describe_rollup(self._view, self._cluster.state, fold)
-        names = (*rollup.filled_outputs, *(value.column_name for value in rollup.stored_values))
-        columns = ", ".join(map(quoted_name, names))
+        rollup = self._describe()
+        stored = rollup.stored_values
+        if kind == "whole":
+            unmergeable = (rollup.stored_aggregates[canonical_key(one)] for one in list_unmergeable(rollup))
+            stored = [*rollup.stored_keys.values(), *unmergeable]
+        values = {name: quoted_name(name) for name in (*rollup.filled_outputs, *(one.column_name for one in stored))}
+        values |= {GENERATION_COLUMN: str(self._progress.started), EXPIRED_COLUMN: str(kind != "live")}
+        if kind == "whole":
+            values[WHOLE_COLUMN] = rollup.stored_aggregates[canonical_key(COUNT_ALL)].column_name
         compiled = await self._session.compile(
-            f"INSERT INTO {MAINTAINED_SQL} ({columns}, {GENERATION_COLUMN}, {EXPIRED_COLUMN}) "
-            f"SELECT {columns}, {self._progress.started}, {is_expired} "
-            f"FROM {quoted_name(RECOMPUTED.schema, RECOMPUTED.name)}"
+            f"INSERT INTO {MAINTAINED_SQL} ({', '.join(map(quoted_name, values))}) "
+            f"SELECT {', '.join(values.values())} FROM {quoted_name(RECOMPUTED.schema, RECOMPUTED.name)}"
         )
         assert isinstance(compiled.plan, InsertPlan)
         query = compiled.plan.query
         assert query is not None
-        phases = (replace(p, shards=tuple(one for one in p.shards if reads(one.table_uuid))) for p in query.phases)
+        base_uuid = query.rollups[0].base_uuid
+        phases = (
+            replace(phase, shards=tuple(one for one in phase.shards if one.scanned_uuid != base_uuid or reads(one.table_uuid)))
+            for phase in query.phases
+        )
         query = replace(query, phases=tuple(phases))
         await self._session.refresh_tables(sorted({uuid for _, uuid in find_scanned_tables(query)}))
         self._planned_version = compiled.state_version
         return _PreparedInsert(compiled, query, await self._reads.find_changes(query, compiled.state_version))
 
-    async def _insert(self, prepared: _PreparedInsert, times: Spans) -> int:
+    async def _insert(self, prepared: _PreparedInsert, times: Spans, chosen: _ChosenTimes) -> int:
         """Insert the groups of the source's rows at these times, and return their number."""
         if not times:
             return 0
-        compiled = prepared.compiled
-        query = self._reads.prune(bind_plan(prepared.query, prepared.changes, NO_STATEMENT, {prepared.slot: times}))
+        compiled, chosen = prepared.compiled, {**chosen, (IS_RECOMPUTED, prepared.slot): times}
+        query = self._reads.prune(bind_plan(prepared.query, prepared.changes, NO_STATEMENT, chosen))
         # A new plan would find other changes than those that the progress is going to record.
         bound = replace(compiled, plan=replace(compiled.plan, query=query), may_recompile=False)
         try:
@@ -211,7 +298,8 @@ class IncrementalRefresh:
         condition = " OR ".join(_describe_rows(rows, parameters) for rows in obsolete)
         if (await self._session.run(f"DELETE FROM {MAINTAINED_SQL} WHERE {condition}", parameters)).rowcount:
             await self._session.refresh_tables((self._view.uuid,))
-            if any(start <= EARLIEST < end for _, spans in progress.replaced for start, end in spans):
+            spans = (span for _, buckets in progress.replaced for span in buckets)
+            if progress.removed or any(start <= EARLIEST < end for start, end in spans):
                 await self._drop_empty_partitions()
         return True
 
@@ -240,4 +328,4 @@ def _describe_rows(rows: ObsoleteRows, parameters: list[Any]) -> str:
         compare(GENERATION_COLUMN, "<=", rows.last_generation),
         f"({' OR '.join(buckets)})",
     ]
-    return " AND ".join([*terms, f"NOT {EXPIRED_COLUMN}"] if rows.spares_expired else terms)
+    return " AND ".join([*terms, *{"live": [f"NOT {EXPIRED_COLUMN}"], "expired": [EXPIRED_COLUMN], "all": []}[rows.kind]])

@@ -93,6 +93,7 @@ class Layout:
         "columns",
         "definition",
         "guessed_doubles",
+        "has_sealed_times",
         "indexed",
         "is_sealed",
         "is_synchronous",
@@ -103,6 +104,9 @@ class Layout:
     def __init__(self, definition: TableDefinition) -> None:
         self.definition = definition
         self.is_sealed = definition.is_sealed
+        #: The target of a resize only copies what the table has accepted.
+        is_resize_target = definition.mirror_of is not None and not definition.subscription
+        self.has_sealed_times = definition.seal is not None and not is_resize_target
         #: True if ``translog.durability`` is REQUEST (the default), so writes are acknowledged and visible only once
         #: they are on disk. ASYNC does not wait.
         self.is_synchronous = str(definition.settings.get("translog.durability")).upper() != "ASYNC"

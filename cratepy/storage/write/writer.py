@@ -28,6 +28,7 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.translog.log_batches import LoggedOperation
 from cratepy.storage.translog.records import RecordHeader
 from cratepy.storage.write.decisions import Decision, decide, decide_all_new, decide_distinct
+from cratepy.storage.write.sealed_times import check_sealed_times
 from cratepy.types.utf8 import find_invalid_utf8, is_utf8
 
 #: A larger batch is split in two, so that each translog record stays below its size limit.
@@ -100,6 +101,8 @@ class ShardWriter:
                     return done
             first_seq_no = core.history.max_seq_no + 1
             try:
+                if core.layout.has_sealed_times:
+                    check_sealed_times(core, batch.rows, () if batch.kind == "insert" else batch.ids)
                 decision = self._decide(batch, first_seq_no, hashes)
             except SegmentDamaged as error:
                 raise core.health.fail_with(error) from error
@@ -153,6 +156,8 @@ class ShardWriter:
                 return None
             version = 1
             try:
+                if core.layout.has_sealed_times:
+                    check_sealed_times(core, row, () if expected is None else (id,))
                 location = find_row(state, id)
                 if location is not None:
                     seen_seq_no, seen_term, version = row_version_info(location)

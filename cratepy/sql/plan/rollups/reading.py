@@ -20,6 +20,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from cratepy.errors import CrateError, TypeMismatch, UnsupportedFeature, ViewNotPopulated
+from cratepy.functions.span_conditions import build_span_condition
+from cratepy.model.catalog.expiry import Boundary
+from cratepy.sql.plan.rollups.group_parts import GroupParts
 from cratepy.model.catalog.materialized_views import RECOMPUTED
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
@@ -42,7 +45,7 @@ from cratepy.model.plan.relations import (
     children,
     with_children,
 )
-from cratepy.model.plan.rollup_reads import IS_RECOMPUTED, RollupRead, as_placeholder, build_placeholder
+from cratepy.model.plan.rollup_reads import IS_RECOMPUTED, IS_SELECTED, RollupRead, as_placeholder, build_placeholder
 from cratepy.model.plan.walk import (
     column_ids,
     conjunction,
@@ -61,7 +64,7 @@ from cratepy.sql.plan.rollups.matching import INEQUALITIES, GroupInputs, Match, 
 from cratepy.sql.plan.rollups.stored_rows import StoredRows
 from cratepy.sql.plan.rules.constants import Fold, fold_constants
 from cratepy.types.data_types import BIGINT, BOOLEAN, TypeKind
-from cratepy.types.time_spans import ALL_TIMES, EARLIEST, subtract, unite
+from cratepy.types.time_spans import ALL_TIMES, EARLIEST, NULL_TIME, Spans, subtract, unite
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,8 +127,11 @@ class _Rewriter:
 
     # --- queries that name the view ----------------------------------------------------------------------------------
 
-    def _expand(self, scan: Scan) -> Relation:
-        """Return the rows of a rollup for a scan of its table. Any other scan is returned as it is."""
+    def _expand(self, scan: Scan, reader: int | None = None) -> Relation:
+        """Return the rows of a rollup for a scan of its table. Any other scan is returned as it is.
+
+        ``reader`` is the slot of a rollup above, which also gets the buckets that this one no longer shows.
+        """
         table = self._state.tables.get(scan.table_uuid)
         if table is None or table.definition.rollup is None:
             return scan
@@ -140,23 +146,47 @@ class _Rewriter:
         inputs = GroupInputs(rollup, self._new_id)
         keys = [Item(self._new_id(), key.name, _find(inputs, key.expression)) for key in rollup.groups.keys]
         outputs = [_find_output(rollup, column) for column in scan.columns]
-        used, merges = column_ids(*outputs, *rollup.having), list[Item]()
+        used = column_ids(*(output for _, output in outputs), *rollup.having)
+        parts = GroupParts(inputs) if rollup.progress.has_expired_rows else None
         values: dict[int, Expression] = {
-            old.id: item_reference(new) for old, new in zip(rollup.groups.keys, keys, strict=True)
+            old.id: new.expression if parts is None else item_reference(new)
+            for old, new in zip(rollup.groups.keys, keys, strict=True)
         }
-        has_parts = rollup.progress.has_expired_rows
         for item in (item for item in rollup.groups.aggregates if item.id in used):
-            more, values[item.id] = _merge_parts(inputs, item) if has_parts else ([], _find(inputs, item.expression))
-            merges += more
+            assert isinstance(item.expression, Aggregate)
+            values[item.id] = _find(inputs, item.expression) if parts is None else parts.merge(item.expression)
+        having = [substitute(condition, values) for condition in rollup.having]
+        results = [substitute(output, values) for _, output in outputs]
+        if parts is not None:
+            having = parts.complete_conditions(having)
+            results = [parts.complete_output(found[0], result) for found, result in zip(outputs, results, strict=True)]
         read = self._add_read(rollup, str(rollup.table.name), is_fresh=self._is_fresh)
-        groups = self._read_groups(inputs, read, rollup.groups.scan, (), with_expired=True)
-        if has_parts:
-            groups = Aggregation(groups, tuple(keys), tuple(merges))
-        else:
-            values |= {old.id: new.expression for old, new in zip(rollup.groups.keys, keys, strict=True)}
-        groups = _filter(groups, [substitute(condition, values) for condition in rollup.having])
-        pairs = zip(scan.columns, outputs, strict=True)
-        return Project(groups, tuple(Item(to.id, to.name, substitute(output, values)) for to, output in pairs))
+        if reader is not None:
+            progress = rollup.progress
+            usable_from = progress.start if progress.start > progress.kept_from else NULL_TIME
+            wanted = _list_times_from(progress.kept_from)
+            self.reads[-1] = replace(read, reader=reader, wanted=wanted, usable_from=usable_from)
+        history = {} if parts is None else parts.history
+        groups = self._read_groups(inputs, read, rollup.groups.scan, self._exclude_skipped(rollup), history)
+        if parts is not None:
+            groups = Aggregation(groups, tuple(keys), tuple(parts.merges))
+        items = tuple(Item(to.id, to.name, result) for to, result in zip(scan.columns, results, strict=True))
+        return Project(_filter(groups, having), items)
+
+    def _exclude_skipped(self, rollup: Rollup) -> list[Expression]:
+        """Return the condition, if one is needed, that a row of the table has not been counted as expired."""
+        if (skipped := rollup.progress.skipped) is None:
+            return []
+        time = self._find_time(rollup, skipped)
+        return [build_span_condition(time, _list_times_from(skipped.to_ticks(time.type.unit)))]
+
+    def _find_time(self, rollup: Rollup, boundary: Boundary) -> Column:
+        """Return the column of a boundary in the rollup's table, in canonical form."""
+        table = self._state.tables[rollup.groups.scan.table_uuid].definition
+        column = table.column(boundary.column)
+        if column is None or not column.type.is_timestamp:
+            raise TypeMismatch(f"'{table.name}' has lost the timestamp column '{boundary.column}' while rows expired")
+        return Column(column.oid, column.name, column.type)
 
     def _describe_for_owner(self, table: TableDefinition) -> Rollup:
         """Describe a rollup whose source is about to be read, after checking that its owner may still read that."""
@@ -174,7 +204,10 @@ class _Rewriter:
         values |= {value.column_name: _find(inputs, value.expression) for value in rollup.stored_values}
         read = self._add_read(rollup, str(rollup.table.name), is_fresh=True)
         items = tuple(Item(to.id, to.name, cast_if_needed(values[to.name], to.type)) for to in scan.columns)
-        return Project(self._aggregate_source(inputs, read, rollup.groups.scan, ()), items)
+        conditions = self._exclude_skipped(rollup)
+        if (seal := self._state.tables[rollup.groups.scan.table_uuid].definition.seal) is not None:
+            conditions.append(build_placeholder(IS_SELECTED, self._find_time(rollup, seal.boundary), read.slot))
+        return Project(self._aggregate_source(inputs, read, rollup.groups.scan, conditions), items)
 
     # --- queries of the base table -----------------------------------------------------------------------------------
 
@@ -207,7 +240,9 @@ class _Rewriter:
                 rollup = self._catalog.describe(view)
             except CrateError:
                 continue
-            if rollup.lower is None and rollup.fingerprint == rollup.progress.fingerprint:
+            skipped = rollup.progress.skipped
+            knows_skipped = skipped is None or skipped.column == rollup.bucketing.column.name
+            if rollup.lower is None and knows_skipped and rollup.fingerprint == rollup.progress.fingerprint:
                 usable.append(rollup)
         return usable
 
@@ -218,10 +253,11 @@ class _Rewriter:
         read = self._add_read(
             rollup, str(name) if self._catalog.access.sees(name.schema, name.name) else "", is_fresh=True
         )
-        kept_from = rollup.progress.kept_from
-        usable_from = found.usable_from if kept_from == EARLIEST else max(found.usable_from, kept_from)
+        start, skipped = rollup.progress.start, rollup.progress.skipped
+        start = start if skipped is None else max(start, skipped.to_ticks(rollup.bucketing.column.type.unit))
+        usable_from = found.usable_from if start == EARLIEST else max(found.usable_from, start)
         self.reads[-1] = replace(read, bounds=tuple(found.bounds), wanted=ALL_TIMES, usable_from=usable_from)
-        groups = self._read_groups(found.inputs, read, query.scan, found.time_conditions, with_expired=False)
+        groups = self._read_groups(found.inputs, read, query.scan, found.time_conditions, None)
         groups, keys = _filter(groups, found.conditions), tuple(found.keys)
         if not found.has_same_groups:
             groups = Aggregation(groups, keys, tuple(found.merges))
@@ -249,29 +285,42 @@ class _Rewriter:
             fingerprint=rollup.fingerprint,
             marks=progress.marks if is_current else {},
             changed=changed if is_fresh else (),
-            wanted=subtract(ALL_TIMES, unite([(EARLIEST, progress.kept_from)])),
+            wanted=_list_times_from(progress.start),
+            skipped=progress.skipped,
         )
         self.reads.append(read)
         return read
 
     def _read_groups(
-        self, inputs: GroupInputs, read: RollupRead, scan: Scan, conditions: Sequence[Expression], *, with_expired: bool
+        self,
+        inputs: GroupInputs,
+        read: RollupRead,
+        scan: Scan,
+        conditions: Sequence[Expression],
+        history: Mapping[str, Column] | None,
     ) -> Relation:
-        """Return the columns of ``inputs`` for the stored and the changed buckets. ``conditions`` filter the source."""
+        """Return the columns of ``inputs`` for the stored and the changed buckets. ``conditions`` filter the source.
+
+        Expired rows are read, with the hidden columns in ``history``, unless that is None.
+        """
         rollup, values = inputs.rollup, [value for value, _ in inputs.columns.values()]
         shown_name = rollup.table.name if read.name else RelationName(scan.table.schema, f"rollup of {scan.table.name}")
-        branches = [StoredRows(rollup, shown_name, self._new_id).build(values, read.slot, with_expired=with_expired)]
-        columns = tuple(OutputColumn(column.id, column.name, column.type) for _, column in inputs.columns.values())
+        with_expired, history = history is not None, history or {}
+        stored = StoredRows(rollup, shown_name, self._new_id).build(values, history, read.slot, with_expired=with_expired)
+        wanted = (*(column for _, column in inputs.columns.values()), *history.values())
+        columns = tuple(OutputColumn(column.id, column.name, column.type) for column in wanted)
         if not read.base_uuid:
-            assert isinstance(branches[0], Project)
-            pairs = zip(branches[0].items, columns, strict=True)
-            return replace(branches[0], items=tuple(replace(item, id=column.id) for item, column in pairs))
-        branches.append(self._aggregate_source(inputs.renumber(), read, scan, conditions))
-        return SetOperation(kind="union_all", children=tuple(branches), columns=columns)
+            assert isinstance(stored, Project)
+            pairs = zip(stored.items, columns, strict=True)
+            return replace(stored, items=tuple(replace(item, id=column.id) for item, column in pairs))
+        changed = self._aggregate_source(inputs.renumber(), read, scan, conditions)
+        nulls = (Item(self._new_id(), column.name, Literal(None, column.type)) for column in history.values())
+        changed = replace(changed, items=(*changed.items, *nulls))
+        return SetOperation(kind="union_all", children=(stored, changed), columns=columns)
 
     def _aggregate_source(
         self, inputs: GroupInputs, read: RollupRead, scan: Scan, conditions: Sequence[Expression]
-    ) -> Relation:
+    ) -> Project:
         """Return the columns of ``inputs``, in their order, computed from the rows of the changed buckets."""
         rollup = inputs.rollup
         is_changed = build_placeholder(IS_RECOMPUTED, rollup.bucketing.column, read.slot)
@@ -281,7 +330,7 @@ class _Rewriter:
         renamed = {oid: replace(column, id=self._new_id()) for oid, column in used.items()}
         columns = tuple(ScanColumn(new.id, new.name, new.type, f"c{oid}") for oid, new in renamed.items())
         # A text index has only the current rows, and this scan may have to read earlier ones.
-        rows = self._expand(replace(scan, columns=columns, exact_indexes=()))
+        rows = self._expand(replace(scan, columns=columns, exact_indexes=()), read.slot)
         items = [Item(to.id, to.name, substitute(value.expression, renamed)) for value, to in inputs.columns.values()]
         groups = Aggregation(
             _filter(rows, [substitute(condition, renamed) for condition in conditions]),
@@ -298,31 +347,24 @@ def _find(inputs: GroupInputs, expression: Expression) -> Column:
     return column
 
 
-def _find_output(rollup: Rollup, column: ScanColumn) -> Expression:
-    """Return the expression of a scanned column of the view, over its keys and aggregates."""
-    for defined, output in zip(rollup.table.columns, rollup.outputs, strict=False):
+def _list_times_from(start: int) -> Spans:
+    """Return the times from a start on, and NULL."""
+    return subtract(ALL_TIMES, unite([(EARLIEST, start)]))
+
+
+def _find_output(rollup: Rollup, column: ScanColumn) -> tuple[int, Expression]:
+    """Return the position of a scanned column of the view, and its expression over the keys and aggregates."""
+    for position, (defined, output) in enumerate(zip(rollup.table.columns, rollup.outputs, strict=False)):
         if column.source == f"c{defined.oid}":
             if output.type != column.type and output.type.kind != TypeKind.NUMERIC:
                 raise TypeMismatch(
                     f"The query of materialized view '{rollup.table.name}' now gives {output.type.name} for column "
                     f"'{column.name}'. Use REFRESH MATERIALIZED VIEW"
                 )
-            return cast_if_needed(output, column.type)
+            return position, cast_if_needed(output, column.type)
     raise UnsupportedFeature(
         f"Materialized view '{rollup.table.name}' is incremental and has no '{column.name}'. Select its own columns"
     )
-
-
-def _merge_parts(inputs: GroupInputs, item: Item) -> tuple[list[Item], Expression]:
-    """Merge an aggregate of a group whose rows have expired in parts. One that cannot be merged is then unknown."""
-    assert isinstance(item.expression, Aggregate)
-    if (merged := inputs.merge(item.expression)) is not None:
-        return merged
-    kind = item.expression.type
-    parts = Item(inputs.new_id(), "count", COUNT_ALL)
-    only = Item(inputs.new_id(), item.name, Aggregate("any_value", (_find(inputs, item.expression),), kind))
-    is_whole = Call("op_=", (item_reference(parts), Literal(1, BIGINT)), BOOLEAN)
-    return [parts, only], Case((Branch(is_whole, item_reference(only)),), Literal(None, kind), kind)
 
 
 def _may_be_direct_read(query: GroupedScan, table: TableDefinition) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from cratepy.functions.span_conditions import build_span_condition
 from cratepy.model.catalog.names import RelationName
@@ -11,7 +11,7 @@ from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.cluster.partitions import partition_columns
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.relations import Filter, Item, PartitionColumn, Project, Relation, Scan, ScanColumn
-from cratepy.model.plan.rollup_reads import IS_STORED, build_placeholder
+from cratepy.model.plan.rollup_reads import IS_KEPT, IS_STORED, build_placeholder
 from cratepy.model.plan.walk import conjunction, disjunction
 from cratepy.sql.plan.rollups.definition import Rollup, StoredValue, cast_if_needed
 from cratepy.types.data_types import BIGINT, BOOLEAN
@@ -25,20 +25,30 @@ class StoredRows:
         self._rollup, self._shown_name, self._new_id = rollup, shown_name, new_id
         self._columns: dict[str, ScanColumn] = {}
 
-    def build(self, values: Sequence[StoredValue], slot: int, *, with_expired: bool) -> Relation:
-        """Return the values of the current buckets' rows and, ``with_expired``, of all expired rows."""
+    def build(self, values: Sequence[StoredValue], names: Iterable[str], slot: int, *, with_expired: bool) -> Relation:
+        """Return the values and the named columns of the current buckets' rows and, ``with_expired``, of expired rows."""
+        progress, bucket = self._rollup.progress, self._read_named(BUCKET_COLUMN)
+        is_read: Expression = build_placeholder(IS_STORED, bucket, slot)
+        if progress.has_expired_rows:
+            is_expired = self._read_named(EXPIRED_COLUMN)
+            is_read = conjunction([Call("op_not", (is_expired,), BOOLEAN), is_read])
+            if with_expired:
+                is_read = disjunction([conjunction([is_expired, build_placeholder(IS_KEPT, bucket, slot)]), is_read])
+        return self._build_scan(values, names, is_read)
+
+    def build_expired(self, values: Sequence[StoredValue], names: Iterable[str]) -> Relation:
+        """Return the values and the named columns of all expired rows, also of those that the view no longer shows."""
+        return self._build_scan(values, names, self._read_named(EXPIRED_COLUMN))
+
+    def _build_scan(self, values: Sequence[StoredValue], names: Iterable[str], is_read: Expression) -> Relation:
         table, progress = self._rollup.table, self._rollup.progress
-        is_current: Expression = build_placeholder(IS_STORED, self._read_named(BUCKET_COLUMN), slot)
-        if with_expired and progress.has_expired_rows:
-            is_current = disjunction([self._read_named(EXPIRED_COLUMN), is_current])
-        elif progress.has_expired_rows:
-            is_current = conjunction([Call("op_not", (self._read_named(EXPIRED_COLUMN),), BOOLEAN), is_current])
         conditions = [
-            is_current,
+            is_read,
             self._compare_generation("op_<=", progress.generation),
             *map(self._exclude, progress.list_obsolete_rows(progress.aborted)),
         ]
         items = tuple(Item(self._new_id(), value.label, self._read_value(value)) for value in values)
+        items += tuple(Item(self._new_id(), name, self._read_named(name)) for name in names)
         scan = Scan(
             table_uuid=table.uuid,
             table=self._shown_name,
@@ -52,7 +62,9 @@ class StoredRows:
         reasons = [self._compare_generation("op_>", obsolete.last_generation)]
         if obsolete.first_generation:
             reasons.append(self._compare_generation("op_<", obsolete.first_generation))
-        if obsolete.spares_expired and self._rollup.progress.has_expired_rows:
+        if obsolete.kind == "expired":
+            reasons.append(Call("op_not", (self._read_named(EXPIRED_COLUMN),), BOOLEAN))
+        elif obsolete.kind == "live" and self._rollup.progress.has_expired_rows:
             reasons.append(self._read_named(EXPIRED_COLUMN))
         return disjunction(
             [*reasons, build_span_condition(self._read_named(BUCKET_COLUMN), complement(obsolete.buckets))]

@@ -1,0 +1,175 @@
+"""Applies the steps by which rows move from a table into its rollups, and keeps them from being counted twice.
+
+::
+
+    SealRows ─► rollups count the rows ─► ExpireRows ─► the rows are deleted ─► SealRows ─► SealRows
+    writes wait                           rollups skip them                     no skipping    writes go on
+
+Partitions need only ExpireRows, which drops them. A swap or a restore that may bring counted rows back makes the rollups
+skip them, and the master then takes the last two steps as soon as the table has none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
+from cratepy.cluster.metadata.materialized_views import end_refresh
+from cratepy.cluster.metadata.table_commands import drop_partitions, with_definitions
+from cratepy.errors import DependentObjects, VersionConflict
+from cratepy.model.catalog.expiry import Boundary, Seal, TableExpiry
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.commands import ExpireRows, SealRows
+from cratepy.model.cluster.rollup_sources import find_direct_rollups, find_relation, find_skipped
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.view_dependencies import find_protected_views, find_rollups_above, may_hold_back
+
+
+def seal_rows(state: ClusterState, command: SealRows) -> ClusterState:
+    """Replace the seal of a table. Raises VersionConflict if the table does not have the expected one."""
+    table = find_relation(state, command.table_oid)
+    if table is None or table.seal != command.expected:
+        raise VersionConflict("The table was dropped, swapped or restored while its rows expired")
+    record = replace(table.expiry or TableExpiry(), seal=command.seal)
+    views = [view for view in find_direct_rollups(state, table.name) if view.rollup and view.rollup.skipped]
+    if command.ends_skipping:
+        # A snapshot has the newest definitions, and may have saved the rows before they were deleted.
+        if table.seal is not None and table.seal.is_lasting:
+            _refuse_while_saved(state, (table,))
+        record = replace(record, clean_ms=_find_last_expiry_ms(state, table))
+        views = [_with_progress(view, skipped=None) for view in views]
+        state = with_definitions(state, views)
+    return with_definitions(state, (replace(table, expiry=record),))
+
+
+def expire_rows(state: ClusterState, command: ExpireRows) -> ClusterState:
+    """End the refreshes of the rollups above a relation, and take its expired rows out of what they read, in one step.
+
+    Raises VersionConflict if a refresh has lost its claim, if the relation has other rollups or another seal by now, or
+    if a snapshot is reading one of them.
+    """
+    source = find_relation(state, command.source_oid)
+    if source is None:
+        raise VersionConflict("The table was dropped while its rows expired")
+    above = find_rollups_above(state, source.name)
+    required = {view.oid for view in find_protected_views(state, (source.name,)) if view in above}
+    ended = {end.view_oid for end in command.ends if not end.error} - {command.source_oid}
+    if not required <= ended <= {view.oid for view in above}:
+        raise VersionConflict("The materialized views of the table were changed while its rows expired")
+    if command.boundary is not None or command.seal_id or command.drop is not None:
+        _refuse_while_saved(state, (source, *(view for view in above if view.oid in required)) if above else ())
+    if command.seal_id and (source.seal is None or source.seal.id != command.seal_id):
+        raise VersionConflict("The table was swapped or restored while its rows expired")
+    for end in command.ends:
+        state = end_refresh(state, end)
+    if command.at_ms:
+        state = _record_expiry(state, state.tables[source.uuid].definition, command, ended)
+    if command.drop is None:
+        return state
+    if not state.tables.keys() >= set(command.drop.partitions):
+        raise VersionConflict("A partition was dropped or resized while it expired")
+    return drop_partitions(state, command.drop)
+
+
+def _record_expiry(
+    state: ClusterState, source: TableDefinition, command: ExpireRows, ended: Collection[int]
+) -> ClusterState:
+    """Move the boundaries of the rollups that have taken over rows, and note the removal in a table."""
+    at_ms, changed = max(command.at_ms, _find_last_expiry_ms(state, source) + 1), []
+    for view in (view for view in find_direct_rollups(state, source.name) if view.oid in ended):
+        progress = view.rollup
+        assert progress is not None
+        if (boundary := command.boundary or progress.expired) is not None:
+            skipped = boundary.unite(progress.skipped) if command.seal_id else progress.skipped
+            expired = boundary.unite(progress.expired)
+            changed.append(_with_progress(view, expired=expired, expired_ms=at_ms, skipped=skipped))
+    if source.rollup is None:
+        record = source.expiry or TableExpiry()
+        if record.seal is None:
+            record = replace(record, clean_ms=at_ms)
+        elif command.seal_id:
+            record = replace(record, seal=replace(record.seal, claim_id="", deletes=command.removal is not None))
+        if command.removal is not None:
+            record = replace(record, last=command.removal, due=None, due_partitions=())
+        changed.append(replace(source, expiry=record))
+    return with_definitions(state, changed)
+
+
+def _find_last_expiry_ms(state: ClusterState, table: TableDefinition) -> int:
+    """Return the last time at which a rollup has taken over rows of the table."""
+    times = (view.rollup.expired_ms for view in find_direct_rollups(state, table.name) if view.rollup)
+    return max((table.expiry.clean_ms if table.expiry else 0, *times))
+
+
+def _refuse_while_saved(state: ClusterState, tables: Collection[TableDefinition]) -> None:
+    """Raise VersionConflict if a snapshot is reading one of the tables, because it saves shards at different times."""
+    for table in tables:
+        if state.is_being_saved(table.uuid):
+            raise VersionConflict(f"A snapshot is reading '{table.name}'")
+
+
+def _with_progress(view: TableDefinition, **changes: object) -> TableDefinition:
+    assert view.materialized is not None
+    assert view.rollup is not None
+    return replace(view, materialized=replace(view.materialized, rollup=replace(view.rollup, **changes)))
+
+
+# --- tables that may have counted rows again -------------------------------------------------------------------------
+
+
+def skip_counted_rows(state: ClusterState, name: RelationName, views: Collection[TableDefinition]) -> ClusterState:
+    """Make these rollups skip the rows before their boundaries, and seal the table for all that skip its rows.
+
+    Raises DependentObjects if the table lacks the column of a boundary.
+    """
+    entry = state.table(name)
+    if entry is None or entry.definition.rollup is not None:
+        return state
+    table, changed = entry.definition, []
+    for view in views:
+        if view.rollup is not None and view.rollup.has_expired_rows and (boundary := view.rollup.expired) is not None:
+            column = table.column(boundary.column)
+            if column is not None and column.type.is_timestamp:
+                changed.append(_with_progress(view, skipped=boundary))
+            elif may_hold_back(state, view, name):
+                raise DependentObjects(
+                    f"'{name}' needs the timestamp column '{boundary.column}', which tells the rows that a "
+                    "materialized view has counted as expired"
+                )
+    state = with_definitions(state, changed) if changed else state
+    if (skipped := find_skipped(state, name)) is None:
+        return state
+    seal = Seal(id=f"{table.uuid}/{table.version}", boundary=skipped)
+    record = replace(table.expiry or TableExpiry(), seal=seal, clean_ms=0)
+    return with_definitions(state, (replace(table, expiry=record),))
+
+
+def follow_swap(state: ClusterState, names: Collection[RelationName]) -> ClusterState:
+    """Return the state after a swap, in which no rollup counts the new table's rows from before its boundary."""
+    for name in names:
+        state = skip_counted_rows(state, name, find_direct_rollups(state, name))
+    return state
+
+
+def follow_column_changes(before: ClusterState, after: ClusterState, table_uuid: str) -> ClusterState:
+    """Return the state after an ALTER of a table, with the boundaries of its rollups under the new names of columns.
+
+    Raises DependentObjects if the column of the table's seal was renamed or dropped.
+    """
+    old, new = before.current(table_uuid), after.current(table_uuid)
+    if old is None or new is None or old.definition.expiry is None:
+        return after
+    table, names = old.definition, {column.oid: column.name for column in new.definition.columns}
+    renamed = {column.name: names.get(column.oid) for column in table.columns if names.get(column.oid) != column.name}
+    if table.seal is not None and table.seal.boundary.column in renamed:
+        raise DependentObjects(
+            f"Cannot drop or rename column '{table.seal.boundary.column}' of '{table.name}' while rows expire by it"
+        )
+    changed = []
+    for view in find_direct_rollups(after, table.name) if renamed else ():
+        if view.rollup is not None and (boundary := view.rollup.expired) is not None and boundary.column in renamed:
+            name = renamed[boundary.column]
+            changed.append(_with_progress(view, expired=None if name is None else Boundary(name, boundary.before_us)))
+    return with_definitions(after, changed) if changed else after

@@ -1,0 +1,43 @@
+"""Finds the rollups that take over the expiring rows of a relation, and the rows of a table that they skip."""
+
+from __future__ import annotations
+
+from functools import reduce
+
+from cratepy.model.catalog.expiry import Boundary
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.rollups import HISTORY_PREFIX
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.view_dependencies import find_rollups_above
+
+
+def find_relation(state: ClusterState, oid: int) -> TableDefinition | None:
+    """Return the table or view with this oid, which unlike its uuid survives a resize, or None."""
+    definitions = (table.definition for table in state.tables.values())
+    return next((table for table in definitions if table.oid == oid and table.is_relation), None)
+
+
+def reads_directly(view: TableDefinition, name: RelationName) -> bool:
+    """Return True if a rollup groups the rows of this relation itself, and not those of a rollup above it."""
+    assert view.materialized is not None
+    return view.materialized.sources[0].name == name
+
+
+def find_direct_rollups(state: ClusterState, name: RelationName) -> list[TableDefinition]:
+    """Return the populated rollups that group the rows of a relation."""
+    return [view for view in find_rollups_above(state, name) if reads_directly(view, name)]
+
+
+def find_skipped(state: ClusterState, name: RelationName) -> Boundary | None:
+    """Return the latest boundary before which a rollup skips the rows of a table, or None if none does."""
+    found = [view.rollup.skipped for view in find_direct_rollups(state, name) if view.rollup and view.rollup.skipped]
+    return reduce(Boundary.unite, found) if found else None
+
+
+def has_new_history(table: TableDefinition) -> bool:
+    """Return True for a sealed table, and for a rollup whose rows a version without boundaries would miscount."""
+    if (progress := table.rollup) is None:
+        return table.seal is not None
+    has_columns = any(column.name.startswith(HISTORY_PREFIX) for column in table.columns)
+    return has_columns or progress.skipped is not None or progress.shown_from is not None

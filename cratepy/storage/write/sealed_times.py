@@ -1,0 +1,50 @@
+"""Keeps writes away from the times whose rows are moving into rollups (:class:`cratepy.model.catalog.expiry.Seal`)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import pyarrow as pa
+
+from cratepy.errors import DependentObjects, StaleRouting
+from cratepy.storage.core.shard_core import ShardCore
+from cratepy.storage.read.lookup import get_rows
+from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.types.fixed_width import view_numbers
+
+
+def check_sealed_times(core: ShardCore, rows: pa.RecordBatch | TupleRow | None, replaced_ids: Sequence[str]) -> None:
+    """Raise an error if a write would add, replace or delete a row before the seal's boundary. Call under the lock.
+
+    ``rows`` is None for a delete, which is allowed once the rows are counted. The error is StaleRouting, so that the
+    writer waits for the next cluster state, or DependentObjects if the seal is lasting.
+    """
+    table = core.layout.definition
+    seal = table.seal
+    column = None if seal is None else table.column(seal.boundary.column)
+    if seal is None or column is None or not column.type.is_timestamp:
+        return
+    if rows is None and (seal.deletes or seal.is_lasting):
+        return
+    source, boundary = f"c{column.oid}", seal.boundary.to_ticks(column.type.unit)
+    replaced = get_rows(core.state, replaced_ids, (source,), core.layout) if len(replaced_ids) else ()
+    times = (_find_earliest(rows, source), *(row[0] for row in replaced if row is not None))
+    if all(time is None or time >= boundary for time in times):
+        return
+    if seal.is_lasting:
+        raise DependentObjects(
+            f"Cannot write a row of '{table.name}' with {column.name} < {boundary}: the table still has such rows that "
+            "a materialized view has counted as expired. Delete those rows, or the view's expired buckets"
+        )
+    raise StaleRouting(f"the old rows of {table.name} are expiring")
+
+
+def _find_earliest(rows: pa.RecordBatch | TupleRow | None, source: str) -> int | None:
+    """Return the least timestamp in a column of the rows, or None if they have none."""
+    if rows is None or (index := rows.schema.get_field_index(source)) < 0:
+        return None
+    if isinstance(rows, TupleRow):
+        time: int | None = rows.values[index]
+        return time
+    known = rows.column(index).drop_null()
+    return int(view_numbers(known).min()) if len(known) else None
