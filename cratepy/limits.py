@@ -1032,8 +1032,20 @@ RETENTION_SLOW_S: Final = 10.0
 
 #: How often a node looks for materialized views that are due, and for refreshes that were interrupted.
 VIEW_WATCH_S: Final = 0.5
-#: The number of scheduled refreshes that run in the cluster at the same time.
-VIEW_REFRESHES_MAX: Final = 2
+#: The scheduled refreshes that run in the cluster at the same time in short turns, and the length of such a turn.
+VIEW_SHORT_TURNS_MAX: Final = 2
+VIEW_SHORT_TURN_MS: Final = 5_000
+#: The longer ones that run at the same time, in all and for the views of one owner.
+VIEW_LONG_TURNS_MAX: Final = 4
+VIEW_LONG_TURNS_PER_OWNER_MAX: Final = 2
+#: A view that has waited this long for a long turn tries a short one again.
+VIEW_LONG_TURN_WAIT_MS: Final = 30_000
+#: Setting ``cluster.materialized_views.refresh_timeout``: the default.
+VIEW_REFRESH_TIMEOUT_MS: Final = 3_600_000
+#: How long retention waits for rollups whose owners may not hold it back. Expired partitions refuse writes meanwhile.
+VIEW_READERS_WAIT_S: Final = 60.0
+#: How long a refresh pauses before each use of a compute thread while the statements of clients are using them.
+BACKGROUND_PAUSE_S: Final = 0.01
 #: After a refresh, the schedule leaves a view alone for this many times the refresh's duration, up to a maximum.
 VIEW_REST_FACTOR: Final = 4
 VIEW_REST_MS_MAX: Final = 600_000
@@ -1044,6 +1056,8 @@ VIEW_RETRY_DOUBLINGS_MAX: Final = 8
 VIEW_REFRESH_ATTEMPTS_MAX: Final = 100
 #: How long a failed or cancelled refresh waits for the master to record that. The background task tries again later.
 VIEW_RELEASE_WAIT_S: Final = 5.0
+#: The views whose syntax trees are kept for deciding which later columns their queries must not see.
+BOUND_VIEWS_CACHED_MAX: Final = 64
 #: The error of a view's last refresh is part of the cluster state.
 VIEW_ERROR_CHARS_MAX: Final = 1_000
 

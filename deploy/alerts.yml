@@ -144,6 +144,12 @@ groups:
           severity: warning
         annotations:
           summary: "Old rows stay in table {{ $labels.oid }}: {{ $labels.reason }}. See sys.retention."
+      - alert: CratepyViewHoldsBackRetention
+        expr: max by (job, oid, view_oid) (cratepy_retention_held_back_seconds) > 900
+        labels:
+          severity: warning
+        annotations:
+          summary: "View {{ $labels.view_oid }} keeps old rows in table {{ $labels.oid }}. See sys.materialized_views."
       - alert: CratepyRewriteWaits
         expr: max by (job, oid, reason) (cratepy_rewrite_seconds{reason!~"copying|partitions|failed"})
         for: 30m

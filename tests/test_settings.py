@@ -104,6 +104,7 @@ CLUSTER_FALLBACKS = {
     "cluster.graceful_stop.timeout": limits.GRACEFUL_STOP_S * 1000,
     "cluster.max_partitions_per_table": limits.TABLE_PARTITIONS_MAX,
     "cluster.max_shards_per_node": limits.SHARDS_PER_NODE_MAX,
+    "cluster.materialized_views.refresh_timeout": limits.VIEW_REFRESH_TIMEOUT_MS,
     "cluster.retention.interval": limits.RETENTION_INTERVAL_MS,
     "cluster.routing.allocation.node_concurrent_recoveries": limits.RECOVERIES_MAX,
     "indices.recovery.max_bytes_per_sec": limits.RECOVERY_BYTES_PER_S,

@@ -267,6 +267,10 @@ class JobRegistry:
         """Return True if another job can be started without exceeding the limit."""
         return len(self._jobs) < self._jobs_max
 
+    def count_client_jobs(self) -> int:
+        """Return the number of running jobs that are neither refreshes of views nor the requests of subscribers."""
+        return sum(not job.context.is_background and job.classification != REPLICATION for job in self._jobs.values())
+
     def start(self, context: StatementContext, *, classification: str, timeout_s: float | None) -> Job:
         """Register a statement as a running job. Raises TooManyRequests if the node is at its limit.
 

@@ -19,7 +19,7 @@ import pyarrow as pa
 import trio
 from msgspec.structs import replace
 
-from cratepy import limits
+from cratepy import limits, machine
 from cratepy.clock import Clock
 from cratepy.cluster.missing_nodes import MissingNodeTracker
 from cratepy.cluster.service import ClusterService
@@ -282,6 +282,10 @@ class ExecutionService:
         return Result(
             notices=(f"COPY continues in the background as job {context.job_id}: see sys.jobs, then sys.jobs_log",)
         )
+
+    def are_clients_busy(self) -> bool:
+        """Return True if this node runs at least as many statements of clients as it has processors."""
+        return self._jobs.count_client_jobs() >= machine.compute_threads()
 
     async def describe_files(self, call: FileCall, context: StatementContext, *, timeout_s: float | None) -> FileTable:
         """Infer the columns of the files of a table function.

@@ -30,7 +30,8 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Call, Cast, Column, Expression, InList, Literal
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import PartitionColumn, Scan
-from cratepy.model.plan.walk import column_ids, has_columns
+from cratepy.model.plan.rollup_reads import as_placeholder
+from cratepy.model.plan.walk import column_ids, has_columns, subexpressions
 from cratepy.types.cast_rules import keeps_ticks
 from cratepy.types.data_types import (
     BOOLEAN,
@@ -273,6 +274,8 @@ class _PrunerBuilder:
         named = column_ids(expression) if self._places else frozenset()
         if not named or not named <= self._places.keys() or not _is_computable(expression, self._context):
             return None
+        if any(map(as_placeholder, subexpressions(expression))):
+            return None  # The times that a rollup recomputes are not known yet.
         places = {column_id: self._places[column_id] for column_id in named}
         context = self._context or NO_STATEMENT
 

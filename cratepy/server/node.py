@@ -395,7 +395,7 @@ class _Node:
         nursery.start_soon(self._preload_engine)
         nursery.start_soon(RetentionSchedule(self._cluster, services, self._statements.views).run)
         nursery.start_soon(self._statements.backups.run)
-        nursery.start_soon(RefreshSchedule(self._cluster, self._statements.views, services.clock).run)
+        nursery.start_soon(RefreshSchedule(self._cluster, self._statements.views, services).run)
         nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)
         await nursery.start(self._cluster.run)
         self._statements.warm_up()  # overlaps with peer discovery

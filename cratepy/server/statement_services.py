@@ -246,12 +246,13 @@ class StatementServices:
     def _describe_view(self, view: ViewDefinition) -> tuple[tuple[str, DataType], ...]:
         """Return the names and types of a view's columns, or none if it does not compile.
 
-        The view is compiled as its owner, so that ``SELECT *`` does not reveal the columns of a table that the owner
-        may no longer read.
+        The view's query runs as its owner, so ``SELECT *`` does not reveal the columns of a table that the owner may no
+        longer read.
         """
-        session = SessionView(user=view.owner, search_path=view.search_path)
+        session = SessionView(search_path=view.search_path)
+        query = f"SELECT * FROM {quoted_name(view.name.schema, view.name.name)}"
         try:
-            work = partial(self._compile, view.sql, session, (), self._cluster.state)
+            work = partial(self._compile, query, session, (), self._cluster.state)
             (compiled,) = CompileBudget(is_inline=False).run(work)
         except CrateError:
             return ()

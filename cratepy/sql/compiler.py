@@ -90,7 +90,7 @@ def compile_text(
     )
     catalog.sees_blob_content = session.sees_blob_parts
     if (maintained := state.tables.get(session.maintained_uuid)) is not None:
-        catalog.maintained = maintained.definition
+        catalog.maintain(maintained.definition)
     if catalog.rollups:
         rollups = RollupCatalog(
             state=state,

@@ -113,10 +113,14 @@ from cratepy.model.cluster.commands import (
     SyncSubscription,
 )
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.view_dependencies import find_dependent_views, list_materialized_views
+from cratepy.model.cluster.view_dependencies import find_protected_views, list_materialized_views
 
 replace = msgspec.structs.replace
 _RESERVED_SCHEMAS: Final = SYSTEM_SCHEMAS | {DEFAULT_SCHEMA}
+#: The commands that can drop a relation which a materialized view reads, or change its columns.
+_CHANGES_OF_SOURCES: Final = (
+    DropTable, DropView, DropMaterializedViews, DropSchema, DropObjects, ChangeTable, SwapTables, AdvanceResize,
+)  # fmt: skip
 
 
 def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) -> ClusterState:
@@ -125,7 +129,10 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
 
     ``avoided`` lists nodes that have stopped responding to the master. They get new shards only if no other node can.
     """
-    changed = allocation.reroute_after_change(state, _dispatch(state, command, avoided), avoided)
+    changed = _dispatch(state, command, avoided)
+    if isinstance(command, _CHANGES_OF_SOURCES):
+        changed = materialized_views.notify_broken_views(state, changed)
+    changed = allocation.reroute_after_change(state, changed, avoided)
     return full_disks.unblock_relocated_tables(state, changed)
 
 
@@ -343,7 +350,7 @@ def _drop_one_schema(state: ClusterState, name: str, command: DropSchema) -> Clu
         raise DependentObjects(f'Cannot drop schema "{name}" because other objects depend on it')
     for uuid in sorted(tables):
         check_replication(state.tables[uuid].definition, "DROP")
-    readers = find_dependent_views(state, state.list_relation_names(name))
+    readers = find_protected_views(state, state.list_relation_names(name))
     tables.update(view.uuid for view in readers)
     state = change_sequences(state, DropSequences(keys=sequences, cascade=True))
     return replace(

@@ -10,7 +10,7 @@ Each step is one change of the state, so a query reads either all the old rows o
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 from msgspec.structs import replace
 
@@ -25,6 +25,7 @@ from cratepy.cluster.metadata.table_commands import (
     with_definitions,
 )
 from cratepy.errors import DependentObjects, RelationUnknown, VersionConflict
+from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.mirrors import FormerIdentity
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rollups import RollupProgress
@@ -38,10 +39,12 @@ from cratepy.model.cluster.commands import (
     SwapTables,
 )
 from cratepy.model.cluster.partitions import partitions_of, tables_with_shards
-from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.state import ClusterState, relation_oid
 from cratepy.model.cluster.view_dependencies import (
+    find_broken_columns,
     find_dependent_views,
     find_materialized_view,
+    find_protected_views,
     find_rollups_above,
     list_materialized_views,
     refuse_broken_views,
@@ -192,14 +195,38 @@ def drop_dependent_views(state: ClusterState, names: Collection[RelationName], *
     """
     if not cascade:
         refuse_dependent_views(state, names)
-    dependents = find_dependent_views(state, names)
+    dependents = find_protected_views(state, names)
     return drop_tables(state, [view.uuid for view in dependents]) if dependents else state
 
 
 def refuse_dependent_views(state: ClusterState, names: Collection[RelationName]) -> None:
     """Raise DependentObjects if a materialized view depends on one of the relations that are about to be dropped."""
-    for view in find_dependent_views(state, names):
+    for view in find_protected_views(state, names):
         raise DependentObjects(f"Cannot drop {', '.join(map(str, names))}: materialized view '{view.name}' reads it")
+
+
+def notify_broken_views(before: ClusterState, after: ClusterState) -> ClusterState:
+    """Return the state after a command, with a notice in each materialized view whose source it has dropped or changed.
+
+    Such a view belongs to a user who could only read the source. It keeps its rows.
+    """
+    changed = [
+        replace(table, materialized=replace(view, notice=notice, error=notice))
+        for table, view in (list_materialized_views(after) if after is not before else ())
+        if (notice := next(_describe_losses(view, before, after), ""))
+    ]
+    return with_definitions(after, changed) if changed else after
+
+
+def _describe_losses(view: MaterializedView, before: ClusterState, after: ClusterState) -> Iterator[str]:
+    """Yield a sentence for each relation or column that a view reads and that is no longer as it was."""
+    for name in (source.name for source in view.sources):
+        old, new = before.table(name), after.table(name)
+        if old is not None and new is not None:
+            for column in find_broken_columns(view, old.definition, new.definition):
+                yield f"Column '{column}' of '{name}', which the view reads, was dropped, renamed or given another type"
+        elif relation_oid(before, name) is not None and relation_oid(after, name) is None:
+            yield f"Relation '{name}', which the view reads, was dropped"
 
 
 def follow_rename(state: ClusterState, command: RenameTable) -> ClusterState:

@@ -77,7 +77,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import has_subquery_or_recursion
 from cratepy.records import dataclass
-from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.lifecycle.workers import IS_BACKGROUND, Workers
 from cratepy.types.memory_checks import nested_too_deeply
 
 if TYPE_CHECKING:
@@ -131,6 +131,7 @@ async def run_phases(run: QueryContext, services: NodeServices, deliver: Deliver
     async with trio.open_nursery() as nursery:
 
         async def guarded(phase: Phase) -> None:
+            IS_BACKGROUND.set(run.plan.context.is_background)
             try:
                 is_drained = await _run_phase(phase, run, services, deliver)
             except Exception as raised:

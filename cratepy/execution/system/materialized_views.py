@@ -45,6 +45,7 @@ def _materialized_views(system: SystemView) -> Iterator[Row]:
             "lag_ms": view.compute_lag_ms(system.context.now_ms),
             "last_error": (view.error if sees_error else _HIDDEN_ERROR) if view.error else None,
             "last_failure": view.failed_ms,
+            "last_notice": view.notice if view.notice and sees_error else None,
         }
 
 

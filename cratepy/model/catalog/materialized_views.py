@@ -38,7 +38,11 @@ class SourceReference(msgspec.Struct, frozen=True, gc=False):
 
 
 class ViewSource(msgspec.Struct, frozen=True, gc=False):
-    """A table, view or foreign table that a view's query names. For a table, ``columns`` are those that it reads."""
+    """A table, view or foreign table that a view's query names.
+
+    For a table, ``columns`` are those that the query reads. For another relation, they are all that it had when the
+    view was created, or none in a view of an earlier version.
+    """
 
     name: RelationName
     columns: tuple[str, ...] = ()
@@ -79,6 +83,8 @@ class MaterializedView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     #: The error of the last refresh and the time of the failure. A successful refresh clears them.
     error: str = ""
     failed_ms: int | None = None
+    #: The last thing that happened to a source of the view because the view's owner had no privilege to prevent it.
+    notice: str = ""
     #: Set if the view is maintained incrementally. Otherwise the reason says why it is not.
     rollup: RollupProgress | None = None
     not_incremental_reason: str = ""

@@ -13,7 +13,7 @@ import msgspec
 from cratepy.errors import Obstacle, SQLParseError
 from cratepy.limits import TABLE_COLUMNS_MAX
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
-from cratepy.model.catalog.materialized_views import MaterializedView
+from cratepy.model.catalog.materialized_views import MaterializedView, ViewSource
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rollups import RollupProgress
@@ -75,6 +75,8 @@ class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit
     #: For strings without a length, True if they were declared as ``varchar`` and False if as ``text``. Only the
     #: catalogs tell the two apart. It is None for other types, and in columns of earlier versions.
     is_varchar: bool | None = None
+    #: For a hidden column of a rollup, the places in the view's query whose values it has stored.
+    roles: tuple[str, ...] = ()
 
     @property
     def declared_type(self) -> DataType:
@@ -363,6 +365,8 @@ class ViewDefinition(msgspec.Struct, frozen=True, gc=False):
     #: The search path under which the view was defined.
     search_path: tuple[str, ...] = ()
     comment: str = ""
+    #: What the names in the query are bound to. It is empty in a view of an earlier version.
+    sources: tuple[ViewSource, ...] = ()
 
 
 def primary_key_name(definition: TableDefinition) -> str:

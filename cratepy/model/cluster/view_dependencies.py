@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 
 from cratepy.errors import DependentObjects
 from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import partition_ident
 from cratepy.model.cluster.state import ClusterState, TableState
@@ -30,14 +31,42 @@ def find_materialized_view(state: ClusterState, oid: int) -> TableDefinition | N
     return next((table for table, _ in list_materialized_views(state) if table.oid == oid), None)
 
 
-def find_dependent_views(state: ClusterState, names: Collection[RelationName]) -> list[TableDefinition]:
-    """Return the other materialized views that read one of the relations, directly or through materialized views."""
+def may_hold_back(state: ClusterState, view: TableDefinition, source: RelationName) -> bool:
+    """Return True if a materialized view may hold back the retention of a relation, or a DROP or ALTER of it.
+
+    That takes DDL on the relation, which the view's owner must have now. Such a user could stop its retention anyway.
+    """
+    assert view.materialized is not None
+    return Access(state.roles, view.materialized.owner).may("DDL", source.schema, source.name)
+
+
+def reads_itself(state: ClusterState, view: TableDefinition) -> bool:
+    """Return True if a materialized view reads itself, as it can once another view has the name of a dropped source."""
+    assert view.materialized is not None
+    readers = {view.name, *(reader.name for reader in find_dependent_views(state, (view.name,)))}
+    return any(source.name in readers for source in view.materialized.sources)
+
+
+def find_protected_views(state: ClusterState, names: Collection[RelationName]) -> list[TableDefinition]:
+    """Return the dependent views that keep the relations from being dropped, and that CASCADE drops with them."""
+    return find_dependent_views(state, names, lambda view, source: may_hold_back(state, view, source))
+
+
+def find_dependent_views(
+    state: ClusterState,
+    names: Collection[RelationName],
+    counts: Callable[[TableDefinition, RelationName], bool] = lambda _view, _source: True,
+) -> list[TableDefinition]:
+    """Return the other materialized views that read one of the relations, directly or through materialized views.
+
+    A view's dependency on a source is followed only if it ``counts``.
+    """
     views = list(list_materialized_views(state))
     reached, found = set(names), list[TableDefinition]()
     while readers := [
         table
         for table, view in views
-        if table.name not in reached and any(source.name in reached for source in view.sources)
+        if table.name not in reached and any(one.name in reached and counts(table, one.name) for one in view.sources)
     ]:
         found += readers
         reached.update(table.name for table in readers)
@@ -80,15 +109,25 @@ def check_not_expired(view: TableDefinition, partitions: Collection[tuple[str | 
 def find_broken_views(
     state: ClusterState, old: TableDefinition, new: TableDefinition
 ) -> Iterator[tuple[RelationName, str]]:
-    """Yield the name of each materialized view that reads a column of ``old`` which ``new`` lacks or has with another
-    type, and the name of that column. If both define the same table, an object must also keep its keys and their types.
+    """Yield the name of each materialized view that may hold back the change from ``old`` to ``new`` and is broken by
+    it, with the name of the column.
+    """
+    for table, view in list_materialized_views(state):
+        for name in find_broken_columns(view, old, new):
+            if may_hold_back(state, table, old.name):
+                yield table.name, name
+
+
+def find_broken_columns(view: MaterializedView, old: TableDefinition, new: TableDefinition) -> Iterator[str]:
+    """Yield each column of ``old`` that a view reads and that ``new`` lacks or has with another type.
+
+    If both define the same table, an object must also keep its keys and their types.
     """
     is_kept = _keeps_all_keys if old.uuid == new.uuid else has_same_shape
-    for table, view in list_materialized_views(state):
-        for name in (name for source in view.sources if source.name == old.name for name in source.columns):
-            before, after = old.column(name), new.column(name)
-            if before is not None and (after is None or not is_kept(before.type, after.type)):
-                yield table.name, name
+    for name in (name for source in view.sources if source.name == old.name for name in source.columns):
+        before, after = old.column(name), new.column(name)
+        if before is not None and (after is None or not is_kept(before.type, after.type)):
+            yield name
 
 
 def refuse_broken_views(state: ClusterState, old: TableDefinition, new: TableDefinition) -> None:

@@ -30,7 +30,7 @@ from cratepy.model.cluster import commands
 from cratepy.model.cluster.dependencies import find_dependents, find_tables_with_default
 from cratepy.model.cluster.publications import OWNER_PERMISSIONS, Publication, Subscription
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.view_dependencies import find_broken_views, find_dependent_views, list_materialized_views
+from cratepy.model.cluster.view_dependencies import find_broken_views, find_protected_views, list_materialized_views
 from cratepy.model.plan import plans
 
 #: The permissions that expose a table's rows. DML does so through RETURNING.
@@ -311,7 +311,7 @@ def _authorize_dependent_views(
     names: Collection[RelationName], state: ClusterState, access: Access, *, cascade: bool
 ) -> None:
     """Check the materialized views that depend on dropped relations. With CASCADE, the user needs DDL on them."""
-    views = [view.name for view in find_dependent_views(state, names)]
+    views = [view.name for view in find_protected_views(state, names)]
     if cascade:
         _require_on_all(access, "DDL", views)
     _refuse_hidden_views(views, access)

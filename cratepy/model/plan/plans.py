@@ -791,6 +791,8 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     #: The user's ceilings on the statement's time and on its memory on each node. No setting can raise them.
     duration_ms_max: int | None = None
     memory_bytes_max: int | None = None
+    #: True for the refresh of a materialized view, which gives way to the statements of clients.
+    is_background: bool = False
 
     def with_parameters(self, parameters: Sequence[Any]) -> StatementContext:
         """Return a copy of the context with other parameters, for one row of a bulk request."""

@@ -47,6 +47,10 @@ _DECLARATIONS: Final = (
         "What a node refuses while it has no master: writes, or reads too.",
     ),
     _declare(
+        "cluster.materialized_views.refresh_timeout", "time", "1h",
+        "How long a refresh of a materialized view may take if a schedule or retention has started it. 0 is no limit.",
+    ),
+    _declare(
         "cluster.retention.interval", "time", "1m",
         "How often the master applies the retention policies of tables.",
     ),

@@ -12,6 +12,7 @@ from typing import Any, Final
 from cratepy.execution.system.background_work import list_resizes, list_retention, list_subscriptions
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.view_dependencies import find_rollups_above, may_hold_back
 
 #: The help text of each metric. Those that end in ``_total`` are counters, and the others are gauges.
 _DESCRIPTIONS: Final = {
@@ -31,6 +32,7 @@ _DESCRIPTIONS: Final = {
     "retention_deleted_rows_total": "Rows that retention has deleted from a table",
     "retention_dropped_partitions_total": "Partitions that retention has dropped from a table",
     "retention_delay_seconds": "How long retention has been unable to finish its work on a table, with the reason",
+    "retention_held_back_seconds": "How long a table's retention has waited while a view that it must refresh fails",
     "rewrite_progress_ratio": "The part of a table or partition that a rewrite or resize has copied",
     "rewrite_seconds": "Time since the start of a rewrite or resize, with what it is waiting for",
 }
@@ -90,6 +92,10 @@ def _sample_retention(state: ClusterState, now_ms: int) -> Iterator[_Sample]:
         yield "retention_dropped_partitions_total", labels, progress.partitions_dropped
         if (delay := progress.delay) is not None:
             yield "retention_delay_seconds", {**labels, "reason": delay.cause}, _compute_age_s(delay.since_ms, now_ms)
+            for view in find_rollups_above(state, table.name) if delay.cause == "error" else ():
+                if view.materialized is not None and view.materialized.error and may_hold_back(state, view, table.name):
+                    age_s = _compute_age_s(delay.since_ms, now_ms)
+                    yield "retention_held_back_seconds", {**labels, "view_oid": str(view.oid)}, age_s
 
 
 def _sample_rewrites(state: ClusterState, now_ms: int) -> Iterator[_Sample]:

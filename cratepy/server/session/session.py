@@ -199,6 +199,9 @@ class Execution(Protocol):
     async def count_rows(self, uuid: str, name: RelationName) -> int:
         """Return the number of rows of a table or partition as of its last refresh."""
 
+    def are_clients_busy(self) -> bool:
+        """Return True if this node runs at least as many statements of clients as it has processors."""
+
     async def describe_files(self, call: FileCall, context: StatementContext, *, timeout_s: float | None) -> FileTable:
         """Infer the columns of the files that a table function such as ``read_csv`` reads."""
 
@@ -700,6 +703,7 @@ class Session:
             drawn=self.sequence_values,
             traceparent=self.traceparent,
             catalog=visible_catalog(services.cluster.state, self.user) if compiled.reads_catalog else None,
+            is_background=bool(self.maintained_uuid),
             duration_ms_max=ceilings.statement_ms_max,
             memory_bytes_max=ceilings.statement_bytes_max,
         )

@@ -3,33 +3,39 @@
 from __future__ import annotations
 
 from cratepy.errors import TypeMismatch
-from cratepy.model.catalog.guessed_types import is_widening
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.view_dependencies import has_same_shape
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
-from cratepy.sql.analyze.ddl.table_definitions import to_column_type
+from cratepy.sql.analyze.expression.storable import to_column_type
 from cratepy.types.data_types import DataType
 
 
 async def find_column_types(session: MaintenanceSession, view: TableDefinition) -> tuple[DataType, ...]:
     """Return the types that the view's columns need for the rows that its query gives now.
 
-    Writes to a source table can add sub-columns and widen inferred integers, and the view follows. Raise TypeMismatch
-    if a type has changed in any other way.
+    Writes to a source table can add sub-columns and widen guessed types, and the view follows. Raise TypeMismatch if a
+    type has changed in any other way.
     """
     outputs, positions = await _describe_query(session, view)
     types = [column.type for column in view.columns]
     for index, position in enumerate(positions):
         old, new = types[index], to_column_type(outputs[position].type)
-        if not has_same_shape(old, new) and not is_widening(old, new):
+        if not has_same_shape(old, new) and not _is_alike(old, new):
             raise TypeMismatch(
                 f"The query of materialized view '{view.name}' now gives {new.name} instead of {old.name} for column "
                 f"'{view.columns[index].name}'. Drop the view and create it again"
             )
         types[index] = new
     return tuple(types)
+
+
+def _is_alike(old: DataType, new: DataType) -> bool:
+    """Return True for two types of numbers or of timestamps, or for arrays of them."""
+    if old.element is not None and new.element is not None:
+        return _is_alike(old.element, new.element)
+    return (old.is_numeric and new.is_numeric) or (old.is_timestamp and new.is_timestamp)
 
 
 async def fill_from_query(session: MaintenanceSession, view: TableDefinition) -> int:

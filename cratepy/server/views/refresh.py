@@ -33,6 +33,7 @@ from cratepy.server.session.session import SessionServices
 from cratepy.server.views.full_refresh import fill_from_query, find_column_types
 from cratepy.server.views.incremental_refresh import ExpiringRows, IncrementalRefresh
 from cratepy.server.views.maintenance import MaintenanceSession
+from cratepy.server.views.supervision import Supervisor
 from cratepy.sql.analyze.query.rollups import complete_columns, describe_rollup
 
 logger = logging.getLogger(__name__)
@@ -50,6 +51,7 @@ class ViewRefresher:
         self._clock = services.clock
         #: The ids of the claims that this process holds or has asked for.
         self._claim_ids: set[str] = set()
+        self.supervisor = Supervisor()
 
     async def create(self, command: CreateTable) -> Result:
         """Create a materialized view and fill it. The row count is the number of its rows. A failure leaves no view."""
@@ -61,10 +63,12 @@ class ViewRefresher:
             table = self._cluster.state.tables.get(definition.uuid)
             if table is None:
                 return created
-            if table.definition.rollup is not None:
-                return Result(rowcount=await self._write_generation(table.definition, claim), warnings=created.warnings)
-            rows = await self._fill(table.definition, definition.uuid)
-            await self._finish(table.definition.oid, claim, is_populated=True)
+            with self.supervisor.supervise(table.definition.oid):
+                if table.definition.rollup is not None:
+                    rows = await self._write_generation(table.definition, claim)
+                else:
+                    rows = await self._fill(table.definition, definition.uuid)
+                    await self._finish(table.definition.oid, claim, is_populated=True)
         return Result(rowcount=rows, warnings=created.warnings)
 
     async def refresh(self, oid: int, *, has_data: bool = True) -> Result:
@@ -77,7 +81,8 @@ class ViewRefresher:
         attempts = 1
         while True:
             try:
-                return Result(rowcount=await self._refresh_once(oid, has_data=has_data))
+                with self.supervisor.supervise(oid):
+                    return Result(rowcount=await self._refresh_once(oid, has_data=has_data))
             except VersionConflict:  # Another refresh, a resize or a snapshot came first.
                 if attempts == limits.VIEW_REFRESH_ATTEMPTS_MAX:
                     raise
@@ -173,12 +178,13 @@ class ViewRefresher:
         try:
             yield claim
         except BaseException as raised:
-            message = raised.message if isinstance(raised, CrateError) else repr(raised)
+            cause = raised if isinstance(raised, Exception) else self.supervisor.find_stop_error()
+            message = _CANCELLED if cause is None else cause.message if isinstance(cause, CrateError) else repr(cause)
             with trio.move_on_after(limits.VIEW_RELEASE_WAIT_S) as scope:
                 scope.shield = True
                 for table, view in list_materialized_views(self._cluster.state):
                     if view.claim is not None and view.claim.id == claim.id:
-                        await self._release(table, claim, message if isinstance(raised, Exception) else _CANCELLED)
+                        await self._release(table, claim, message)
             raise
         finally:
             self._claim_ids.remove(claim.id)

@@ -1,26 +1,32 @@
 """Refreshes materialized views on the master when their schedules say so, and cleans up after interrupted refreshes.
 
-Scheduled work leaves room for clients. Few refreshes run at a time, a view rests several times as long as its last
-refresh took, and a view whose refresh fails is tried less and less often. A new master needs nothing from the old one:
-the time of each view's last refresh is in the cluster state.
+Scheduled work leaves room for clients. Refreshes take turns (:mod:`cratepy.server.views.turns`) and have a time limit.
+A view rests several times as long as its last refresh took, and one whose refresh fails is tried less and less often.
+A new master needs nothing from the old one: the time of each view's last refresh is in the cluster state.
 """
 
 from __future__ import annotations
 
+import itertools
 import logging
+import math
 
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, JobKilled
+from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.refresh_schedule import refresh_interval_ms
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.records import dataclass
+from cratepy.server.session.session import SessionServices
+from cratepy.server.session.session_settings import duration_ms
 from cratepy.server.views.refresh import ViewRefresher, is_busy
+from cratepy.server.views.supervision import Supervised, find_time_limit_s
+from cratepy.server.views.turns import Turn, Waiting, choose_turn, has_long_turn
 
 logger = logging.getLogger(__name__)
 
@@ -42,54 +48,77 @@ def find_due_time_ms(view: TableDefinition, last: Attempt | None) -> int | None:
     record, interval_ms = view.materialized, refresh_interval_ms(view)
     if record is None or interval_ms is None or record.refreshed_ms is None or view.is_closed:
         return None
-    if last is None or last.started_ms < record.refreshed_ms:
-        last = Attempt(started_ms=record.refreshed_ms, duration_ms=record.duration_ms or 0, failures=0)
+    last = _find_last_attempt(view, last)
     if last.failures:
         interval_ms = limits.VIEW_RETRY_MS << min(last.failures - 1, limits.VIEW_RETRY_DOUBLINGS_MAX)
     rest_ms = min(last.duration_ms * limits.VIEW_REST_FACTOR, limits.VIEW_REST_MS_MAX)
     return last.started_ms + max(interval_ms, last.duration_ms + rest_ms)
 
 
+def _find_last_attempt(view: TableDefinition, known: Attempt | None) -> Attempt:
+    """Return this node's last attempt to refresh a populated view, or the view's last refresh if that came later."""
+    record = view.materialized
+    assert record is not None
+    assert record.refreshed_ms is not None
+    if known is None or known.started_ms < record.refreshed_ms:
+        return Attempt(started_ms=record.refreshed_ms, duration_ms=record.duration_ms or 0, failures=0)
+    return known
+
+
 class RefreshSchedule:
     """The background task that starts the scheduled refreshes while this node is the master."""
 
-    def __init__(self, cluster: ClusterService, refresher: ViewRefresher, clock: Clock) -> None:
+    def __init__(self, cluster: ClusterService, refresher: ViewRefresher, services: SessionServices) -> None:
         self._cluster = cluster
         self._refresher = refresher
-        self._clock = clock
+        self._services = services
+        self._clock = services.clock
         self._views = TableFindings(lambda table: table.definition.materialized is not None)
-        #: The oids of the views whose scheduled refresh is running, and the last attempts by oid.
-        self._running: set[int] = set()
+        #: The turns of the running refreshes and the last attempts, by the oids of their views.
+        self._running: dict[int, Turn] = {}
         self._attempts: dict[int, Attempt] = {}
+        #: For each owner, the number of their last turn.
+        self._served: dict[str, int] = {}
+        self._turn_numbers = itertools.count()
+        self._has_ended = trio.Event()
 
     async def run(self) -> None:
-        """Release abandoned claims and start the refreshes that are due, until cancelled."""
+        """End the refreshes of dropped views, release abandoned claims and start what is due, until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
-                await trio.sleep(limits.VIEW_WATCH_S)
-                if not self._views.update(self._cluster.state.tables):
-                    continue
-                await self._refresher.release_abandoned_claims()
-                for view in self._find_due_views(self._cluster.state) if self._cluster.is_master else ():
-                    if len(self._running) < limits.VIEW_REFRESHES_MAX:
-                        self._running.add(view.oid)
-                        nursery.start_soon(self._refresh, view)
+                with trio.move_on_after(limits.VIEW_WATCH_S):
+                    await self._has_ended.wait()
+                self._has_ended = trio.Event()
+                self._refresher.supervisor.stop_for_dropped_views(self._cluster.state)
+                if self._views.update(self._cluster.state.tables):
+                    await self._refresher.release_abandoned_claims()
+                    if self._cluster.is_master:
+                        self._start_due_refreshes(nursery)
 
-    def _find_due_views(self, state: ClusterState) -> list[TableDefinition]:
-        """Return the views that should be refreshed now, the most overdue first.
-
-        Forget the attempts of dropped views.
-        """
+    def _start_due_refreshes(self, nursery: trio.Nursery) -> None:
+        """Give the free turns to views that are due, and forget the views that were dropped."""
+        state, now_ms = self._cluster.state, self._clock.wall_ms()
         views = {(view := state.tables[uuid].definition).oid: view for uuid in self._views.update(state.tables)}
         self._attempts = {oid: attempt for oid, attempt in self._attempts.items() if oid in views}
-        due = []
+        self._served = {
+            owner: turn for owner, turn in self._served.items() if owner in state.roles or owner == SUPERUSER
+        }
+        waiting = {}
         for oid, view in views.items():
             due_ms = find_due_time_ms(view, self._attempts.get(oid))
-            if due_ms is not None and due_ms <= self._clock.wall_ms() and oid not in self._running:
-                due.append((due_ms, oid))
-        return [views[oid] for _, oid in sorted(due) if not is_busy(state, views[oid])]
+            if due_ms is not None and due_ms <= now_ms and oid not in self._running and not is_busy(state, view):
+                assert view.materialized is not None
+                is_slow = _find_last_attempt(view, self._attempts.get(oid)).duration_ms >= limits.VIEW_SHORT_TURN_MS
+                waiting[oid] = Waiting(
+                    oid=oid, owner=view.materialized.owner, overdue_ms=now_ms - due_ms, is_slow=is_slow
+                )
+        are_busy = bool(waiting) and self._services.execution.are_clients_busy()
+        while turn := choose_turn(waiting.values(), self._running.values(), self._served, are_clients_busy=are_busy):
+            del waiting[turn.oid]
+            self._running[turn.oid], self._served[turn.owner] = turn, next(self._turn_numbers)
+            nursery.start_soon(self._take_turn, views[turn.oid], turn)
 
-    async def _refresh(self, view: TableDefinition) -> None:
+    async def _take_turn(self, view: TableDefinition, turn: Turn) -> None:
         """Refresh one view and remember the attempt.
 
         An error is logged, and the refresh has recorded it in the view.
@@ -97,12 +126,41 @@ class RefreshSchedule:
         started_ms, last = self._clock.wall_ms(), self._attempts.get(view.oid)
         failures = 0
         try:
-            if not await self._refresher.is_current(view):
-                await self._refresher.refresh(view.oid)
-        except CrateError as error:
-            failures = 1 if last is None else last.failures + 1
-            logger.warning("the refresh of materialized view %s failed, will retry: %s", view.name, error.message)
+            async with trio.open_nursery() as nursery:
+                if (error := await self._refresh(view, turn, nursery)) is not None:
+                    failures = 1 if last is None else last.failures + 1
+                    logger.warning("the refresh of materialized view %s failed, will retry: %s", view.name, error)
+                nursery.cancel_scope.cancel()
         finally:
-            self._running.remove(view.oid)
-        duration_ms = self._clock.wall_ms() - started_ms
-        self._attempts[view.oid] = Attempt(started_ms=started_ms, duration_ms=duration_ms, failures=failures)
+            del self._running[view.oid]
+            self._has_ended.set()
+        took_ms = self._clock.wall_ms() - started_ms
+        self._attempts[view.oid] = Attempt(started_ms=started_ms, duration_ms=took_ms, failures=failures)
+
+    async def _refresh(self, view: TableDefinition, turn: Turn, nursery: trio.Nursery) -> str | None:
+        """Refresh a view within its time limit, and return any error. The nursery gets the timer of a short turn."""
+        timeout_s = min(find_time_limit_s(self._cluster.state), _find_owners_timeout_s(self._cluster.state, turn.owner))
+        try:
+            with self._refresher.supervisor.supervise(view.oid, timeout_s=timeout_s) as work:
+                if not turn.is_long:
+                    nursery.start_soon(self._end_short_turn, turn, work)
+                if not await self._refresher.is_current(view):
+                    await self._refresher.refresh(view.oid)
+        except CrateError as error:
+            return error.message
+        return None
+
+    async def _end_short_turn(self, turn: Turn, work: Supervised) -> None:
+        """Once a short turn is over, let its refresh go on in a long turn, or stop it if none is free."""
+        await trio.sleep(limits.VIEW_SHORT_TURN_MS / 1000)
+        if has_long_turn(turn.owner, self._running.values()):
+            self._running[turn.oid] = Turn(oid=turn.oid, owner=turn.owner, is_long=True)
+        else:
+            work.stop(JobKilled("The refresh takes long, and has to wait until other long refreshes have ended"))
+
+
+def _find_owners_timeout_s(state: ClusterState, owner: str) -> float:
+    """Return the ``statement_timeout`` that ALTER USER has given to a view's owner, or infinity."""
+    role = state.roles.get(owner)
+    given = None if role is None else role.settings.get("statement_timeout")
+    return (given and duration_ms(str(given)) / 1000) or math.inf

@@ -9,7 +9,8 @@ because a half-finished file operation would have no owner.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar, TypeVarTuple
+from contextvars import ContextVar
+from typing import Final, TypeVar, TypeVarTuple
 
 import trio
 
@@ -18,6 +19,9 @@ from cratepy import limits, machine
 _R = TypeVar("_R")
 _T = TypeVar("_T")
 _Args = TypeVarTuple("_Args")
+
+#: True in a task whose computations give way to those of other tasks.
+IS_BACKGROUND: Final = ContextVar("is_background", default=False)
 
 
 class Workers:
@@ -29,19 +33,27 @@ class Workers:
         self._compute = trio.CapacityLimiter(self.compute_threads)
         #: The number of callers that are computing or waiting for a compute thread. Worker threads read it.
         self._computing = 0
+        #: Those of the callers that are not background tasks.
+        self._urgent = 0
         self._files = trio.CapacityLimiter(file_threads)
         self._openers = trio.CapacityLimiter(limits.SHARD_OPENERS_MAX)
 
     async def compute(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
         """Run a function on a compute thread.
 
-        If the caller is cancelled, it continues immediately and the result is dropped.
+        If the caller is cancelled, it continues immediately and the result is dropped. A background task first pauses
+        if other tasks are computing.
         """
+        is_urgent = not IS_BACKGROUND.get()
+        if self._urgent and not is_urgent:
+            await trio.sleep(limits.BACKGROUND_PAUSE_S)
+        self._urgent += is_urgent
         self._computing += 1
         try:
             return await trio.to_thread.run_sync(function, *args, limiter=self._compute, abandon_on_cancel=True)
         finally:
             self._computing -= 1
+            self._urgent -= is_urgent
 
     async def compute_each(self, function: Callable[[_T], _R], items: Sequence[_T]) -> list[_R]:
         """Apply a function to each item on a single compute thread, and return the results in order.

@@ -6,7 +6,7 @@ Unknown names raise CrateDB's errors (``Relation 'x' unknown``, ``Schema 'x' unk
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import cached_property
 from typing import Final
 
@@ -38,8 +38,10 @@ from cratepy.model.catalog.system_tables import SystemColumns, system_tables, wi
 from cratepy.model.catalog.table_blocks import check_blocks, check_replication, operation_display_name
 from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.view_dependencies import list_materialized_views
 from cratepy.model.cluster.visibility import filter_visible
 from cratepy.sql.analyze.similar_names import similar_names
+from cratepy.sql.analyze.view_binding import ViewBinding
 from cratepy.types.data_types import DataType
 from cratepy.types.registry import type_oid
 
@@ -125,6 +127,8 @@ class CatalogView:
         self.sees_blob_content = False
         #: The table that a refresh fills. Its statements name it ``MAINTAINED``, and need no privilege on it.
         self.maintained: TableDefinition | None = None
+        #: Set while the stored query of a view is analyzed.
+        self.binding: ViewBinding | None = None
         #: False inside another user's view, where a suggestion would name a relation that only the owner can see.
         self.suggests_names = True
         #: True while a table's default, generated column or check is analyzed. These may use functions and types that
@@ -135,6 +139,13 @@ class CatalogView:
         self.search_path = search_path
         self.access = Access(state.roles, user, is_ingest=is_ingest)
         self._index = _get_index(state)
+
+    def maintain(self, table: TableDefinition) -> None:
+        """Make this the catalog of a refresh that fills a table, which is a materialized view or its staging table."""
+        self.maintained = table
+        for known, view in list_materialized_views(self.state):
+            if table.uuid in (known.uuid, view.claim and view.claim.staging_uuid):
+                self.binding = ViewBinding(view)
 
     @property
     def rollups(self) -> dict[RelationName, list[TableDefinition]]:
@@ -182,7 +193,7 @@ class CatalogView:
         schema, name = split_name(parts)
         if schema == PG_TEMP:
             schema = self.temporary_schema or schema
-        for candidate in (schema,) if schema is not None else self._effective_search_path():
+        for candidate in (schema,) if schema is not None else self._list_schemas_for(name):
             found = self._find_exact(RelationName(candidate, name))
             if found is not None and (self.access.is_superuser or self.access.sees(candidate, name)):
                 return found
@@ -334,6 +345,11 @@ class CatalogView:
     def _effective_search_path(self) -> tuple[str, ...]:
         """Return the search path, with ``pg_catalog`` in front unless it is already listed."""
         return self.search_path if "pg_catalog" in self.search_path else ("pg_catalog", *self.search_path)
+
+    def _list_schemas_for(self, name: str) -> Sequence[str]:
+        """Return the search path for a relation. In a view, the schema that the name is bound to comes first."""
+        path, binding = self._effective_search_path(), self.binding
+        return path if binding is None else sorted(path, key=lambda one: RelationName(one, name) not in binding.sources)
 
     def _find_exact(self, name: RelationName) -> CatalogRelation | None:
         """Return the user or system relation with this qualified name, or None. Privileges are not checked."""

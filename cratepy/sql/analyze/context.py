@@ -20,7 +20,7 @@ from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import UNDEFINED, DataType
 
 if TYPE_CHECKING:
-    from cratepy.sql.analyze.query.scope import WithBinding
+    from cratepy.sql.analyze.query.scope import NameTrace, WithBinding
     from cratepy.sql.parse.tree import TableName
 
 #: A function that evaluates deterministic calls with constant arguments (``execution.engine.constants.fold``).
@@ -54,6 +54,8 @@ class Context:
         #: Each place outside views where the statement names a relation, its qualified name, and the names of the
         #: columns of a table that are read there. Those are complete once the analysis has ended.
         self.named_relations: list[tuple[TableName, RelationName, Collection[str]]] = []
+        #: Set to learn what the names and stars of a view's query stand for.
+        self.name_trace: NameTrace | None = None
         self.is_cacheable = True
         #: True if the statement calls a function that looks up names or definitions by oid.
         self.reads_catalog = False

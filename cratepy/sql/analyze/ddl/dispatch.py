@@ -45,6 +45,7 @@ from cratepy.model.plan.plans import (
     RewritePlan,
 )
 from cratepy.model.settings.session_settings import RESTORE
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.settings import optimize_option
 from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
 from cratepy.sql.analyze.context import Context
@@ -224,6 +225,8 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
         is_temporary(tables[uuid].definition.name.schema) for uuid in context.tables
     ):
         raise UnsupportedFeature("A view of a temporary table has to be temporary")
+    if context.all_nodes_have(Capability.BOUND_VIEWS):
+        view = replace(view, sources=materialized_views.collect_sources(context))
     return CreateView(view=view, or_replace=node.or_replace)
 
 

@@ -27,6 +27,7 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.table_definitions import define_query_table
 from cratepy.sql.analyze.expression.stored_expressions import qualify_user_objects, to_stored_query
+from cratepy.sql.analyze.query.bound_texts import drop_schemas_of_columns
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyze.query.rollups import analyze_rollup, complete_columns
 from cratepy.sql.parse import statement_tree, tree
@@ -52,13 +53,14 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
     # The text is parsed on its own, so that the positions of its names are relative to it.
     text = qualify_user_objects(context.catalog, to_stored_query(context, node.text))
+    text = drop_schemas_of_columns(text, context.catalog)
     context.is_postgres = is_postgres_sql(text)
     (parsed,) = parse(text)
     assert isinstance(parsed.tree, tree.Query)
     result = analyze_query(context, parsed.tree, parent=None, with_names={})
     if context.parameter_types:
         raise SQLParseError("Cannot use parameters in CREATE MATERIALIZED VIEW")
-    sources = _collect_sources(context)
+    sources = collect_sources(context)
     if any(is_temporary(used.schema) for used in (name, *(source.name for source in sources))):
         raise UnsupportedFeature("A materialized view cannot be temporary or read temporary tables or views")
     if len(node.columns) > len(result.columns):
@@ -109,7 +111,7 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
     return replace(table, columns=complete_columns(rollup), materialized=view)
 
 
-def _collect_sources(context: Context) -> tuple[ViewSource, ...]:
+def collect_sources(context: Context) -> tuple[ViewSource, ...]:
     """Return the user relations that the analyzed query names, each with the columns that the query reads."""
     found: dict[RelationName, dict[str, None]] = {}
     for _, name, columns in context.named_relations:

@@ -35,6 +35,7 @@ from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import CommandPlan, InsertPlan
 from cratepy.model.plan.relations import ExternalScan, OutputColumn, Project, Relation, Scan, children, output_columns
 from cratepy.model.plan.walk import subexpressions
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.settings import table_settings
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, is_declared_varchar, resolve_column_type
@@ -51,13 +52,13 @@ from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import check_partition_column
-from cratepy.sql.analyze.expression.storable import check_storable
+from cratepy.sql.analyze.expression.storable import to_column_type
 from cratepy.sql.analyze.expression.stored_expressions import as_written, table_scope, to_stored_sql
 from cratepy.sql.analyze.query.queries import analyze_query, cast_columns
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.analyzed_statements import AnalyzedCreateTableAs, AnalyzedInsert, AnalyzedQuery
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import BOOLEAN, UNDEFINED, DataType, TypeKind, numeric
+from cratepy.types.data_types import BOOLEAN, NUMERIC, UNDEFINED, DataType, TypeKind, numeric
 
 #: CrateDB's index methods for geo_shape. No such index is built here; the clause is kept for SHOW CREATE TABLE.
 _SHAPE_TREES: Final = frozenset({"bkdtree", "geohash", "quadtree"})
@@ -471,7 +472,10 @@ def define_query_table(
         if any(known.name == column.name for known in columns):
             raise SQLParseError(f'column "{column.name}" specified more than once')
         check_new_column_name(column.name)
-        defined = ColumnDefinition(oid=oid, name=column.name, type=to_column_type(column.type))
+        kind = to_column_type(column.type)
+        if kind == NUMERIC and not context.all_nodes_have(Capability.NEWEST_FUNCTIONS):
+            kind = numeric(38, 18)  # Earlier versions cannot store a NUMERIC without a precision.
+        defined = ColumnDefinition(oid=oid, name=column.name, type=kind)
         if (origin := guessed.get(column.id)) is not None:
             defined = msgspec.structs.replace(
                 defined, is_guessed=origin.is_guessed, guessed_keys=origin.guessed_keys, is_varchar=origin.is_varchar
@@ -483,10 +487,3 @@ def define_query_table(
     definition = TableDefinition(name=name, uuid=context.new_uuid(), oid=0, columns=tuple(columns))
     definition = msgspec.structs.replace(definition, clustered_by=_clustered_by(node, definition, ()))
     return _with_layout(context, _with_partitioning(definition, node), node, table_settings(context, node.settings))
-
-
-def to_column_type(kind: DataType) -> DataType:
-    """Return the type of a column that stores a query's values of this type. Raise an error if none can."""
-    stored = numeric(38, 18) if kind.kind == TypeKind.NUMERIC and kind.precision is None else kind
-    check_storable(stored)
-    return stored

@@ -13,8 +13,16 @@ from cratepy.types.data_types import (
     TypeKind,
     innermost,
     is_anonymous,
+    unbounded,
 )
 from cratepy.types.registry import definition_of
+
+
+def to_column_type(kind: DataType) -> DataType:
+    """Return the type of a column that stores a query's values of this type unchanged. Raise an error if none can."""
+    stored = unbounded(kind)
+    check_storable(stored)
+    return stored
 
 
 def check_storable(kind: DataType) -> None:

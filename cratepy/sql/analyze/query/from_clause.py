@@ -18,7 +18,7 @@ from cratepy.errors import (
 )
 from cratepy.functions import registry
 from cratepy.model.catalog.catalog_objects import ForeignTable
-from cratepy.model.catalog.names import BLOB_SCHEMA, SUPERUSER, quoted_name
+from cratepy.model.catalog.names import BLOB_SCHEMA, SUPERUSER, RelationName, quoted_name
 from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.stored_sql import FILE_FUNCTIONS
@@ -62,6 +62,7 @@ from cratepy.sql.analyze.query.sampling import analyze_sample
 from cratepy.sql.analyze.query.scope import DerivedSource, Scope, Source, TableSource, WithBinding, as_outer
 from cratepy.sql.analyze.query.sequence_views import sequence_view
 from cratepy.sql.analyze.query.table_sizes import SIZES, built_in_views
+from cratepy.sql.analyze.view_binding import ViewBinding
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
 from cratepy.types.data_types import BIGINT, innermost
@@ -189,31 +190,69 @@ def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -
     implicit_view = built_in_views()[SIZES] if is_sizes else sequence_view(context, table.parts)
     found = implicit_view or context.catalog.relation(table.parts)
     found = built_in_views().get(found.name, found)
-    alias = table.alias if table.alias is not None else found.name.name
-    schema = None if table.alias is not None else found.name.schema
-    used: dict[str, ScanColumn] = {}
-    if not context.open_views:
-        context.named_relations.append((table, found.name, used))
+    binding = context.catalog.binding
+    # A materialized view calls a renamed table by its former name, which its columns may have with the schema.
+    keeps_schema = table.alias is None or (binding is not None and binding.is_materialized)
+    schema = found.name.schema if keeps_schema else None
     if isinstance(found, ForeignTable):
         scan = foreign_scan(context, found)
-        return _make_derived_source(scan, output_columns(scan), alias, schema, table.columns)
+        return _name_derived_source(context, table, found.name, scan, output_columns(scan), schema)
     if context.catalog.hides_blob_content(found):
         listed = f"SELECT digest, last_modified FROM {quoted_name(BLOB_SCHEMA, found.name.name)} WHERE part = ''"
         found = ViewDefinition(found.name, 0, listed, SUPERUSER)
     if isinstance(found, ViewDefinition):
-        return _expand_view(context, table, found, alias, schema)
+        return _name_derived_source(context, table, found.name, *_expand_view(context, found), schema)
     if isinstance(found, TableDefinition):
         check_blocks(found, "READ")
         _check_populated(context, found)
         if context.dump_mode == DUMP:
             _refuse_closed_partitions(context, found)
         context.tables[found.uuid] = None
-    source = TableSource(context, found, alias, schema, used=used)
+        if found.rollup is not None and found is not context.catalog.maintained:
+            from cratepy.sql.analyze.query.rollups import with_current_types  # avoids an import cycle
+
+            found = with_current_types(found, context.catalog.state, context.fold)
+    source = TableSource(context, found, table.alias if table.alias is not None else found.name.name, schema)
+    if not context.open_views:
+        context.named_relations.append((table, found.name, source.used))
     if isinstance(found, TableDefinition):
         source.partition_columns = stored_expressions.partition_columns(context, found)
+    unbound = _find_unbound(context, table, found.name, list(source.names()), is_table=True) if binding else frozenset()
     if table.columns:
         source.rename(table.columns)
+    source.unbound = unbound
     return source
+
+
+def _name_derived_source(
+    context: Context,
+    table: tree.TableName,
+    name: RelationName,
+    relation: Relation,
+    columns: tuple[OutputColumn, ...],
+    schema: str | None,
+) -> Source:
+    """Return the source for a view or a foreign table that the statement names."""
+    names = [column.name for column in columns]
+    if not context.open_views:
+        context.named_relations.append((table, name, names))
+    alias = table.alias if table.alias is not None else name.name
+    source = _make_derived_source(relation, columns, alias, schema, table.columns)
+    source.unbound = _find_unbound(context, table, name, names, is_table=False)
+    source.columns = tuple(pair for pair, real in zip(source.columns, names, strict=True) if real not in source.unbound)
+    return source
+
+
+def _find_unbound(
+    context: Context, table: tree.TableName, relation: RelationName, names: list[str], *, is_table: bool
+) -> frozenset[str]:
+    """Return the columns of a named relation that are hidden from the view whose query is being analyzed."""
+    if context.catalog.binding is None:
+        return frozenset()
+    unbound = context.catalog.binding.find_hidden_columns(relation, names, is_table=is_table)
+    if context.name_trace is not None and not context.open_views:
+        context.name_trace.relations.append((table, names, unbound))
+    return unbound
 
 
 def _refuse_closed_partitions(context: Context, table: TableDefinition) -> None:
@@ -234,9 +273,7 @@ def _check_populated(context: Context, table: TableDefinition) -> None:
         )
 
 
-def _expand_view(
-    context: Context, table: tree.TableName, view: ViewDefinition, alias: str, schema: str | None
-) -> Source:
+def _expand_view(context: Context, view: ViewDefinition) -> tuple[Relation, tuple[OutputColumn, ...]]:
     """Expand a view by analyzing its SQL with its owner's privileges and the search path of its definition."""
     from cratepy.sql.analyze.query.queries import analyze_query  # avoids an import cycle
 
@@ -257,6 +294,7 @@ def _expand_view(
     is_postgres = is_postgres_sql(view.sql)
     search_path = view.search_path or outside.search_path
     context.catalog = CatalogView(outside.state, search_path, owner, has_postgres_types=is_postgres)
+    context.catalog.binding = ViewBinding(view)
     context.catalog.sees_blob_content = view.name.schema == BLOB_SCHEMA
     context.catalog.suggests_names = outside.suggests_names and (
         outside.access.is_superuser or outside.access.user == view.owner
@@ -269,7 +307,7 @@ def _expand_view(
         context.catalog = outside
         context.open_views.pop()
     outside.reveal_types(column.type for column in result.columns)
-    return _make_derived_source(result.relation, result.columns, alias, schema, table.columns)
+    return result.relation, result.columns
 
 
 def _analyze_with_reference(context: Context, table: tree.TableName, binding: WithBinding) -> Source:

@@ -2,27 +2,30 @@
 
 from __future__ import annotations
 
+import itertools
 from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy.errors import TypeMismatch, VersionConflict
-from cratepy.model.catalog.guessed_types import is_widening
+from cratepy.errors import ColumnUnknown, CrateError, RelationUnknown, SchemaUnknown, TypeMismatch, VersionConflict
 from cratepy.model.catalog.rollups import EXPIRED_COLUMN, GENERATION_COLUMN
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.view_dependencies import has_same_shape, reads_itself
 from cratepy.model.plan.external import FilesWanted
 from cratepy.model.plan.relations import Scan
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Fold
 from cratepy.sql.analyze.query.queries import analyze_query
+from cratepy.sql.analyze.view_binding import ViewBinding
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.plan.rollups.definition import NotIncremental, Rollup, define_rollup
+from cratepy.sql.plan.rollups.widening import assign_columns
 from cratepy.sql.plan.rules.constants import fold_constants
 from cratepy.sql.session_view import SessionView
-from cratepy.types.data_types import BIGINT, BOOLEAN
+from cratepy.types.data_types import BIGINT, BOOLEAN, unbounded
 
 #: The rollups that have been analyzed in the last cluster state, by uuid.
 _DESCRIBED: Final[list[tuple[ClusterState | None, dict[str, Rollup]]]] = [(None, {})]
@@ -37,8 +40,17 @@ def describe_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> 
     if known_state is not state:
         _DESCRIBED[0] = state, (described := {})
     if table.uuid not in described:
+        assert table.materialized is not None
         try:
+            if table.materialized.notice and reads_itself(state, table):
+                raise NotIncremental("it reads itself")
             described[table.uuid] = analyze_rollup(table, state, fold)
+        except (RelationUnknown, SchemaUnknown, ColumnUnknown) as error:
+            if not table.materialized.notice:
+                raise
+            raise type(error)(
+                f"Materialized view '{table.name}' cannot be read. {table.materialized.notice}"
+            ) from error
         except NotIncremental as reason:
             raise TypeMismatch(
                 f"Materialized view '{table.name}' can no longer be maintained: {reason}. Drop it and create it again"
@@ -55,6 +67,7 @@ def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> R
     assert view is not None
     session = SessionView(search_path=view.search_path, settings=view.settings)
     context = Context(CatalogView(state, view.search_path), session, fold, str, ())
+    context.catalog.binding = ViewBinding(view)
     context.is_ddl, context.is_postgres = True, is_postgres_sql(view.sql)
     (parsed,) = parse(view.sql)
     assert isinstance(parsed.tree, tree.Query)
@@ -71,31 +84,45 @@ def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> R
             raise NotIncremental(f"it reads materialized view '{source.name}', which is not incremental")
         return None if source.rollup is None else describe_rollup(source, state, fold)
 
-    return define_rollup(table, fold_constants(result.relation, fold), find_lower)
+    return assign_columns(define_rollup(table, fold_constants(result.relation, fold), find_lower))
+
+
+def with_current_types(table: TableDefinition, state: ClusterState, fold: Fold) -> TableDefinition:
+    """Return a rollup's table with the types that its query gives now, which the next refresh will record.
+
+    A rollup whose query is invalid is returned as it is. The planner reports that if the rollup is read.
+    """
+    try:
+        outputs = describe_rollup(table, state, fold).outputs
+    except CrateError:
+        return table
+    own = (replace(column, type=unbounded(one.type)) for column, one in zip(table.columns, outputs, strict=False))
+    return replace(table, columns=(*own, *table.columns[len(outputs) :]))
 
 
 def complete_columns(rollup: Rollup) -> tuple[ColumnDefinition, ...]:
     """Return the columns of a rollup's table with any hidden column that it lacks, and with the widened types.
 
-    The view's own columns hold no values, so one whose type has changed is replaced by a new column.
+    The view's own columns hold no values, so one whose type has changed is replaced by a new column. A partition column
+    keeps its type, because it only places the rows.
     """
     table = rollup.table
-    next_oid = max(table.next_column_oid, *(column.oid + 1 for column in table.columns))
+    oids = itertools.count(max(table.next_column_oid, *(column.oid + 1 for column in table.columns)))
     columns = list(table.columns)
     for index, output in enumerate(rollup.outputs):
-        if is_widening(columns[index].type, output.type):
-            columns[index] = replace(columns[index], oid=next_oid + index, type=output.type)
-    wanted = {value.column_name: value.column_type for value in rollup.stored_values}
-    missing = [
-        pair
-        for pair in (wanted | {GENERATION_COLUMN: BIGINT, EXPIRED_COLUMN: BOOLEAN}).items()
-        if table.column(pair[0]) is None
-    ]
-    first_oid = max(next_oid, *(column.oid + 1 for column in columns))
-    columns += (ColumnDefinition(oid=oid, name=name, type=kind) for oid, (name, kind) in enumerate(missing, first_oid))
-    for column in columns:
-        if wanted.get(column.name, column.type) != column.type:
+        column, kind = columns[index], unbounded(output.type)
+        if not has_same_shape(column.type, kind) and column.name not in table.partitioned_by:
+            columns[index] = replace(column, oid=next(oids), type=kind, is_varchar=None)
+    values = {value.column_name: value for value in rollup.stored_values}
+    wanted = {name: value.column_type for name, value in values.items()}
+    for name, kind in (wanted | {GENERATION_COLUMN: BIGINT, EXPIRED_COLUMN: BOOLEAN}).items():
+        if (known := table.column(name)) is None:
+            columns.append(ColumnDefinition(oid=next(oids), name=name, type=kind))
+        elif known.type != kind:
             raise TypeMismatch(
                 f"The types in the query of materialized view '{table.name}' have changed. Drop it and create it again"
             )
+    for index, column in enumerate(columns):
+        if (value := values.get(column.name)) is not None:
+            columns[index] = replace(column, roles=tuple(sorted({*column.roles, *value.roles})))
     return tuple(columns)

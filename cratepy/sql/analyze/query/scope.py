@@ -7,7 +7,7 @@ reads only the columns that the statement uses.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import field
 
 import msgspec
@@ -54,6 +54,8 @@ class TableSource:
     matches: list[tuple[TextMatch, ScanColumn]] = field(default_factory=list)
     #: The value for :attr:`Scan.partition_columns`.
     partition_columns: tuple[PartitionColumn, ...] = ()
+    #: The real names of the columns that the view whose query is analyzed is not bound to.
+    unbound: frozenset[str] = frozenset()
     _types: dict[str, tuple[DataType, int]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -68,10 +70,10 @@ class TableSource:
 
     def names(self) -> Iterator[str]:
         """Return the names of the columns that ``*`` expands to, with aliases applied."""
-        if not self.renamed:
+        if not self.renamed and not self.unbound:
             return iter(self._types)
         given = {real: name for name, real in self.renamed.items()}
-        return iter([given.get(name, name) for name in self._types])
+        return iter([given.get(name, name) for name in self._types if name not in self.unbound])
 
     def rename(self, names: tuple[str, ...]) -> None:
         """Give the table's leading columns the aliases ``names``. Raises SQLParseError if there are too many."""
@@ -92,7 +94,7 @@ class TableSource:
     def find(self, name: str) -> list[Expression]:
         """Return the column with this name as a list of one, or [] if there is none. The scan will read it."""
         real = self.real_name(name)
-        if real is None:
+        if real is None or real in self.unbound:
             return []
         name = real
         found = self.used.get(name)
@@ -166,6 +168,8 @@ class DerivedSource:
     is_function: bool = False
     #: Columns that can be named, but that ``*`` leaves out.
     hidden: dict[str, Expression] = field(default_factory=dict)
+    #: The columns that were left out, because the view whose query is analyzed is not bound to them.
+    unbound: frozenset[str] = frozenset()
 
     def names(self) -> Iterator[str]:
         """Yield the column names in order."""
@@ -187,6 +191,16 @@ class DerivedSource:
 
 
 Source = TableSource | DerivedSource
+
+
+@dataclass(slots=True)
+class NameTrace:
+    """What the analysis of a view's own text has found, for writing a text that means the same without its binding."""
+
+    #: Each named relation with all of its column names, and those of them that are hidden from the query.
+    relations: list[tuple[tree.TableName, Sequence[str], frozenset[str]]] = field(default_factory=list)
+    #: The scope of each ``*`` of a select list.
+    stars: list[tuple[tree.Star, Scope]] = field(default_factory=list)
 
 
 @dataclass(slots=True)

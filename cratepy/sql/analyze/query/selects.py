@@ -162,6 +162,8 @@ def _analyze_select_list(clauses: Clauses, select: tree.Select, windows: dict[st
         if isinstance(item.expression, tree.Star):
             if not select.tables and not item.expression.qualifier:
                 raise SQLParseError('"SELECT *" requires a FROM clause')
+            if clauses.context.name_trace is not None and not clauses.context.open_views:
+                clauses.context.name_trace.stars.append((item.expression, clauses.source.scope))
             for name, column in clauses.source.scope.expand_star(item.expression.qualifier):
                 spend(4)
                 clauses.outputs.append(Output(name, column, None))

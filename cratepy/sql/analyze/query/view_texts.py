@@ -21,7 +21,9 @@ from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.naming import item_name
+from cratepy.sql.analyze.query.bound_texts import spell_out_binding
 from cratepy.sql.analyze.query.table_sizes import SIZE_FUNCTIONS
+from cratepy.sql.analyze.view_binding import ViewBinding
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse, parse_to_cursor
 from cratepy.sql.parse.tokens import STRING, Cursor
@@ -39,14 +41,18 @@ def format_dumped_view(context: Context, oid: str) -> Literal:
     """Return what ``pg_get_viewdef`` gives pg_dump: the view's query with a schema before each name, or NULL."""
     state, access = context.catalog.state, context.catalog.access
     view, hint = next((one for one in state.views.values() if str(one.oid) == oid), None), ""
+    binding = view and ViewBinding(view)
     for table in (one.definition for one in state.tables.values()):
         if str(table.oid) == oid and (stored := table.materialized) is not None:
             view = ViewDefinition(table.name, table.oid, stored.sql, stored.owner, stored.search_path)
+            binding = ViewBinding(stored)
             shown = table.columns[: len(stored.output_names)]  # An incremental view has more, which it adds itself.
             hint = format_dumped_layout(msgspec.structs.replace(table, columns=shown))
-    if view is None or not access.sees(view.name.schema, view.name.name):
+    if view is None or binding is None or not access.sees(view.name.schema, view.name.name):
         return Literal(None, TEXT)
-    catalogs, text = _catalogs_of(view, state, access.user), view.sql
+    catalogs = _catalogs_of(view, state, access.user)
+    text = spell_out_binding(context, view, binding)
+    view = msgspec.structs.replace(view, sql=text)
     for written, name in sorted(_resolve_tables(view, catalogs), key=lambda pair: -pair[0].start):
         if len(written.parts) == 1 and written.start >= 0:
             space = " " * text[written.start - 1].isalnum()
@@ -123,7 +129,10 @@ def _catalogs_of(view: ViewDefinition, state: ClusterState, user: str) -> list[C
     The second finds what the owner may no longer see.
     """
     search_path = view.search_path or (view.name.schema,)
-    return [CatalogView(state, search_path, one) for one in dict.fromkeys((view.owner, user))]
+    catalogs = [CatalogView(state, search_path, one) for one in dict.fromkeys((view.owner, user))]
+    for catalog in catalogs:
+        catalog.binding = ViewBinding(view)
+    return catalogs
 
 
 def _resolve_tables(view: ViewDefinition, catalogs: list[CatalogView]) -> list[tuple[tree.TableName, RelationName]]:

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.functions.aggregate.partial import split_aggregate
+from cratepy.functions.aggregate.partial import EXACT_SUM, split_aggregate
 from cratepy.functions.bucket_boundaries import Bucketing, as_bucketing
 from cratepy.functions.volatility import is_immutable
 from cratepy.model.catalog.rollups import BUCKET_COLUMN, HIDDEN_PREFIX, RollupProgress
@@ -35,7 +35,7 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.records import dataclass
 from cratepy.sql.plan.formatting import expression_text
-from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER_KINDS, JSON_TEXT_KINDS, TEXT, DataType, TypeKind, innermost
+from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, JSON_TEXT_KINDS, TEXT, DataType, TypeKind, innermost
 from cratepy.types.registry import definition_of
 
 COUNT_ALL: Final = Aggregate("count", (), BIGINT)
@@ -64,6 +64,8 @@ class StoredValue:
     #: The name without the type, which a widening of the base table's columns does not change. It is empty for a longer
     #: time bucket that a query needs, which is not stored but computed from the stored bucket.
     stem: str
+    #: The places in the view's query that the value has. See :mod:`cratepy.sql.plan.rollups.widening`.
+    roles: tuple[str, ...] = ()
 
     @property
     def column_type(self) -> DataType:
@@ -79,11 +81,6 @@ class StoredValue:
     def label(self) -> str:
         """What EXPLAIN calls the value."""
         return self.expression.function if isinstance(self.expression, Aggregate) else expression_text(self.expression)
-
-    def is_stored_in(self, name: str) -> bool:
-        """Return True for the value's column, and for the one that it had while it was an integer."""
-        former = INTEGER_KINDS if self.column_type == DOUBLE else ()
-        return name == self.column_name or any(name == f"{self.stem}_{kind.name.lower()}" for kind in former)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,7 +121,11 @@ class Rollup:
         """The view's own columns that place a row in a partition or a shard. The others are not stored."""
         names = (*self.table.partitioned_by, self.table.clustered_by)
         pairs = zip(self.table.columns, self.outputs, strict=False)
-        return {column.name: output for column, output in pairs if column.name in names}
+        filled = {column.name: output for column, output in pairs if column.name in names}
+        for name in (name for name in self.table.partitioned_by if filled[name].type == TEXT):
+            # The value of a partition has a limit, and the beginning of a text places its row just as well.
+            filled[name] = Call("left", (filled[name], Literal(limits.KEY_TEXT_BYTES_MAX // 4, INTEGER)), TEXT)
+        return filled
 
     def apply_to_bucket(self, expression: Expression, bucket: Column) -> Expression:
         """Return an expression of the source's time with the start of the bucket in place of that time."""
@@ -269,7 +270,9 @@ def _list_related(aggregate: Aggregate) -> Iterator[Aggregate]:
     if aggregate.function in ("sum", "avg"):
         kind = aggregate.arguments[0].type
         if kind.is_integer or kind.kind in (TypeKind.REAL, TypeKind.DOUBLE):
-            yield replace(aggregate, function="sum", type=BIGINT if kind.is_integer else kind)
+            total = replace(aggregate, function="sum", type=BIGINT if kind.is_integer else kind)
+            # A sum of bigints can overflow where their average does not. Its partial sum cannot.
+            yield replace(total, function="_sum_exact", type=EXACT_SUM) if kind == BIGINT else total
             yield replace(aggregate, function="avg", type=DOUBLE)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from cratepy.errors import TypeMismatch
 from cratepy.functions.span_conditions import build_span_condition
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rollups import BUCKET_COLUMN, EXPIRED_COLUMN, GENERATION_COLUMN, ObsoleteRows
@@ -14,6 +15,7 @@ from cratepy.model.plan.relations import Filter, Item, PartitionColumn, Project,
 from cratepy.model.plan.rollup_reads import IS_STORED, build_placeholder
 from cratepy.model.plan.walk import conjunction, disjunction
 from cratepy.sql.plan.rollups.definition import Rollup, StoredValue, cast_if_needed
+from cratepy.sql.plan.rollups.widening import find_columns
 from cratepy.types.data_types import BIGINT, BOOLEAN
 from cratepy.types.time_spans import complement
 
@@ -62,17 +64,22 @@ class StoredRows:
         return Call(operator, (self._read_named(GENERATION_COLUMN), Literal(generation, BIGINT)), BOOLEAN)
 
     def _read_value(self, value: StoredValue) -> Expression:
-        """Return a stored value. Rows from before a column of the base table was widened have it in another column."""
+        """Return a stored value. Rows from before a column of the base table was widened have it in another column.
+
+        Raise TypeMismatch if no column has it.
+        """
         if not value.stem:
             return self._rollup.apply_to_bucket(value.expression, self._read_named(BUCKET_COLUMN))
         wanted = value.expression.type
-        current = {other.column_name for other in self._rollup.stored_values} - {value.column_name}
         found = [
-            cast_if_needed(self._read(column, value.label), wanted)
-            for column in self._rollup.table.columns
-            if value.is_stored_in(column.name) and column.name not in current
+            cast_if_needed(self._read(column, value.label), wanted) for column in find_columns(self._rollup, value)
         ]
-        return Call("coalesce", tuple(found), wanted) if len(found) > 1 else (*found, Literal(None, wanted))[0]
+        if not found:
+            raise TypeMismatch(
+                f"Materialized view '{self._shown_name}' has not stored {value.label} as {wanted.name}. "
+                "Use REFRESH MATERIALIZED VIEW"
+            )
+        return Call("coalesce", tuple(found), wanted) if len(found) > 1 else found[0]
 
     def _read_named(self, name: str) -> Column:
         column = self._rollup.table.column(name)

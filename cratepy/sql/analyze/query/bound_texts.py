@@ -1,0 +1,165 @@
+"""Rewrites the text of a view's query so that it keeps its meaning where the view's binding is not known.
+
+A dump creates each table with all of today's columns, and then the view from its text. As PostgreSQL does, the dumped
+text therefore gives another name to each later column that would be in the way, and lists what a ``*`` stands for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+
+from cratepy.errors import CrateError
+from cratepy.model.catalog.keywords import format_identifier
+from cratepy.model.catalog.schema import ViewDefinition
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql
+from cratepy.model.plan.external import FilesWanted
+from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.query.scope import NameTrace, Scope, matches_qualifier
+from cratepy.sql.analyze.view_binding import ViewBinding, walk_syntax
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.grammar.queries import parse_qualified_name, parse_query
+from cratepy.sql.parse.tokens import Cursor, tokenize_statements
+
+#: The index of the first token to replace, the index after the last, and the new text.
+_Edit = tuple[int, int, str]
+
+
+def drop_schemas_of_columns(text: str, catalog: CatalogView, *, is_stored: bool = False) -> str:
+    """Return a query with ``t.x`` in place of ``schema.t.x``, which stays valid when the table gets an alias.
+
+    The schema stays if the query has another relation called ``t``. A stored query may already have the alias.
+    """
+    cursor, query = _parse(text)
+    nodes = list(walk_syntax(query))
+    schemas: dict[str, set[str | None]] = {}
+    for node in nodes:
+        if isinstance(node, tree.TableName):
+            found = catalog.find(node.parts) if is_stored or node.alias is None else None
+            schemas.setdefault(node.alias or node.parts[-1], set()).add(found and found.name.schema)
+        elif isinstance(node, tree.DerivedTable | tree.FunctionTable) and node.alias is not None:
+            schemas.setdefault(node.alias, set()).add(None)
+    indexes = _index_tokens(cursor)
+    places = [(indexes[one.start], one.parts[:-1]) for one in nodes if isinstance(one, tree.Name) and one.start >= 0]
+    places += ((first, star.qualifier) for star, first, _ in _list_stars(cursor))
+    edits = {
+        (first, first + 2 * len(qualifier) - 2, "")
+        for first, qualifier in places
+        if len(qualifier) > 1 and schemas.get(qualifier[-1]) == {qualifier[-2]}
+    }
+    return _apply_edits(cursor, edits)
+
+
+def spell_out_binding(context: Context, view: ViewDefinition, binding: ViewBinding) -> str:
+    """Return a text that means without a binding what the view's query means with it.
+
+    That is the view's own text unless a later column is in the way, or if the view is broken.
+    """
+    state, search_path = context.catalog.state, view.search_path or (view.name.schema,)
+
+    def analyze(query: tree.Query, bound: ViewBinding | None, trace: NameTrace | None = None) -> object:
+        from cratepy.sql.analyze.query.queries import analyze_query  # avoids an import cycle
+
+        trial = Context(CatalogView(state, search_path), context.session, context.fold, str, ())
+        trial.catalog.binding, trial.name_trace = bound, trace
+        trial.is_ddl, trial.is_postgres = True, is_postgres_sql(view.sql)
+        try:
+            result = analyze_query(trial, query, parent=None, with_names={})
+        except (CrateError, FilesWanted):
+            return None
+        return result.relation, result.columns
+
+    if not binding.sources:
+        return view.sql
+    _, query = _parse(view.sql)
+    meaning = analyze(query, binding)
+    if meaning is None or meaning == analyze(query, None):
+        return view.sql
+    catalog = CatalogView(state, search_path)
+    catalog.binding = binding
+    cursor, query = _parse(drop_schemas_of_columns(view.sql, catalog, is_stored=binding.is_materialized))
+    analyze(query, binding, trace := NameTrace())
+    edits = {*_rename_unbound(cursor, trace, binding.mentioned_names), *_expand_stars(cursor, trace)}
+    text = _apply_edits(cursor, edits)
+    # The text must not tell the user the names of columns that the catalogs hide from them.
+    return text if all(context.catalog.access.sees(name.schema, name.name) for name in binding.sources) else view.sql
+
+
+def _rename_unbound(cursor: Cursor, trace: NameTrace, mentioned: Collection[str]) -> Iterator[_Edit]:
+    """Give a list of column aliases to each relation with an unbound column whose name the query uses."""
+    indexes = _index_tokens(cursor)
+    taken = {*mentioned, *(name for _, names, _ in trace.relations for name in names)}
+    for table, names, unbound in trace.relations:
+        aliases = [*table.columns, *names[len(table.columns) :]]
+        clashes = [i for i in range(len(table.columns), len(names)) if names[i] in unbound and names[i] in mentioned]
+        if not clashes:
+            continue
+        for position in clashes:
+            while aliases[position] in taken:
+                aliases[position] += "_1"
+        cursor.rewind(indexes[table.start])
+        parse_qualified_name(cursor)
+        first = cursor.index
+        written = cursor.take("as") + (table.alias is not None) + 2 * len(table.columns) + bool(table.columns)
+        listed = ", ".join(map(format_identifier, aliases[: clashes[-1] + 1]))
+        yield first, first + written, f" AS {format_identifier(table.alias or table.parts[-1])} ({listed}) "
+
+
+def _expand_stars(cursor: Cursor, trace: NameTrace) -> Iterator[_Edit]:
+    """List the columns of each ``*`` that covers a relation with unbound columns."""
+    scopes = {id(star): scope for star, scope in trace.stars}
+    for star, first, end in _list_stars(cursor):
+        if (scope := scopes.get(id(star))) is not None and (columns := _list_star_columns(scope, star.qualifier)):
+            yield first, end, f" {', '.join(columns)} "
+
+
+def _list_star_columns(scope: Scope, qualifier: tuple[str, ...]) -> Sequence[str]:
+    """Return the select list that a ``*`` stands for, or nothing if the ``*`` itself is right."""
+    sources = [source for source in scope.sources if not qualifier or matches_qualifier(source, qualifier)]
+    if not any(source.unbound for source in sources):
+        return ()
+    merged = {} if qualifier else scope.merged_sources
+    items = [format_identifier(name) for name in merged]
+    for source in sources:
+        is_shared = sum(other.alias == source.alias for other in scope.sources) > 1
+        prefix = "".join(f"{format_identifier(one)}." for one in (is_shared and source.schema, source.alias) if one)
+        if prefix and not source.unbound and not merged:
+            items.append(f"{prefix}*")
+        else:
+            names = (name for name in source.names() if not any(source is one for one in merged.get(name, ())))
+            items += (prefix + format_identifier(name) for name in names)
+    return items
+
+
+def _parse(text: str) -> tuple[Cursor, tree.Query]:
+    (cursor,) = tokenize_statements(text)
+    return cursor, parse_query(cursor)
+
+
+def _list_stars(cursor: Cursor) -> list[tuple[tree.Star, int, int]]:
+    """Return each ``*`` of a select list with the index of its first token and the index after its last."""
+    items = cursor.unnamed_items.items()
+    return [(node, end - 2 * len(node.qualifier) - 1, end) for end, node in items if isinstance(node, tree.Star)]
+
+
+def _index_tokens(cursor: Cursor) -> dict[int, int]:
+    """Return the index of each token by its offset in the text."""
+    indexes = {}
+    cursor.rewind(0)
+    while cursor.key:
+        indexes[cursor.start] = cursor.index
+        cursor.advance()
+    return indexes
+
+
+def _apply_edits(cursor: Cursor, edits: Iterable[_Edit]) -> str:
+    """Return the cursor's text with the edits made."""
+    pieces, copied_to = [], 0
+    for first, end, text in sorted(edits):
+        cursor.rewind(first)
+        before = cursor.source[copied_to : cursor.start]
+        # The line break ends a comment at the end of the text.
+        pieces += (before, "\n" * ("--" in before.rpartition("\n")[2]), " " * before[-1:].isalnum(), text)
+        cursor.rewind(end)
+        copied_to = cursor.start
+    return "".join(pieces) + cursor.source[copied_to:]
