@@ -2,14 +2,17 @@
 makes old partitions read-only.
 
 If the partition values determine the time, a whole partition is dropped once its newest possible row is too old.
-Otherwise a DELETE is run, which appears in ``sys.jobs`` like any other. No round depends on an earlier one, so a
-new master simply continues. Rollups keep the buckets of dropped partitions (:mod:`cratepy.server.views.downsampling`).
+Otherwise a DELETE is run, which appears in ``sys.jobs`` like any other. Either way, rollups keep what is removed
+(:mod:`cratepy.server.views.downsampling`). Work that is left unfinished is in the cluster state, so a new master
+simply continues.
 What was removed and what has to wait is recorded in the cluster state, for ``sys.retention``.
 """
 
 from __future__ import annotations
 
 import logging
+import math
+from collections.abc import Sequence
 from contextlib import aclosing
 from typing import Final
 
@@ -21,19 +24,27 @@ from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError
 from cratepy.execution.engine.constants import fold
 from cratepy.functions.partition_pruning import partitions_before
+from cratepy.model.catalog.expiry import Boundary, Removal
 from cratepy.model.catalog.names import SUPERUSER, quoted_name
 from cratepy.model.catalog.retention import RetentionPolicy, retention_policy
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.commands import AlterTableSettings, RecordRetention
-from cratepy.model.cluster.partitions import typed_values
+from cratepy.model.cluster.partitions import tables_with_shards, typed_values
 from cratepy.model.cluster.retention_progress import RetentionCause, RetentionDelay, RetentionProgress
+from cratepy.model.cluster.rollup_sources import find_relation
+from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.cluster.table_changes import TableFindings
+from cratepy.model.cluster.view_dependencies import find_protected_views, find_rollups_above
 from cratepy.model.plan.plans import DeletePlan
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.session.session import Session, SessionServices
 from cratepy.server.views.downsampling import WRITE_BLOCK, Downsampler
+from cratepy.server.views.expiry_bounds import find_end_of_partitions, round_to_step, wait_for_whole_buckets
 from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 from cratepy.server.views.refresh import ViewRefresher
 from cratepy.sql.compiler import compile_partition_columns
+from cratepy.types.temporal import MICROS, MILLIS
 
 logger = logging.getLogger(__name__)
 
@@ -42,6 +53,7 @@ _EXEMPTIONS: Final[dict[RetentionCause, str]] = {
     "closed": "is closed",
     "restoring": "is being restored",
 }
+_UPGRADE: Final[tuple[RetentionCause, str]] = "upgrade", "Rollups keep these rows only once all nodes are upgraded"
 
 
 class RetentionSchedule:
@@ -54,20 +66,87 @@ class RetentionSchedule:
         self._downsampler = Downsampler(cluster, services, refresher)
         #: The progress in the current round by table oid, which is ahead of the cluster state.
         self._progress: dict[str, RetentionProgress] = {}
+        self._unfinished = TableFindings(_has_unfinished_expiry)
+        self._seals_checked_at = -math.inf
 
     async def run(self) -> None:
         """Apply the retention policy of every table once per ``cluster.retention.interval``, until cancelled.
 
-        Nothing is done unless this node is the master and the interval is positive.
+        Nothing is done unless this node is the master. While the interval is 0, only begun work is finished.
         """
         last = self._clock.monotonic()
         while True:
             await trio.sleep(limits.RETENTION_WATCH_S)
+            if not self._cluster.is_master:
+                continue
             given = self._cluster.state.setting("cluster.retention.interval")
             interval_s = float(limits.RETENTION_INTERVAL_MS if given is None else given) / 1000
-            if self._cluster.is_master and 0 < interval_s <= self._clock.monotonic() - last:
-                await self._run_round()
-                last = self._clock.monotonic()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._stop_if_deposed, nursery.cancel_scope)
+                await self._finish_begun_work(is_paused=interval_s <= 0)
+                if 0 < interval_s <= self._clock.monotonic() - last:
+                    await self._run_round()
+                    last = self._clock.monotonic()
+                nursery.cancel_scope.cancel()
+
+    async def _stop_if_deposed(self, scope: trio.CancelScope) -> None:
+        """Cancel the work once this node is no longer the master, because its successor takes the same steps."""
+        await self._cluster.wait_for(lambda _state: not self._cluster.is_master, timeout_s=math.inf)
+        scope.cancel()
+
+    async def _finish_begun_work(self, *, is_paused: bool) -> None:
+        """Settle the sealed tables, and repeat in subscribed tables what the retention of their publishers has done."""
+        is_due = self._clock.monotonic() - self._seals_checked_at >= limits.RETENTION_SEAL_CHECK_S
+        for uuid in list(self._unfinished.update(self._cluster.state.tables)):
+            if (entry := self._cluster.state.tables.get(uuid)) is None or (record := entry.definition.expiry) is None:
+                continue
+            table = entry.definition
+            try:
+                if (
+                    record.seal is not None
+                    and (is_due or not record.seal.is_lasting)
+                    and not _is_restoring(self._cluster.state, table)
+                ):
+                    await self._settle(table, is_paused=is_paused)
+                elif record.due is not None and record.seal is None and self._find_wait(table) is None:
+                    await self._repeat_removal(table, record.due, record.due_partitions)
+            except CrateError as error:
+                logger.warning("the expiry of rows of %s failed, will retry: %s", table.name, error.message)
+        if is_due:
+            self._seals_checked_at = self._clock.monotonic()
+
+    async def _settle(self, table: TableDefinition, *, is_paused: bool) -> None:
+        """Settle a sealed table. Rows that came back after they were counted are deleted if its policy covers them."""
+        assert table.seal is not None
+        boundary, policy = table.seal.boundary, retention_policy(table)
+        await self._downsampler.settle(table.oid)
+        settled = find_relation(self._cluster.state, table.oid)
+        if is_paused or policy is None or policy.period_ms is None or settled is None or settled.seal is None:
+            return
+        is_covered = boundary.to_ticks(MILLIS) <= self._clock.wall_ms() - policy.period_ms
+        if is_covered and boundary.column == policy.column.name and settled.seal.is_lasting:
+            if _find_exemption(settled) is None and self._find_wait(settled) is None:
+                await self._expire_rows(settled, boundary)
+
+    async def _repeat_removal(self, table: TableDefinition, removal: Removal, partitions: Sequence[str]) -> None:
+        """Remove from a subscribed table what the retention of its publisher has removed."""
+        if removal.by_partitions:
+            time, bound_ms = table.column(removal.boundary.column), removal.boundary.to_ticks(MILLIS)
+            old = None if time is None else self._find_old_partitions(table, time, bound_ms)
+            await self._downsampler.drop_partitions(
+                table, [one for one in old or () if one.uuid in partitions], removal
+            )
+        else:
+            await self._downsampler.delete_rows(table, removal)
+
+    def _find_wait(self, table: TableDefinition) -> tuple[RetentionCause, str] | None:
+        """Return why rows cannot move from a relation into its rollups now, or None if they can."""
+        state = self._cluster.state
+        protected = find_protected_views(state, (table.name,))
+        above = [view for view in find_rollups_above(state, table.name) if view in protected]
+        if above and any(state.is_being_saved(one.uuid) for one in (table, *above)):
+            return "snapshot", "A snapshot is reading the table or one of its rollups"
+        return None
 
     async def _run_round(self) -> None:
         """Apply the retention policy of every table, and record the progress."""
@@ -151,7 +230,7 @@ class RetentionSchedule:
                 logger.info("could not record the progress of retention: %s", error.message)
 
     def _find_old_partitions(
-        self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int
+        self, table: TableDefinition, time: ColumnDefinition, bound_ms: int
     ) -> list[TableDefinition] | None:
         """Return the partitions whose rows are all older than ``bound_ms``, in milliseconds since 1970.
 
@@ -159,7 +238,7 @@ class RetentionSchedule:
         """
         state = self._cluster.state
         columns = compile_partition_columns(table, state=state, fold=fold, new_id=self._clock.new_id)
-        uuids = partitions_before(state, table.uuid, columns, policy.column, bound_ms)
+        uuids = partitions_before(state, table.uuid, columns, time, bound_ms)
         return None if uuids is None else [state.tables[uuid].definition for uuid in uuids]
 
     async def _remove_old_rows(
@@ -171,13 +250,19 @@ class RetentionSchedule:
         that may also hold newer ones. If an expired partition has to stay, return the cause and a description.
         """
         if table.rollup is not None:
-            await self._downsampler.drop_buckets(table, bound_ms)
-            return None
-        if (expired := self._find_old_partitions(table, policy, bound_ms)) is None:
-            await self._delete_rows(table, policy, bound_ms)
-            return None
+            if (wait := self._find_wait(table) if self._downsampler.has_boundaries else _UPGRADE) is None:
+                await self._downsampler.drop_buckets(table)
+            return wait
+        bound_ms = wait_for_whole_buckets(self._cluster.state, table, policy.column.name, bound_ms)
+        if (expired := self._find_old_partitions(table, policy.column, bound_ms)) is None:
+            return await self._remove_by_rows(table, policy, bound_ms)
         if partitions := [partition for partition in expired if _find_exemption(partition) is None]:
-            await self._downsampler.drop_partitions(table, partitions)
+            if (wait := self._find_wait(table)) is not None:
+                return wait
+            arguments = self._cluster.state, table, policy.column, partitions, bound_ms
+            end = await trio.to_thread.run_sync(find_end_of_partitions, *arguments)
+            removal = self._downsampler.describe_removal(table, end, by_partitions=True)
+            await self._downsampler.drop_partitions(table, partitions, removal)
             self._count_removal(table, partitions=len(partitions))
             for partition in partitions:
                 logger.info(
@@ -185,6 +270,35 @@ class RetentionSchedule:
                 )
         cause = next(filter(None, map(_find_exemption, expired)), None)
         return None if cause is None else (cause, f"An expired partition {_EXEMPTIONS[cause]}")
+
+    async def _remove_by_rows(
+        self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int
+    ) -> tuple[RetentionCause, str] | None:
+        """Remove the old rows of a table whose partitions, if any, do not tell their age. Return what that waits for."""
+        state, downsampler = self._cluster.state, self._downsampler
+        above = find_rollups_above(state, table.name)
+        if not downsampler.has_boundaries and any(view in above for view in find_protected_views(state, (table.name,))):
+            return _UPGRADE
+        if not downsampler.has_boundaries or not (above or table.is_published):
+            await self._delete_rows(table, policy, bound_ms)
+            return None
+        assert policy.period_ms is not None
+        bound_ms = round_to_step(state, table, bound_ms, policy.period_ms)
+        bound_ms = wait_for_whole_buckets(state, table, policy.column.name, bound_ms)
+        boundary = Boundary(policy.column.name, bound_ms * MICROS.per_millisecond)
+        if not await downsampler.has_rows_before(table, boundary):
+            return None
+        if (wait := self._find_wait(table)) is None:
+            await self._expire_rows(table, boundary)
+        return wait
+
+    async def _expire_rows(self, table: TableDefinition, boundary: Boundary) -> None:
+        """Move the rows of a table before a boundary into its rollups, unless a block forbids deleting them."""
+        check_blocks(table, "DELETE")
+        removal = self._downsampler.describe_removal(table, boundary, by_partitions=False)
+        if rows := await self._downsampler.delete_rows(table, removal):
+            self._count_removal(table, rows=rows)
+            logger.info("retention has deleted %d rows of %s", rows, table.name)
 
     async def _delete_rows(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
         """Delete the rows whose retention column is before ``bound_ms``, in milliseconds since 1970."""
@@ -211,7 +325,7 @@ class RetentionSchedule:
 
     async def _block_old_partitions(self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int) -> None:
         """Set ``blocks.write`` on the partitions older than ``bound_ms``, unless they already have that setting."""
-        partitions = self._find_old_partitions(table, policy, bound_ms)
+        partitions = self._find_old_partitions(table, policy.column, bound_ms)
         if partitions is None:
             logger.warning(
                 (
@@ -227,6 +341,15 @@ class RetentionSchedule:
                     AlterTableSettings(name=table.name, settings={WRITE_BLOCK: True}, partition=partition.uuid)
                 )
                 logger.info("partition %s of %s is read-only now", dict(typed_values(table, partition)), table.name)
+
+
+def _has_unfinished_expiry(table: TableState) -> bool:
+    record = table.definition.expiry
+    return record is not None and table.definition.is_relation and (record.seal is not None or record.due is not None)
+
+
+def _is_restoring(state: ClusterState, table: TableDefinition) -> bool:
+    return any(state.tables[uuid].definition.restored_from for uuid in tables_with_shards(state, table.uuid))
 
 
 def _find_exemption(definition: TableDefinition) -> RetentionCause | None:

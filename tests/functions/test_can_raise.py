@@ -14,8 +14,8 @@ from cratepy.functions.registry import SCALARS
 from cratepy.functions.signatures import TypeVariable, substitute
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import StatementContext
-from cratepy.types.cast_rules import can_cast
 from cratepy.model.plan.rollup_reads import PLACEHOLDERS
+from cratepy.types.cast_rules import can_cast
 from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, NUMERIC, TEXT, DataType
 from cratepy.types.registry import TYPE_NAMES
 from tests.functions.edge_values import VALUES, values_of

@@ -14,6 +14,7 @@ import msgspec
 
 from cratepy.cluster.allocation import allocation, full_disks, rerouting
 from cratepy.cluster.metadata import (
+    expiry,
     materialized_views,
     resizes,
     restores,
@@ -92,7 +93,6 @@ from cratepy.model.cluster.commands import (
     EndSnapshot,
     EndVerification,
     ExpireRows,
-    SealRows,
     GrantRoles,
     MoveCopies,
     PutObjects,
@@ -104,8 +104,10 @@ from cratepy.model.cluster.commands import (
     ReportRepositoryWait,
     RerouteShard,
     ReserveNumbers,
+    RestoreHistory,
     RetireNodes,
     RetryFailedShards,
+    SealRows,
     SetClusterSettings,
     SetCounter,
     ShardFailed,
@@ -113,7 +115,6 @@ from cratepy.model.cluster.commands import (
     SwapTables,
     SyncSubscription,
 )
-from cratepy.cluster.metadata import expiry
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_protected_views, list_materialized_views
 
@@ -170,6 +171,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return materialized_views.begin_refresh(state, command, avoided)
         case ExpireRows():
             return expiry.expire_rows(state, command)
+        case RestoreHistory():
+            return expiry.restore_history(state, command)
         case SealRows():
             return expiry.seal_rows(state, command)
         case EndRefresh():

@@ -11,17 +11,17 @@ skip them, and the master then takes the last two steps as soon as the table has
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
 
 from cratepy.cluster.metadata.materialized_views import end_refresh
-from cratepy.cluster.metadata.table_commands import drop_partitions, with_definitions
+from cratepy.cluster.metadata.table_commands import drop_partitions, drop_tables, list_partitions, with_definitions
 from cratepy.errors import DependentObjects, VersionConflict
 from cratepy.model.catalog.expiry import Boundary, Seal, TableExpiry
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.commands import ExpireRows, SealRows
+from cratepy.model.cluster.commands import ExpireRows, RestoreHistory, SealRows
 from cratepy.model.cluster.rollup_sources import find_direct_rollups, find_relation, find_skipped
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_protected_views, find_rollups_above, may_hold_back
@@ -146,6 +146,20 @@ def skip_counted_rows(state: ClusterState, name: RelationName, views: Collection
     return with_definitions(state, (replace(table, expiry=record),))
 
 
+def restore_history(state: ClusterState, command: RestoreHistory) -> ClusterState:
+    """Publish the expired rows that a rollup has got from a dump, with their boundary, and drop the dump's table."""
+    if command.table_uuid not in state.tables:
+        raise VersionConflict("The table with the expired buckets was dropped while they were restored")
+    state = drop_tables(end_refresh(state, command.end), (command.table_uuid,))
+    view = find_relation(state, command.end.view_oid)
+    if view is None or view.materialized is None or view.rollup is None or command.expired is None:
+        return state
+    view = _with_progress(view, expired=command.expired.unite(view.rollup.expired), expired_ms=command.end.ended_ms)
+    state = with_definitions(state, (view,))
+    assert view.materialized is not None
+    return skip_counted_rows(state, view.materialized.sources[0].name, (view,)) if command.skips else state
+
+
 def follow_swap(state: ClusterState, names: Collection[RelationName]) -> ClusterState:
     """Return the state after a swap, in which no rollup counts the new table's rows from before its boundary."""
     for name in names:
@@ -173,3 +187,34 @@ def follow_column_changes(before: ClusterState, after: ClusterState, table_uuid:
             name = renamed[boundary.column]
             changed.append(_with_progress(view, expired=None if name is None else Boundary(name, boundary.before_us)))
     return with_definitions(after, changed) if changed else after
+
+
+# --- subscribed tables -----------------------------------------------------------------------------------------------
+
+
+def follow_publisher(
+    state: ClusterState, table: TableDefinition, remote: TableDefinition, remotes: Sequence[TableDefinition]
+) -> tuple[ClusterState, TableDefinition]:
+    """Note in a subscribed table that the publisher's retention has removed rows, and return the state and the table.
+
+    If the table has rollups, the removal is due here too, and the master repeats it. The partitions that it took are
+    those which the publisher no longer has. The master drops only those among them that are old enough.
+    """
+    record, removal = table.expiry or TableExpiry(), remote.expiry.last if remote.expiry else None
+    if removal is None or not record.is_behind(removal) or record.due is not None:
+        return state, table
+    if not find_rollups_above(state, table.name):
+        record = replace(record, last=removal)
+    else:
+        sources = {uuid for one in remotes for uuid in one.uuids}
+        values = {one.partition.values for one in remotes if one.partition is not None}
+        is_rewritten = table.mirror_of is not None and table.mirror_of.uuid not in remote.uuids
+        gone = (
+            one.uuid
+            for one in list_partitions(state, state.tables[table.uuid])
+            if one.partition is not None and one.mirror_of is not None and one.mirror_of.uuid not in sources
+            if not is_rewritten or one.partition.values not in values
+        )
+        record = replace(record, due=removal, due_partitions=tuple(gone) if removal.by_partitions else ())
+    state = with_definitions(state, (replace(table, expiry=record),))
+    return state, state.tables[table.uuid].definition

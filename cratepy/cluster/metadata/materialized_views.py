@@ -19,7 +19,6 @@ from cratepy.cluster.allocation import allocation
 from cratepy.cluster.metadata.table_commands import (
     check_primaries,
     check_shard_limit,
-    drop_partitions,
     drop_tables,
     list_partitions,
     with_definitions,
@@ -34,7 +33,6 @@ from cratepy.model.cluster.commands import (
     BeginRefresh,
     DropMaterializedViews,
     EndRefresh,
-    ExpireRows,
     RenameTable,
     SwapTables,
 )
@@ -45,7 +43,6 @@ from cratepy.model.cluster.view_dependencies import (
     find_dependent_views,
     find_materialized_view,
     find_protected_views,
-    find_rollups_above,
     list_materialized_views,
     refuse_broken_views,
     refuse_expired_partitions,
@@ -72,7 +69,7 @@ def begin_refresh(state: ClusterState, command: BeginRefresh, avoided: Collectio
     view = replace(
         table.materialized,
         claim=command.claim,
-        rollup=table.rollup and table.rollup.start_generation(command.claim.started_ms, command.outdated),
+        rollup=table.rollup and table.rollup.start_generation(command.claim.started_ms, revises=command.revises),
     )
     if command.columns:
         next_oid = max(column.oid for column in command.columns) + 1
@@ -112,7 +109,8 @@ def end_refresh(state: ClusterState, command: EndRefresh) -> ClusterState:
     if command.error:
         if claim.is_creation:
             return drop_tables(state, (table.uuid,))
-        view = replace(view, claim=None, error=command.error, failed_ms=command.ended_ms)
+        rollup = view.rollup and view.rollup.end_revision()
+        view = replace(view, claim=None, error=command.error, failed_ms=command.ended_ms, rollup=rollup)
         state = with_definitions(state, (replace(table, materialized=view),))
         return drop_tables(state, (claim.staging_uuid,)) if claim.staging_uuid else state
     view = replace(
@@ -133,9 +131,9 @@ def end_refresh(state: ClusterState, command: EndRefresh) -> ClusterState:
 def _publish_progress(current: RollupProgress, command: EndRefresh) -> RollupProgress:
     """Return the progress that a refresh has written, with the boundaries as they are now."""
     if command.progress is None:
-        return RollupProgress(started=current.started)
+        return RollupProgress(started=current.started, revision=current.revision).end_revision()
     progress = replace(
-        command.progress, expired=current.expired, expired_ms=current.expired_ms, skipped=current.skipped
+        command.progress.end_revision(), expired=current.expired, expired_ms=current.expired_ms, skipped=current.skipped
     )
     return progress if command.expired_before_us is None else progress.with_history_before(command.expired_before_us)
 

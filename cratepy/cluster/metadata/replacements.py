@@ -78,7 +78,8 @@ def switch_complete(state: ClusterState, table_uuid: str) -> ClusterState:
     ]
     complete = [(old, new) for old, new in pairs if not describe_switch_wait(state, old.uuid, new.uuid, step=0)]
     if is_outdated(table):
-        is_complete = len(complete) == len(pairs) and not state.is_being_saved(table.uuid)
+        is_expiring = table.expiry is not None and table.expiry.due is not None
+        is_complete = len(complete) == len(pairs) and not state.is_being_saved(table.uuid) and not is_expiring
         return _switch_table(state, table) if is_complete else state
     if complete:
         state = _switch_partitions(state, table, complete)
@@ -118,6 +119,7 @@ def _switch_table(state: ClusterState, table: TableDefinition) -> ClusterState:
         _reveal(staging.definition, table),
         oid=table.oid,
         is_published=table.is_published,
+        expiry=table.expiry,
         rewritten_from=(*table.rewritten_from, *table.uuids)[-limits.FORMER_IDENTITIES_KEPT :],
     )
     partitions = [_reveal(staged, _find_replaced(state, table, staged)) for staged in list_partitions(state, staging)]

@@ -17,6 +17,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.cluster.allocation import allocation
+from cratepy.cluster.metadata.expiry import follow_publisher
 from cratepy.cluster.metadata.replacements import (
     can_follow,
     drop_replacement,
@@ -214,6 +215,8 @@ def _sync_mirror(
     Without ``may_stage``, a resized table is copied over its rows, and a rewritten one raises SubscriptionRefused.
     """
     source = _build_mirror_source(subscription, remote)
+    if known is not None and may_stage:
+        state, known = follow_publisher(state, known, remote, remotes)
     if known is not None and not can_follow(state, known, source):
         if may_stage or is_outdated(known):
             partitions = list_partitions(state, state.tables[known.uuid])
@@ -280,6 +283,7 @@ def _adopt_schema(known: TableDefinition, remote: TableDefinition, subscription:
         rewritten_from=known.rewritten_from,
         is_staging=known.is_staging,
         replacement_uuid=known.replacement_uuid,
+        expiry=known.expiry,
         version=known.version,
     )
 
@@ -299,8 +303,13 @@ def _sync_partitions(
     """
     mirrors = dict(partitions_of(state, table.uuid).by_values)
     new, resized, outdated, stopped = [], [], [], []
+    # The rollups have yet to take over these partitions.
+    due = {values for values, one in mirrors.items() if table.expiry and one in table.expiry.due_partitions}
+    mirrors = {values: one for values, one in mirrors.items() if values not in due}
     for remote in remotes:
         assert remote.partition is not None
+        if remote.partition.values in due:
+            continue
         known_uuid, source = mirrors.pop(remote.partition.values, None), _build_mirror_source(subscription, remote)
         if known_uuid is None:
             new.append(_build_partition(remote, subscription, table))

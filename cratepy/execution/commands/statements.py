@@ -90,7 +90,6 @@ from cratepy.model.cluster.commands import (
     EndSnapshot,
     EndVerification,
     ExpireRows,
-    SealRows,
     GrantRoles,
     MoveCopies,
     PutObjects,
@@ -102,8 +101,10 @@ from cratepy.model.cluster.commands import (
     ReportRepositoryWait,
     RerouteShard,
     ReserveNumbers,
+    RestoreHistory,
     RetireNodes,
     RetryFailedShards,
+    SealRows,
     SetClusterSettings,
     SetCounter,
     ShardFailed,
@@ -367,6 +368,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | EndRefresh()
             | ExpireRows()
             | SealRows()
+            | RestoreHistory()
             | BeginResize()
             | BeginRewrite()
             | AdvanceResize()

@@ -253,6 +253,8 @@ def bind_plan(
         whole = () if asked is None else bucketing.narrow(max(asked[0], read.usable_from), asked[1])
         stored = subtract(whole, changes.buckets[read.slot])
         rest = subtract(wanted if asked is None else intersect(wanted, unite([asked])), stored)
+        if read.reader is not None and wanted != ALL_TIMES:
+            stored = intersect(stored, wanted)
         if read.reader is not None and read.usable_from > NULL_TIME:
             rest = intersect(rest, bucketing.widen(times.get((IS_RECOMPUTED, read.reader), ALL_TIMES)))
         for function, spans in (IS_STORED, stored), (IS_RECOMPUTED, rest), (IS_KEPT, wanted), (IS_SELECTED, ALL_TIMES):

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.model.catalog.expiry import Boundary
-from cratepy.types.time_spans import ALL_TIMES, EARLIEST, Spans, subtract, unite
+from cratepy.types.time_spans import ALL_TIMES, EARLIEST, Spans, subtract
 
 #: The names of the columns of a rollup's table that statements do not see begin with this.
 HIDDEN_PREFIX: Final = "_rollup_"
@@ -82,6 +82,8 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
     #: Generations with a time before which they remove the older expired rows, until those rows have been deleted.
     removed: tuple[tuple[int, int], ...] = ()
     has_expired_rows: bool = False
+    #: Rises before and after the owner changes expired rows, and is odd meanwhile. The rollups above depend on it.
+    revision: int = 0
     #: All rows of the source that have expired into the view were before this boundary, and when the last ones did.
     expired: Boundary | None = None
     expired_ms: int = 0
@@ -95,7 +97,7 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
         """The start of the first bucket that the view shows."""
         return self.kept_from if self.shown_from is None else self.shown_from
 
-    def start_generation(self, now_ms: int, outdated: Spans = ()) -> RollupProgress:
+    def start_generation(self, now_ms: int, *, revises: bool = False) -> RollupProgress:
         """Return the progress with the generations of a new refresh, which may delete the rows that no longer count."""
         is_recent = 0 <= now_ms - self.replaced_ms < limits.ROLLUP_REPLACED_KEPT_MS
         keeps_rows = is_recent and len(self.replaced) < limits.ROLLUP_REPLACED_GENERATIONS_MAX
@@ -103,8 +105,12 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
             self,
             started=self.started + limits.ROLLUP_WRITE_ATTEMPTS_MAX,
             readable_from=self.readable_from if keeps_rows else self.generation,
-            pending=unite((*self.pending, *outdated)),
+            revision=self.revision + revises,
         )
+
+    def end_revision(self) -> RollupProgress:
+        """Return the progress after a refresh that may have changed expired rows, whether or not it has succeeded."""
+        return replace(self, revision=self.revision + self.revision % 2)
 
     def for_attempt(self, attempt: int) -> RollupProgress:
         """Return the progress for the running refresh's attempt with this number, which is counted from 1."""
@@ -134,13 +140,14 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
 
     def with_history_before(self, end_us: int) -> RollupProgress:
         """Return the progress of a view whose expired rows are all before a time, or that has none with EARLIEST."""
+        pending = self.pending if self.skipped is None or self.skipped.before_us <= end_us else ALL_TIMES
         if end_us <= EARLIEST:
-            return replace(self, expired=None, skipped=None, expired_partitions=())
+            return replace(self, expired=None, skipped=None, expired_partitions=(), pending=pending)
 
         def lower(boundary: Boundary | None) -> Boundary | None:
             return boundary and replace(boundary, before_us=min(boundary.before_us, end_us))
 
-        return replace(self, expired=lower(self.expired), skipped=lower(self.skipped))
+        return replace(self, expired=lower(self.expired), skipped=lower(self.skipped), pending=pending)
 
     def with_expired_partitions(self, values: Iterable[tuple[str | None, ...]]) -> RollupProgress:
         """Return the progress that also remembers the partitions with these values as expired."""

@@ -12,7 +12,6 @@ import msgspec
 
 from cratepy.model.catalog.catalog_objects import CatalogObject
 from cratepy.model.catalog.expiry import Boundary, Removal, Seal
-from cratepy.types.time_spans import Spans
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition
 from cratepy.model.catalog.materialized_views import RefreshClaim
 from cratepy.model.catalog.mirrors import MirrorCheckpoint
@@ -149,8 +148,8 @@ class BeginRefresh(msgspec.Struct, frozen=True, tag_field="$", tag="begin_refres
     column_types: tuple[DataType, ...] = ()
     #: The new columns of a rollup, if the types in its query have changed.
     columns: tuple[ColumnDefinition, ...] = ()
-    #: Times whose buckets in a rollup are not current from now on, even if the refresh fails.
-    outdated: Spans = ()
+    #: True if the expired rows of a rollup are going to be changed, so that the rollups above must read them again.
+    revises: bool = False
 
 
 class EndRefresh(msgspec.Struct, frozen=True, tag_field="$", tag="end_refresh", kw_only=True):
@@ -165,6 +164,16 @@ class EndRefresh(msgspec.Struct, frozen=True, tag_field="$", tag="end_refresh", 
     progress: RollupProgress | None = None
     #: For a rollup whose expired rows were deleted, a time after all that remain, if that may be before its boundary.
     expired_before_us: int | None = None
+
+
+class RestoreHistory(msgspec.Struct, frozen=True, tag_field="$", tag="restore_history", kw_only=True):
+    """Ends a refresh that has copied a rollup's expired rows from the table of a dump, and drops that table."""
+
+    end: EndRefresh
+    table_uuid: str
+    #: The rollup's boundary in the dump, and whether it skipped the rows of its table before that.
+    expired: Boundary | None
+    skips: bool
 
 
 class ExpireRows(msgspec.Struct, frozen=True, tag_field="$", tag="expire_rows", kw_only=True):
@@ -719,6 +728,7 @@ Command = (
     | EndRefresh
     | ExpireRows
     | SealRows
+    | RestoreHistory
     | CreateSchema
     | DropSchema
     | AlterTableSettings

@@ -40,4 +40,4 @@ def has_new_history(table: TableDefinition) -> bool:
     if (progress := table.rollup) is None:
         return table.seal is not None
     has_columns = any(column.name.startswith(HISTORY_PREFIX) for column in table.columns)
-    return has_columns or progress.skipped is not None or progress.shown_from is not None
+    return has_columns or progress.revision > 0 or progress.skipped is not None or progress.shown_from is not None

@@ -216,6 +216,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.EndRefresh()
             | commands.ExpireRows()
             | commands.SealRows()
+            | commands.RestoreHistory()
             | commands.EndVerification()
             | commands.BeginResize()
             | commands.BeginRewrite()

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.engine.constants import fold
+from cratepy.functions.partition_pruning import partitions_before
 from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.retention import retention_policy
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.rollup_sources import find_direct_rollups
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import may_hold_back
 from cratepy.sql.analyze.query.rollups import describe_rollup
+from cratepy.sql.compiler import compile_partition_columns
 from cratepy.sql.plan.rollups.definition import Rollup
 from cratepy.sql.plan.rollups.group_parts import list_unmergeable
 from cratepy.types.temporal import MICROS, MILLIS
@@ -43,7 +45,9 @@ def round_to_step(state: ClusterState, table: TableDefinition, bound_ms: int, pe
     readers = _describe_readers(state, table)
     if not readers or table.expiry is None or table.expiry.last is None:
         return bound_ms
-    longest_ms = min(max(_find_shortest_bucket_ms(readers), MILLIS.per_hour), period_ms * limits.RETENTION_STEP_SHARE_MAX)
+    longest_ms = min(
+        max(_find_shortest_bucket_ms(readers), MILLIS.per_hour), period_ms * limits.RETENTION_STEP_SHARE_MAX
+    )
     step_ms = next((step for step in _STEPS_MS if step <= longest_ms), 1)
     last_ms, rounded_ms = table.expiry.last.boundary.to_ticks(MILLIS), bound_ms - bound_ms % step_ms
     return max(last_ms, rounded_ms) if rounded_ms - step_ms <= last_ms <= bound_ms else bound_ms
@@ -72,13 +76,21 @@ def find_handover_end(state: ClusterState, rollup: Rollup, start: int) -> int:
     return bucketing.boundary_before(min((start - start % step, *ends)))
 
 
-def find_end_of_partitions(column: str, bound_ms: int, are_all_before: Callable[[int], bool]) -> Boundary:
-    """Return the earliest boundary that has some partitions before it, given that ``bound_ms`` has."""
-    low, high = MILLIS.year_1, bound_ms
+def find_end_of_partitions(
+    state: ClusterState,
+    table: TableDefinition,
+    time: ColumnDefinition,
+    partitions: Sequence[TableDefinition],
+    bound_ms: int,
+) -> Boundary:
+    """Return the earliest boundary that all rows of these partitions are before, given that ``bound_ms`` is one."""
+    columns = compile_partition_columns(table, state=state, fold=fold, new_id=str)
+    uuids, low, high = {one.uuid for one in partitions}, MILLIS.year_1, bound_ms
     while high - low > 1:
         middle = (low + high) // 2
-        low, high = (low, middle) if are_all_before(middle) else (middle, high)
-    return Boundary(column, high * MICROS.per_millisecond)
+        are_before = uuids.issubset(partitions_before(state, table.uuid, columns, time, middle) or ())
+        low, high = (low, middle) if are_before else (middle, high)
+    return Boundary(time.name, high * MICROS.per_millisecond)
 
 
 def _describe_readers(state: ClusterState, source: TableDefinition) -> list[Rollup]:

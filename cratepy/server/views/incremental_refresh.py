@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, Final, Literal
+from typing import Any, Literal
 
 from msgspec.structs import replace
 
@@ -18,6 +18,7 @@ from cratepy.errors import NodeUnavailable, ShardUnavailable, StaleRouting, Vers
 from cratepy.execution.distributed.rollup_reads import Changes, bind_plan, list_bucketings, to_buckets
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.engine.constants import fold
+from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.materialized_views import RECOMPUTED
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.rollups import (
@@ -28,25 +29,34 @@ from cratepy.model.catalog.rollups import (
     ObsoleteRows,
     RollupProgress,
     ShardMark,
-    table_of_shard,
 )
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import DropPartitions
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.plan.plans import NO_STATEMENT, CompiledStatement, InsertPlan, QueryPlan
-from cratepy.model.plan.scanned_tables import find_scanned_tables
-from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.plan.rollup_reads import IS_KEPT, IS_RECOMPUTED, IS_SELECTED, IS_STORED
+from cratepy.model.plan.scanned_tables import find_scanned_tables
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.server.views.expiry_bounds import find_view_start
-from cratepy.sql.plan.rollups.definition import COUNT_ALL, Rollup, canonical_key
-from cratepy.sql.plan.rollups.group_parts import list_unmergeable
 from cratepy.records import dataclass
 from cratepy.server.session.session import SessionServices
+from cratepy.server.views.expiry_bounds import find_view_start
 from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 from cratepy.shards.primary.primary_routing import wait_until_opened
 from cratepy.sql.analyze.query.rollups import describe_rollup
-from cratepy.types.time_spans import ALL_TIMES, EARLIEST, END, NULL_TIME, Spans, between, complement, intersect, subtract, unite
+from cratepy.sql.plan.rollups.definition import COUNT_ALL, Rollup, canonical_key
+from cratepy.sql.plan.rollups.group_parts import list_unmergeable
+from cratepy.types.time_spans import (
+    ALL_TIMES,
+    EARLIEST,
+    END,
+    NULL_TIME,
+    Spans,
+    between,
+    complement,
+    intersect,
+    subtract,
+    unite,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -168,7 +178,9 @@ class IncrementalRefresh:
 
     async def _write_expired(self, expiring: ExpiringRows) -> tuple[int, Spans, dict[str, ShardMark]]:
         """Write the expired rows. Return their number, the buckets that lose rows, and the marks of what was read."""
-        prepared = await self._prepare("expired", reads=lambda uuid: not expiring.partitions or uuid in expiring.partitions)
+        prepared = await self._prepare(
+            "expired", reads=lambda uuid: not expiring.partitions or uuid in expiring.partitions
+        )
         bucketings, marks = list_bucketings(prepared.query.rollups[0]), prepared.changes.marks[prepared.slot]
         # The rollups above may need the buckets that this one no longer shows.
         times = subtract(bucketings[-1].widen(expiring.buckets) or ALL_TIMES, unite([(EARLIEST, self._find_floor())]))
@@ -186,7 +198,11 @@ class IncrementalRefresh:
         if expiring.before is not None:
             table = self._cluster.state.tables[prepared.query.rollups[0].base_uuid].definition
             column = table.column(expiring.before.column)
-            if column is None or table.seal is None or table.seal.boundary.unite(expiring.before) != table.seal.boundary:
+            if (
+                column is None
+                or table.seal is None
+                or table.seal.boundary.unite(expiring.before) != table.seal.boundary
+            ):
                 raise VersionConflict("The table was swapped or restored while its rows expired")
             old = unite([(EARLIEST, expiring.before.to_ticks(column.type.unit))])
             return {(IS_SELECTED, prepared.slot): old if is_expired else complement(old)}
@@ -254,7 +270,10 @@ class IncrementalRefresh:
         assert query is not None
         base_uuid = query.rollups[0].base_uuid
         phases = (
-            replace(phase, shards=tuple(one for one in phase.shards if one.scanned_uuid != base_uuid or reads(one.table_uuid)))
+            replace(
+                phase,
+                shards=tuple(one for one in phase.shards if one.scanned_uuid != base_uuid or reads(one.table_uuid)),
+            )
             for phase in query.phases
         )
         query = replace(query, phases=tuple(phases))
@@ -328,4 +347,6 @@ def _describe_rows(rows: ObsoleteRows, parameters: list[Any]) -> str:
         compare(GENERATION_COLUMN, "<=", rows.last_generation),
         f"({' OR '.join(buckets)})",
     ]
-    return " AND ".join([*terms, *{"live": [f"NOT {EXPIRED_COLUMN}"], "expired": [EXPIRED_COLUMN], "all": []}[rows.kind]])
+    return " AND ".join(
+        [*terms, *{"live": [f"NOT {EXPIRED_COLUMN}"], "expired": [EXPIRED_COLUMN], "all": []}[rows.kind]]
+    )

@@ -1,10 +1,11 @@
 """Runs the statements of a refresh as the owner of a materialized view, in the only kind of session
-that writes to it.
+that writes to it. Retention uses such a session for a table too, as the superuser.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import aclosing
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from cratepy.model.plan.plans import CompiledStatement, RefreshPlan
 from cratepy.model.plan.scanned_tables import find_scanned_tables
 from cratepy.model.settings.session_settings import TIME_ZONE
 from cratepy.server.session.session import Session, SessionServices
+from cratepy.types.arrow import from_arrow
 from cratepy.types.time_zones import UTC
 
 #: The name of the table that a maintenance session fills, as it is written in that session's statements.
@@ -33,16 +35,17 @@ class MaintenanceSession:
 
     def __init__(self, services: SessionServices, view: TableDefinition, target_uuid: str) -> None:
         record = view.materialized
-        assert record is not None
         self._services = services
         # The comment shows the view in ``sys.jobs``. Names contain no asterisks, so none can end it.
-        self._comment = f"\n/* refresh of {view.name} */"
-        self._session = Session(services, user=record.owner, aborts_transactions=False, protocol="refresh")
+        user, work = (SUPERUSER, "retention") if record is None else (record.owner, "refresh")
+        self._comment = f"\n/* {work} of {view.name} */"
+        self._session = Session(services, user=user, aborts_transactions=False, protocol=work)
         self._session.maintained_uuid = target_uuid
         settings = self._session.settings
         settings.reset(None)  # The owner's own defaults, such as a statement timeout, are for interactive use.
-        settings.set("search_path", ", ".join(map(quoted_name, record.search_path)))
-        for name, value in {TIME_ZONE: UTC.name, **record.settings}.items():
+        if record is not None:
+            settings.set("search_path", ", ".join(map(quoted_name, record.search_path)))
+        for name, value in {TIME_ZONE: UTC.name, **({} if record is None else record.settings)}.items():
             settings.set(name, value)
 
     async def compile(self, text: str) -> CompiledStatement:
@@ -54,6 +57,14 @@ class MaintenanceSession:
         compiled = await self.compile(text)
         await self.refresh_tables(sorted({uuid for _, uuid in find_scanned_tables(compiled.plan)}))
         return await self.execute(compiled, parameters)
+
+    async def fetch(self, text: str, parameters: Sequence[Any] = ()) -> list[tuple[Any, ...]]:
+        """Run a query with few rows like :meth:`run`, and return them as SQL values."""
+        async with aclosing(await self.run(text, parameters)) as result:
+            rows, columns = list(result.rows or ()), result.columns or ()
+            while result.rows is None and (batch := await result.receive()) is not None:
+                rows += zip(*(from_arrow(batch.column(f"c{one.id}"), one.type) for one in columns), strict=True)
+        return rows
 
     async def execute(self, compiled: CompiledStatement, parameters: Sequence[Any] = ()) -> Result:
         """Run a compiled statement on the rows that are visible now."""

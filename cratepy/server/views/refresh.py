@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Final
 
@@ -23,7 +23,8 @@ from cratepy.execution.engine.constants import fold
 from cratepy.execution.results import Result
 from cratepy.model.catalog.materialized_views import RefreshClaim
 from cratepy.model.catalog.refresh_schedule import ROLLUP_REFRESH_MS
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.rollup_history import add_columns
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.commands import BeginRefresh, CreateTable, EndRefresh
 from cratepy.model.cluster.partitions import tables_with_shards
@@ -125,14 +126,19 @@ class ViewRefresher:
         return False
 
     @asynccontextmanager
-    async def claim_rollup(self, oid: int) -> AsyncIterator[tuple[TableDefinition, RefreshClaim]]:
-        """Claim a rollup for a new generation, and provide its table and the claim. The block must end the refresh."""
+    async def claim_rollup(
+        self, oid: int, *, added: Sequence[ColumnDefinition] = (), revises: bool = False
+    ) -> AsyncIterator[tuple[TableDefinition, RefreshClaim]]:
+        """Claim a rollup for a new generation, and provide its table and the claim. The block must end the refresh.
+
+        The table gets those hidden columns in ``added`` that it lacks. ``revises`` announces a change of expired rows.
+        """
         view = await self._wait_until_idle(oid)
         async with self._new_claim() as claim:
-            begin = BeginRefresh(view_oid=oid, claim=claim)
+            begin = BeginRefresh(view_oid=oid, claim=claim, revises=revises)
             try:
                 check_blocks(view, "INSERT")
-                columns = complete_columns(describe_rollup(view, self._cluster.state, fold))
+                columns = add_columns(view, complete_columns(describe_rollup(view, self._cluster.state, fold)), added)
             except CrateError:
                 await self._cluster.submit(begin)  # The claim is needed only to record the error.
                 raise

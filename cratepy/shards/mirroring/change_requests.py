@@ -11,6 +11,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, Condition, CrateError, ShardUnavailable, StaleRouting, error_to_wire
+from cratepy.model.catalog.expiry import Removal
 from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, Resize
 from cratepy.model.catalog.rewrites import apply_rewrite
 from cratepy.model.catalog.schema import TableDefinition
@@ -61,6 +62,8 @@ class ShardChanges(msgspec.Struct, frozen=True, kw_only=True):
     resize: Resize | None = None
     #: The class name and message of the error for a row that the rewrite cannot convert. The page is then empty.
     error: tuple[str, str] | None = None
+    #: The last round of retention that the source shard knew of after it had read the page.
+    removal: Removal | None = None
 
 
 class ChangeRequests:
@@ -148,6 +151,7 @@ def _read_page(copy: Shard, request: ReadChanges, convert: ConvertRows) -> Shard
         rows=None if rows is None or not rows.num_rows else encode_rows(rows),
         is_last=page.is_last,
         resize=page.definition.resize,
+        removal=None if (expiry := copy.definition.expiry) is None else expiry.last,
     )
 
 

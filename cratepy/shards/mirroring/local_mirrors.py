@@ -19,6 +19,7 @@ from cratepy.errors import CrateError
 from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.model.cluster.commands import MirrorReport, ReportMirrors
 from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.model.cluster.view_dependencies import find_rollups_above
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.mirroring.shard_mirror import MirrorServices, ShardMirror
@@ -60,6 +61,10 @@ class LocalMirrors:
             wait_visible_on_replicas=wait_visible_on_replicas,
             request_report=lambda: self._report_requested.set(),
             may_stage=lambda: lowest_protocol_level(cluster) >= Capability.STAGED_SUBSCRIPTIONS,
+            keeps_history=lambda name: (
+                lowest_protocol_level(cluster) >= Capability.EXPIRY_BOUNDARIES
+                and bool(find_rollups_above(cluster.state, name))
+            ),
             poll_s=lambda: max(limits.MIRROR_POLL_S, len(self._running) / limits.MIRROR_POLLS_PER_S),
         )
 

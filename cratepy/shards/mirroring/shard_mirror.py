@@ -25,7 +25,9 @@ import trio
 from cratepy import limits
 from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest, CrateError, DiskFull, ResizeFailed, StaleRouting, error_to_wire
+from cratepy.model.catalog.expiry import Removal, TableExpiry
 from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, MirrorCheckpoint, MirrorSource
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rewrites import ORIGIN
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import subcolumns_of
@@ -59,6 +61,8 @@ class MirrorServices:
     request_report: Callable[[], None]
     #: Returns True if all nodes know the staging tables that replace subscribed ones.
     may_stage: Callable[[], bool]
+    #: Returns True if rollups take over the rows that expire in the table of this name.
+    keeps_history: Callable[[RelationName], bool]
     poll_s: Callable[[], float]
 
 
@@ -248,6 +252,8 @@ class ShardMirror:
         page = await self._fetch(shard)
         if page.cursor is None:
             return None
+        if page.removal is not None and not page.removal.by_partitions and self._waits_for_rollups(page.removal):
+            raise StaleRouting(f"the rollups of {self.copy.definition.name} have yet to take over its expired rows")
         await self._apply_deletes(shard, page.deleted, page.cursor)
         if page.rows is not None:
             rows = await trio.to_thread.run_sync(self._decode_rows, page.rows)
@@ -264,6 +270,12 @@ class ShardMirror:
         if self.source.subscription:
             return 0
         return page.resize.step if page.resize is not None and page.resize.mirror_uuid == self.copy.table_uuid else -1
+
+    def _waits_for_rollups(self, removal: Removal) -> bool:
+        """Return True if a page may have deletes of the publisher's retention, whose rows a rollup here must keep."""
+        table = self.copy.definition
+        is_behind = bool(self.source.subscription) and (table.expiry or TableExpiry()).is_behind(removal)
+        return is_behind and not table.is_staging and self._services.keeps_history(table.name)
 
     async def _fetch(self, shard: int, *, skips_rows: bool = False) -> ShardChanges:
         """Fetch the next page of a source shard.

@@ -120,7 +120,10 @@ class Subscriber:
         await self._cluster.submit(
             SyncSubscription(name=subscription.name, id=subscription.id, published=published, may_stage=may_stage)
         )
-        return -1 if self._get_problem(subscription) else published.version
+        tables = (table.definition for table in self._cluster.state.tables.values())
+        # What waits for the rollups of a table is synchronized afterwards.
+        is_expiring = any(one.subscription == subscription.name and one.expiry and one.expiry.due for one in tables)
+        return -1 if is_expiring or self._get_problem(subscription) else published.version
 
     def _get_problem(self, subscription: Subscription) -> str:
         """Return the problem that the cluster state currently records for the subscription."""

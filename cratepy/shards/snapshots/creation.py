@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, TypeVar
 
@@ -216,6 +217,7 @@ class SnapshotCreator:
         attempt = self._clock.new_id()
         claim = Claim(library.store, "snapshot", id=f"{snapshot.id}-{attempt}", clock=self._clock)
         try:
+            await self._cluster.wait_for(lambda state: not _has_expiring_rows(state, snapshot), timeout_s=math.inf)
             await self._wait_for_cleanup(snapshot, claim)
             sent = await self._upload_shards(snapshot, attempt, claim)
             return await self._write_metadata(snapshot, history, library, attempt, claim, sent)
@@ -367,6 +369,12 @@ class SnapshotCreator:
         await self._ask(snapshot, write)
         await self._ask(snapshot, lambda: library.write_index(added=[head_key(snapshot.name, snapshot.id)]))
         return ("PARTIAL" if failures else "SUCCESS"), reason
+
+
+def _has_expiring_rows(state: ClusterState, snapshot: RunningSnapshot) -> bool:
+    """Return True while rows of one of the snapshot's tables are on their way into rollups. That ends by itself."""
+    seals = (state.tables[uuid].definition.seal for uuid in snapshot.relations if uuid in state.tables)
+    return any(seal is not None and not seal.is_lasting for seal in seals)
 
 
 def other_than(state: ClusterState) -> Callable[[ClusterState], bool]:

@@ -314,7 +314,7 @@ class CatalogView:
         if found.materialized is not None and found is not self.maintained and changes_rows:
             raise OperationOnInaccessibleRelation(f'cannot change materialized view "{found.name}"')
         check_blocks(found, operation)
-        if not is_local:
+        if not is_local and found is not self.maintained:
             check_replication(found, operation)
         return found
 

@@ -24,8 +24,10 @@ T = TypeVar("T")
 #: versions would restore materialized views as ordinary tables, and users without their limits and tokens.
 FORMAT_WITH_VIEWS: Final = 2
 FORMAT_WITH_CREDENTIALS: Final = 3
+#: They would also miscount the expired rows of some rollups.
+FORMAT_WITH_HISTORY: Final = 4
 #: The newest format.
-FORMAT: Final = FORMAT_WITH_CREDENTIALS
+FORMAT: Final = FORMAT_WITH_HISTORY
 _HEADER: Final = struct.Struct("<8sIIQ")
 _CHECKSUM: Final = struct.Struct("<I")
 

@@ -30,9 +30,11 @@ from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Role, has_agent_credentials
 from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefinition
+from cratepy.model.cluster.rollup_sources import has_new_history
 from cratepy.storage.manifest import FileEntry, Manifest
 from cratepy.storage.repository.envelope import (
     FORMAT_WITH_CREDENTIALS,
+    FORMAT_WITH_HISTORY,
     FORMAT_WITH_VIEWS,
     decode_envelope,
     encode_envelope,
@@ -257,6 +259,8 @@ class SnapshotLibrary:
         number = FORMAT_WITH_VIEWS if any(table.materialized is not None for table in contents.tables) else 1
         if has_agent_credentials(contents.roles):
             number = FORMAT_WITH_CREDENTIALS
+        if any(map(has_new_history, contents.tables)):
+            number = FORMAT_WITH_HISTORY
         data = encode_envelope(_CONTENTS, contents, is_compressed=self._is_compressed, format_number=number)
         name = f"{CONTENTS}/{snapshot_id}-{attempt}"
         self.store.put(name, [data], len(data))

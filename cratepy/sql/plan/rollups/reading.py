@@ -22,7 +22,6 @@ from msgspec.structs import replace
 from cratepy.errors import CrateError, TypeMismatch, UnsupportedFeature, ViewNotPopulated
 from cratepy.functions.span_conditions import build_span_condition
 from cratepy.model.catalog.expiry import Boundary
-from cratepy.sql.plan.rollups.group_parts import GroupParts
 from cratepy.model.catalog.materialized_views import RECOMPUTED
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
@@ -30,7 +29,7 @@ from cratepy.model.catalog.rollups import table_of_shard
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Aggregate, Branch, Call, Case, Column, Expression, Literal
+from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal
 from cratepy.model.plan.plans import QueryPlan
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -60,10 +59,11 @@ from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.model.settings.session_settings import VIEW_READS
 from cratepy.records import dataclass
 from cratepy.sql.plan.rollups.definition import COUNT_ALL, GroupedScan, Rollup, as_grouped_scan, cast_if_needed
+from cratepy.sql.plan.rollups.group_parts import GroupParts
 from cratepy.sql.plan.rollups.matching import INEQUALITIES, GroupInputs, Match, match_rollup
 from cratepy.sql.plan.rollups.stored_rows import StoredRows
 from cratepy.sql.plan.rules.constants import Fold, fold_constants
-from cratepy.types.data_types import BIGINT, BOOLEAN, TypeKind
+from cratepy.types.data_types import TypeKind
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, NULL_TIME, Spans, subtract, unite
 
 
@@ -269,7 +269,9 @@ class _Rewriter:
     def _add_read(self, rollup: Rollup, name: str, *, is_fresh: bool) -> RollupRead:
         """Describe a read of all buckets that the view keeps, and give it the next slot."""
         progress, lowest = rollup.progress, rollup.levels[0]
-        base_uuid, is_current = lowest.groups.scan.table_uuid, rollup.fingerprint == progress.fingerprint
+        revisions = sum(level.progress.revision for level in rollup.levels[:-1])
+        fingerprint = f"{rollup.fingerprint}/{revisions}" if revisions else rollup.fingerprint
+        base_uuid, is_current = lowest.groups.scan.table_uuid, fingerprint == progress.fingerprint
         tables = self._state.tables
         present = {uuid for uuid in tables_with_shards(self._state, base_uuid) if not tables[uuid].definition.is_closed}
         gone = (mark.extent for key, mark in progress.marks.items() if table_of_shard(key) not in present)
@@ -282,7 +284,7 @@ class _Rewriter:
             base_uuid=base_uuid if is_fresh else "",
             time_source=f"c{lowest.bucketing.column.id}",
             buckets=tuple(level.bucketing.expression for level in rollup.levels),
-            fingerprint=rollup.fingerprint,
+            fingerprint=fingerprint,
             marks=progress.marks if is_current else {},
             changed=changed if is_fresh else (),
             wanted=_list_times_from(progress.start),
@@ -306,7 +308,9 @@ class _Rewriter:
         rollup, values = inputs.rollup, [value for value, _ in inputs.columns.values()]
         shown_name = rollup.table.name if read.name else RelationName(scan.table.schema, f"rollup of {scan.table.name}")
         with_expired, history = history is not None, history or {}
-        stored = StoredRows(rollup, shown_name, self._new_id).build(values, history, read.slot, with_expired=with_expired)
+        stored = StoredRows(rollup, shown_name, self._new_id).build(
+            values, history, read.slot, with_expired=with_expired
+        )
         wanted = (*(column for _, column in inputs.columns.values()), *history.values())
         columns = tuple(OutputColumn(column.id, column.name, column.type) for column in wanted)
         if not read.base_uuid:
