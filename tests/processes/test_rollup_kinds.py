@@ -233,3 +233,11 @@ def test_expired_buckets_are_kept_and_joined_to_the_current_devices(client, rete
         wait_for(retention, f"SELECT count(*) FROM {client.schema}.{name}", [[0]])
     check_views(client, weekly)
     client.run("DROP TABLE recent CASCADE")
+
+
+def test_retention_does_not_take_buckets_of_integers_for_times(client, retention):  # noqa: F811
+    views = create_views(client, ["SELECT time_bucket(100, n) AS b, max(ts) AS last FROM readings GROUP BY 1"])
+    client.run("""ALTER MATERIALIZED VIEW v0 SET ("retention.column" = 'last', "retention.period" = '1 day')""")
+    waiting = f"SELECT count(*) FROM sys.retention WHERE table_schema = '{client.schema}' AND reason LIKE '%integers%'"
+    wait_for(retention, waiting, [[1]])
+    check_views(client, views)

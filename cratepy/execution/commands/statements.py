@@ -101,8 +101,10 @@ from cratepy.model.cluster.commands import (
     ReportRepositoryWait,
     RerouteShard,
     ReserveNumbers,
+    RestoreHistory,
     RetireNodes,
     RetryFailedShards,
+    SealRows,
     SetClusterSettings,
     SetCounter,
     ShardFailed,
@@ -365,6 +367,8 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | BeginRefresh()
             | EndRefresh()
             | ExpireRows()
+            | SealRows()
+            | RestoreHistory()
             | BeginResize()
             | BeginRewrite()
             | AdvanceResize()

@@ -12,8 +12,9 @@ import msgspec
 
 from cratepy.errors import Obstacle, SQLParseError
 from cratepy.limits import TABLE_COLUMNS_MAX
+from cratepy.model.catalog.expiry import Seal, TableExpiry
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
-from cratepy.model.catalog.materialized_views import MaterializedView
+from cratepy.model.catalog.materialized_views import MaterializedView, ViewSource
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rollups import RollupProgress
@@ -75,6 +76,8 @@ class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit
     #: For strings without a length, True if they were declared as ``varchar`` and False if as ``text``. Only the
     #: catalogs tell the two apart. It is None for other types, and in columns of earlier versions.
     is_varchar: bool | None = None
+    #: For a hidden column of a rollup, the places in the view's query whose values it has stored.
+    roles: tuple[str, ...] = ()
 
     @property
     def declared_type(self) -> DataType:
@@ -199,6 +202,8 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     comment: str = ""
     #: Set if the table stores a materialized view. Its partitions do not have the record.
     materialized: MaterializedView | None = None
+    #: Set once retention has moved rows into a rollup, or has removed rows that are published.
+    expiry: TableExpiry | None = None
     #: True for the table, and its partitions, that is filled to replace a materialized view or a subscribed table.
     is_staging: bool = False
     #: For a subscribed table, the uuid of the staging table that is filled to replace it or some of its partitions.
@@ -227,6 +232,11 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     def rollup(self) -> RollupProgress | None:
         """The progress of an incrementally maintained view, or None for any other table."""
         return None if self.materialized is None else self.materialized.rollup
+
+    @property
+    def seal(self) -> Seal | None:
+        """What keeps writes away from the times whose rows are expiring, or None."""
+        return None if self.expiry is None else self.expiry.seal
 
     @property
     def visible_columns(self) -> tuple[ColumnDefinition, ...]:
@@ -278,6 +288,7 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
             restored_from=None,
             settings=settings,
             materialized=view,
+            expiry=self.expiry and self.expiry.for_copy(),
         )
 
     def has_constraint(self, constraint: str | int) -> bool:
@@ -363,6 +374,8 @@ class ViewDefinition(msgspec.Struct, frozen=True, gc=False):
     #: The search path under which the view was defined.
     search_path: tuple[str, ...] = ()
     comment: str = ""
+    #: What the names in the query are bound to. It is empty in a view of an earlier version.
+    sources: tuple[ViewSource, ...] = ()
 
 
 def primary_key_name(definition: TableDefinition) -> str:

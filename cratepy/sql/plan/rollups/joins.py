@@ -64,27 +64,37 @@ class RollupJoin:
     #: The tables that are joined to the groups.
     scans: tuple[Scan, ...]
 
-    def apply(
-        self, groups: Relation, keys: dict[int, Expression], merges: Sequence[Item], new_id: Callable[[], int]
-    ) -> tuple[Relation, dict[int, Expression]]:
-        """Join and aggregate a rollup's groups. ``keys`` are their columns by the ids of the rollup's keys.
-
-        Return the result, which also has ``merges``, and its columns by the ids that they have in the view's query.
-        """
+    def renumber(self, new_id: Callable[[], int]) -> JoinRead:
+        """Return the join for one read of the view, with column ids of the reading statement."""
         copy = renumber_columns(self.aggregation, new_id)
         assert isinstance(copy, Aggregation)
-        (own,) = (one for one in operators(self.aggregation) if isinstance(one, Values))
+        (groups,) = (one for one in operators(self.aggregation) if isinstance(one, Values))
+        pairs = zip(*((*one.keys, *one.aggregates) for one in (self.aggregation, copy)), strict=True)
+        columns = {old.id: item_reference(new) for old, new in pairs}
+        return JoinRead(aggregation=copy, key_ids=tuple(column.id for column in groups.columns), columns=columns)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JoinRead:
+    """A :class:`RollupJoin` in one query."""
+
+    aggregation: Aggregation
+    #: The ids of the rollup's keys that the columns of the Values stand for.
+    key_ids: tuple[int, ...]
+    #: The columns of the aggregation, by the ids that they have in the view's query.
+    columns: dict[int, Expression]
+
+    def apply(self, groups: Relation, keys: dict[int, Expression], merges: Sequence[Item]) -> Relation:
+        """Join a rollup's groups and aggregate them, also by ``merges``. ``keys`` are their columns by ``key_ids``."""
 
         def insert_groups(relation: Relation) -> Relation:
             if not isinstance(relation, Values):
                 return relation
-            pairs = zip(own.columns, relation.columns, strict=True)
-            renamed = (Item(new.id, new.name, keys[old.id]) for old, new in pairs)
+            renamed = (Item(to.id, to.name, keys[key]) for key, to in zip(self.key_ids, relation.columns, strict=True))
             return Project(groups, (*renamed, *identity_items(output_columns(groups))))
 
-        old_items, new_items = ((*one.keys, *one.aggregates) for one in (self.aggregation, copy))
-        result = Aggregation(map_relations(copy.child, insert_groups), copy.keys, (*copy.aggregates, *merges))
-        return result, {old.id: item_reference(new) for old, new in zip(old_items, new_items, strict=True)}
+        joined = map_relations(self.aggregation.child, insert_groups)
+        return Aggregation(joined, self.aggregation.keys, (*self.aggregation.aggregates, *merges))
 
 
 def has_join(aggregation: Aggregation) -> bool:
