@@ -123,7 +123,7 @@ def list_shifts(conversion: Call | Cast) -> Iterator[ZoneShift | None]:
         find_zone = find_iso_zone if conversion.function == "timezone" else find_zone_or_abbreviation
         zone = find_zone(name.value) if isinstance(name, Literal) and isinstance(name.value, str) else None
         if zone is None or not zone.is_utc:
-            yield zone and ZoneShift(zone, source.kind == TypeKind.TIMESTAMPTZ)
+            yield None if zone is None else ZoneShift(zone, source.kind == TypeKind.TIMESTAMPTZ)
 
 
 def add_shift(shifts: tuple[ZoneShift, ...], shift: ZoneShift) -> tuple[ZoneShift, ...] | None:

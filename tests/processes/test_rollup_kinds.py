@@ -10,6 +10,7 @@ import itertools
 import psycopg
 import pytest
 
+from harness.processes import SqlError
 from tests import effort
 from tests.processes.test_rollups import NEVER, START_MS, Client, retention  # noqa: F401 (a fixture)
 from tests.processes.waiting import wait_for
@@ -179,6 +180,23 @@ def test_a_view_with_a_join_follows_both_tables(client):
     client.run("DROP TABLE tags CASCADE")
 
 
+def test_the_owner_of_a_view_must_still_read_the_joined_table(client, cluster):
+    client.run(
+        "CREATE USER joiner WITH (password = 'pw')",
+        f"GRANT DQL, DDL ON SCHEMA {client.schema} TO joiner",
+    )
+    owner = Client(cluster.nodes[2], client.schema, "joiner")
+    try:
+        check_views(owner, create_views(owner, JOINS[:1]))
+        client.run("DENY DQL ON TABLE devices TO joiner")
+        for mode in "fresh", "stored":
+            with pytest.raises(psycopg.Error, match="devices|privilege"):
+                client.run(f"SET materialized_view_reads = {mode}", "SELECT * FROM v0")
+    finally:
+        owner.connection.close()
+        client.run("DROP MATERIALIZED VIEW IF EXISTS v0", "DROP USER joiner")
+
+
 def test_create_says_why_a_join_or_a_bucket_is_not_incremental(client):
     create_views(client, JOINS[:1])
     client.run("CREATE TABLE guessed (v INT) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
@@ -241,3 +259,15 @@ def test_retention_does_not_take_buckets_of_integers_for_times(client, retention
     waiting = f"SELECT count(*) FROM sys.retention WHERE table_schema = '{client.schema}' AND reason LIKE '%integers%'"
     wait_for(retention, waiting, [[1]])
     check_views(client, views)
+
+
+def test_gaps_are_filled_in_local_times_up_to_now(client):
+    filled = "SELECT time_bucket_gapfill('1 minute', local) AS b FROM readings "
+    filled += "WHERE local >= now() - INTERVAL '10 minutes' AND local <= now() GROUP BY 1"
+    ends_now = "max(b) = date_bin('1 minute', now() AT TIME ZONE 'Asia/Tokyo', '2000-01-01'::timestamp)"
+    assert client.run("SET TIME ZONE 'Asia/Tokyo'", f"SELECT count(*), {ends_now} FROM ({filled}) AS f") == [(11, True)]
+
+
+def test_a_width_without_a_unit_is_not_taken_for_seconds(client, cluster):
+    with pytest.raises(SqlError, match="has no unit"):
+        cluster.nodes[0].sql(f"SELECT time_bucket(?, ms) FROM {client.schema}.readings", ["10"])

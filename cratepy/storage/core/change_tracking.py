@@ -169,7 +169,7 @@ def _cover_column(column: pa.Array | None, positions: np.ndarray | None = None) 
         return ((NULL_TIME, EARLIEST),)
     if positions is not None:
         column = column.take(pa.array(positions))
-    times = view_numbers(column.drop_null()).astype(np.int64, copy=False)
+    times: np.ndarray = view_numbers(column.drop_null()).astype(np.int64, copy=False)
     return cover_times(
         times * TICKS_PER_DAY if pa.types.is_date32(column.type) else times, has_null=column.null_count > 0
     )

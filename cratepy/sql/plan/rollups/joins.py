@@ -70,7 +70,7 @@ class RollupJoin:
         assert isinstance(copy, Aggregation)
         (groups,) = (one for one in operators(self.aggregation) if isinstance(one, Values))
         pairs = zip(*((*one.keys, *one.aggregates) for one in (self.aggregation, copy)), strict=True)
-        columns = {old.id: item_reference(new) for old, new in pairs}
+        columns: dict[int, Expression] = {old.id: item_reference(new) for old, new in pairs}
         return JoinRead(aggregation=copy, key_ids=tuple(column.id for column in groups.columns), columns=columns)
 
 

@@ -45,6 +45,25 @@ def test_summaries_are_merged_only_if_all_nodes_can(call: str) -> None:
     assert "until all nodes of the cluster are upgraded" in error_of(f"SELECT {call} FROM m", STATE, session=session)
 
 
+@pytest.mark.parametrize(
+    ("rest", "is_new"),
+    [
+        ("time_bucket(10, k) AS b FROM m GROUP BY 1", True),
+        ("date_trunc('day', ts) AS b FROM m JOIN other USING (k) GROUP BY 1", True),
+        ("time_bucket(10, k) AS a, date_trunc('day', ts) AS b FROM m GROUP BY 1, 2", False),
+    ],
+)
+def test_a_view_is_not_incremental_if_older_nodes_could_not_maintain_it(rest: str, is_new: bool) -> None:
+    state = with_tables("CREATE TABLE m (k INT, ts TIMESTAMP)", "CREATE TABLE other (k INT)")
+    text, older = (
+        f"CREATE MATERIALIZED VIEW v AS SELECT {rest}",
+        SessionView(protocol_level=Capability.MORE_ROLLUPS - 1),
+    )
+    assert analysis(text, state).notices[-1].endswith("is incremental")
+    assert ("is_plain_rollup=False" in repr(analysis(text, state).statement)) == is_new
+    assert ("is not incremental" in analysis(text, state, session=older).notices[-1]) == is_new
+
+
 def test_a_covariance_is_split_only_if_all_nodes_can_merge_it() -> None:
     text = "SELECT k, covar_pop(v, k) FROM m GROUP BY ROLLUP (k)"
     assert "_merge_covariance" in repr(analysis(text, STATE).statement)
