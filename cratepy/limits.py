@@ -1043,7 +1043,7 @@ VIEW_LONG_TURN_WAIT_MS: Final = 30_000
 #: Setting ``cluster.materialized_views.refresh_timeout``: the default.
 VIEW_REFRESH_TIMEOUT_MS: Final = 3_600_000
 #: How long retention waits for rollups whose owners may not hold it back. Expired partitions refuse writes meanwhile.
-VIEW_READERS_WAIT_S: Final = 60.0
+VIEW_READERS_WAIT_S: Final = 300.0
 #: How long a refresh pauses before each use of a compute thread while the statements of clients are using them.
 BACKGROUND_PAUSE_S: Final = 0.01
 #: After a refresh, the schedule leaves a view alone for this many times the refresh's duration, up to a maximum.

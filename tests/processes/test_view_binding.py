@@ -26,8 +26,9 @@ def client(cluster):
 def dump(client, name):
     """Return the query of a view as pg_dump gets it."""
     ((oid,),) = client.run(f"SELECT '{name}'::regclass::oid")
+    ((path,),) = client.run("SHOW search_path")
     ((text,),) = client.run("SET dump_mode = dump", f"SELECT pg_get_viewdef('{oid}'::oid)")
-    client.run("RESET dump_mode")
+    client.run("RESET ALL", f"SET search_path = {path}")
     return text.rstrip(";")
 
 

@@ -50,6 +50,7 @@ from cratepy.model.cluster.view_dependencies import (
     refuse_broken_views,
     refuse_expired_partitions,
 )
+from cratepy.types.time_spans import ALL_TIMES
 
 
 def begin_refresh(state: ClusterState, command: BeginRefresh, avoided: Collection[str]) -> ClusterState:
@@ -216,6 +217,23 @@ def notify_broken_views(before: ClusterState, after: ClusterState) -> ClusterSta
         if (notice := next(_describe_losses(view, before, after), ""))
     ]
     return with_definitions(after, changed) if changed else after
+
+
+def notify_left_out_views(state: ClusterState, source: RelationName, refreshed: Collection[int]) -> ClusterState:
+    """Return the state with a notice in each rollup above a relation that has not taken over its expiring rows.
+
+    ``refreshed`` has the oids of those that have. The stored buckets of the others are no longer current.
+    """
+    changed = []
+    for table in find_rollups_above(state, source):
+        if table.oid not in refreshed and (view := table.materialized) is not None and view.rollup is not None:
+            notice = (
+                f"Retention has removed rows of '{source}' that the view could not take over, so it has lost them. "
+                "Retention waits only for views whose owner has DDL on what they read"
+            )
+            noted = replace(view, notice=notice, rollup=replace(view.rollup, pending=ALL_TIMES))
+            changed.append(replace(table, materialized=noted))
+    return with_definitions(state, changed) if changed else state
 
 
 def _describe_losses(view: MaterializedView, before: ClusterState, after: ClusterState) -> Iterator[str]:

@@ -6,7 +6,8 @@ provider is empty. This is slow per row but suits tables of up to a few thousand
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 import pyarrow as pa
@@ -75,12 +76,21 @@ PROVIDERS: Final[Mapping[RelationName, Provider]] = {
     )
     for table, provider in providers.items()
 }
+#: The tables that show the types of columns. A widening changes those of a rollup before the cluster state has them.
+_COLUMN_CATALOGS: Final = (RelationName("information_schema", "columns"), RelationName("pg_catalog", "pg_attribute"))
 
 
 class SystemTables:
     """Reads system tables from this node's point of view."""
 
-    def __init__(self, *, describe_views: DescribeViews, find_view_sources: FindViewSources = find_no_sources) -> None:
+    def __init__(
+        self,
+        *,
+        describe_views: DescribeViews,
+        find_view_sources: FindViewSources = find_no_sources,
+        show_current_types: Callable[[ClusterState], ClusterState] = lambda state: state,
+    ) -> None:
+        self._show_current_types = show_current_types
         self._find_view_sources = find_view_sources
         self._describe_views = describe_views
 
@@ -98,8 +108,9 @@ class SystemTables:
             described = self._describe_views(local.state)
             return {name: found for name, found in described.items() if str(name) in visible.views}
 
+        shown = replace(local, state=self._show_current_types(local.state)) if table in _COLUMN_CATALOGS else local
         view = SystemView(
-            restrict_to_user(context.user, local), context, describe_views, local.state, self._find_view_sources
+            restrict_to_user(context.user, shown), context, describe_views, local.state, self._find_view_sources
         )
         provided = () if provider is None else provider(view)
         rows = list(adapt_for_dump(table, view, provided) if is_dumping(context) else provided)

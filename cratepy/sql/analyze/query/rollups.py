@@ -100,6 +100,16 @@ def with_current_types(table: TableDefinition, state: ClusterState, fold: Fold) 
     return replace(table, columns=(*own, *table.columns[len(outputs) :]))
 
 
+def show_current_types(state: ClusterState, fold: Fold) -> ClusterState:
+    """Return the state for the catalogs of columns, in which each rollup has the types that its query gives now."""
+    rollups = {
+        uuid: replace(table, definition=with_current_types(table.definition, state, fold))
+        for uuid, table in state.tables.items()
+        if table.definition.rollup is not None
+    }
+    return replace(state, tables={**state.tables, **rollups}) if rollups else state
+
+
 def complete_columns(rollup: Rollup) -> tuple[ColumnDefinition, ...]:
     """Return the columns of a rollup's table with any hidden column that it lacks, and with the widened types.
 
