@@ -139,8 +139,10 @@ def expire_rows(state: ClusterState, command: ExpireRows) -> ClusterState:
     definitions = (table.definition for table in state.tables.values() if table.definition.is_relation)
     source = next((table for table in definitions if table.oid == command.source_oid), None)
     ended = {end.view_oid for end in command.ends} - {command.source_oid}
-    if source is None or {view.oid for view in find_rollups_above(state, source.name)} != ended:
+    above = set() if source is None else {view.oid for view in find_rollups_above(state, source.name)}
+    if source is None or not above & {one.oid for one in find_protected_views(state, (source.name,))} <= ended <= above:
         raise VersionConflict("The materialized views of the table were changed while its rows expired")
+    state = notify_left_out_views(state, source.name, ended)
     for end in command.ends:
         state = end_refresh(state, end)
     if command.drop is None:

@@ -22,6 +22,7 @@ from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.cluster.commands import AlterTableSettings, DropPartitions, EndRefresh, ExpireRows
 from cratepy.model.cluster.view_dependencies import find_rollups_above
 from cratepy.server.session.session import SessionServices
+from cratepy.server.views.expiry_waits import ExpiryWaits
 from cratepy.server.views.incremental_refresh import ExpiringRows, IncrementalRefresh
 from cratepy.server.views.maintenance import MaintenanceSession
 from cratepy.server.views.refresh import ViewRefresher
@@ -79,27 +80,34 @@ class Downsampler:
         """
         above = find_rollups_above(self._cluster.state, source.name)
         ends, checks = [], []
+        now_ms = self._services.clock.wall_ms()
+        waits = ExpiryWaits(self._refresher.supervisor, self._cluster.state, source, now_ms=now_ms)
         async with AsyncExitStack() as stack:
             for listed in (source, *above) if drop is None else above:
-                view, claim = await stack.enter_async_context(self._refresher.claim_rollup(listed.oid))
-                session = await stack.enter_async_context(aclosing(MaintenanceSession(self._services, view, view.uuid)))
-                assert view.materialized is not None
-                is_direct = view.materialized.sources[0].name == source.name
-                refresh = IncrementalRefresh(self._cluster, self._services, session, view)
-                written = await refresh.write(expiring if is_direct else ExpiringRows())
-                progress, ended_ms = written.progress, self._services.clock.wall_ms()
-                if view.oid == source.oid:
-                    kept_from = expiring.buckets[-1][1]
-                    progress = replace(progress, kept_from=kept_from).with_replaced(((EARLIEST, kept_from),), ended_ms)
-                elif not is_direct:
-                    # A late row can reach the view below between this refresh and that view's own.
-                    progress = replace(progress, pending=expiring.buckets)
-                elif drop is not None:
-                    checks.append((refresh, written.expired_marks))
-                    tables = map(self._cluster.state.tables.get, drop.partitions)
-                    partitions = (table.definition.partition for table in tables if table is not None)
-                    progress = progress.with_expired_partitions(one.values for one in partitions if one is not None)
-                ends.append(EndRefresh(view_oid=view.oid, claim_id=claim.id, ended_ms=ended_ms, progress=progress))
+                async with waits.attempt(listed, stack) as own:
+                    view, claim = await own.enter_async_context(self._refresher.claim_rollup(listed.oid))
+                    session = await own.enter_async_context(
+                        aclosing(MaintenanceSession(self._services, view, view.uuid))
+                    )
+                    assert view.materialized is not None
+                    is_direct = view.materialized.sources[0].name == source.name
+                    refresh = IncrementalRefresh(self._cluster, self._services, session, view)
+                    written = await refresh.write(expiring if is_direct else ExpiringRows())
+                    progress, ended_ms = written.progress, self._services.clock.wall_ms()
+                    if view.oid == source.oid:
+                        kept_from = expiring.buckets[-1][1]
+                        progress = replace(progress, kept_from=kept_from).with_replaced(
+                            ((EARLIEST, kept_from),), ended_ms
+                        )
+                    elif not is_direct:
+                        # A late row can reach the view below between this refresh and that view's own.
+                        progress = replace(progress, pending=expiring.buckets)
+                    elif drop is not None:
+                        checks.append((refresh, written.expired_marks))
+                        tables = map(self._cluster.state.tables.get, drop.partitions)
+                        partitions = (table.definition.partition for table in tables if table is not None)
+                        progress = progress.with_expired_partitions(one.values for one in partitions if one is not None)
+                    ends.append(EndRefresh(view_oid=view.oid, claim_id=claim.id, ended_ms=ended_ms, progress=progress))
             for refresh, marks in checks:
                 if await refresh.find_marks(expiring.partitions) != marks:
                     raise VersionConflict("A write that was under way has changed an expired partition")
