@@ -117,10 +117,16 @@ from cratepy.model.cluster.view_dependencies import find_protected_views, list_m
 
 replace = msgspec.structs.replace
 _RESERVED_SCHEMAS: Final = SYSTEM_SCHEMAS | {DEFAULT_SCHEMA}
-#: The commands that can drop a relation which a materialized view reads, or change its columns.
+#: The commands that can drop a source of a materialized view, or change its columns without a rewrite.
 _CHANGES_OF_SOURCES: Final = (
-    DropTable, DropView, DropMaterializedViews, DropSchema, DropObjects, ChangeTable, SwapTables, AdvanceResize,
-)  # fmt: skip
+    DropTable,
+    DropView,
+    DropMaterializedViews,
+    DropSchema,
+    DropObjects,
+    ChangeTable,
+    SwapTables,
+)
 
 
 def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) -> ClusterState:

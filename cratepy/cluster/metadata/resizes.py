@@ -22,6 +22,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.cluster.allocation import allocation
+from cratepy.cluster.metadata.materialized_views import notify_broken_views
 from cratepy.cluster.metadata.table_commands import check_shard_limit, drop_tables, extend_ordinals, with_definitions
 from cratepy.errors import OperationOnInaccessibleRelation, RelationUnknown, VersionConflict
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
@@ -255,7 +256,7 @@ def _finish_if_due(state: ClusterState, mirror_uuid: str) -> ClusterState:
     leader = find_leader(state, source)
     if describe_resize_wait(state, leader) or (leader.rewrite is not None and _find_rewrite_failure(state, leader)):
         return state
-    return _switch_to_mirrors(state, leader)
+    return notify_broken_views(state, _switch_to_mirrors(state, leader))
 
 
 def _source_of(state: ClusterState, mirror_uuid: str) -> TableDefinition | None:

@@ -36,7 +36,7 @@ class Capability(IntEnum):
     STAGED_SUBSCRIPTIONS = 8  # Knows the staging tables that replace subscribed tables and partitions.
     CONSTRAINT_VERIFICATIONS = 8  # Keeps ``TableDefinition.unverified``, and applies ``EndVerification`` as master.
     REPOSITORY_WAITS = 8  # Applies ``ReportRepositoryWait`` as master, and answers ``snapshot/verified``.
-    BOUND_VIEWS = 8  # Keeps the sources of plain views, and the roles of the hidden columns of rollups.
+    BOUND_VIEWS = 8  # Keeps the sources of plain views, and refreshes views with a NUMERIC without a precision.
     AGENT_CREDENTIALS = 8  # Knows the privilege INSERT, named tokens and the limits of users.
     SNAPSHOT_POLICIES = 8  # Knows snapshot policies, and keeps the outcomes of backups and of retention.
 

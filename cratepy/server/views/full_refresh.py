@@ -7,12 +7,15 @@ from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.view_dependencies import has_same_shape
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
-from cratepy.sql.analyze.expression.storable import to_column_type
-from cratepy.types.data_types import DataType
+from cratepy.sql.analyze.expression.storable import EARLIER_NUMERIC, to_column_type
+from cratepy.types.data_types import NUMERIC, DataType
 
 
-async def find_column_types(session: MaintenanceSession, view: TableDefinition) -> tuple[DataType, ...]:
+async def find_column_types(
+    session: MaintenanceSession, view: TableDefinition, protocol_level: int
+) -> tuple[DataType, ...]:
     """Return the types that the view's columns need for the rows that its query gives now.
 
     Writes to a source table can add sub-columns and widen guessed types, and the view follows. Raise TypeMismatch if a
@@ -22,6 +25,8 @@ async def find_column_types(session: MaintenanceSession, view: TableDefinition) 
     types = [column.type for column in view.columns]
     for index, position in enumerate(positions):
         old, new = types[index], to_column_type(outputs[position].type)
+        if new == NUMERIC and protocol_level < Capability.BOUND_VIEWS:
+            new = EARLIER_NUMERIC
         if not has_same_shape(old, new) and not _is_alike(old, new):
             raise TypeMismatch(
                 f"The query of materialized view '{view.name}' now gives {new.name} instead of {old.name} for column "

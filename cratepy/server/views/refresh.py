@@ -16,7 +16,7 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService
+from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, RelationUnknown, RequestTimeout, StaleRouting, VersionConflict
 from cratepy.execution.commands.statements import run_command
 from cratepy.execution.engine.constants import fold
@@ -101,7 +101,8 @@ class ViewRefresher:
             try:
                 check_blocks(view, "INSERT")
                 async with aclosing(MaintenanceSession(self._services, view, view.uuid)) as session:
-                    types = await find_column_types(session, view) if has_data else ()
+                    level = lowest_protocol_level(self._cluster)
+                    types = await find_column_types(session, view, level) if has_data else ()
             except CrateError:
                 # The claim is needed only to record the error.
                 await self._cluster.submit(BeginRefresh(view_oid=oid, claim=replace(claim, staging_uuid="")))

@@ -108,6 +108,7 @@ def _depends_on_positions(node: Any) -> bool:
             return node.is_distinct or node.groups_all or bool(node.group_by)
         case tree.Query(body=tree.Select(items) as select) if _has_star(select):
             is_star_last = not any(isinstance(item.expression, tree.Star) for item in items[:-1])
+            is_star_last &= len(select.tables) == 1 and isinstance(select.tables[0], tree.TableName)
             keys = (*select.distinct_on, *(item.expression for item in node.order_by))
             return not is_star_last and any(isinstance(key, tree.NumberLiteral) for key in keys)
         case tree.DerivedTable(columns=names) | tree.WithItem(columns=names):

@@ -52,13 +52,13 @@ from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import check_partition_column
-from cratepy.sql.analyze.expression.storable import to_column_type
+from cratepy.sql.analyze.expression.storable import EARLIER_NUMERIC, to_column_type
 from cratepy.sql.analyze.expression.stored_expressions import as_written, table_scope, to_stored_sql
 from cratepy.sql.analyze.query.queries import analyze_query, cast_columns
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.analyzed_statements import AnalyzedCreateTableAs, AnalyzedInsert, AnalyzedQuery
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.types.data_types import BOOLEAN, NUMERIC, UNDEFINED, DataType, TypeKind, numeric
+from cratepy.types.data_types import BOOLEAN, NUMERIC, UNDEFINED, DataType, TypeKind
 
 #: CrateDB's index methods for geo_shape. No such index is built here; the clause is kept for SHOW CREATE TABLE.
 _SHAPE_TREES: Final = frozenset({"bkdtree", "geohash", "quadtree"})
@@ -473,8 +473,8 @@ def define_query_table(
             raise SQLParseError(f'column "{column.name}" specified more than once')
         check_new_column_name(column.name)
         kind = to_column_type(column.type)
-        if kind == NUMERIC and not context.all_nodes_have(Capability.NEWEST_FUNCTIONS):
-            kind = numeric(38, 18)  # Earlier versions cannot store a NUMERIC without a precision.
+        if kind == NUMERIC and not context.all_nodes_have(Capability.BOUND_VIEWS):
+            kind = EARLIER_NUMERIC
         defined = ColumnDefinition(oid=oid, name=column.name, type=kind)
         if (origin := guessed.get(column.id)) is not None:
             defined = msgspec.structs.replace(

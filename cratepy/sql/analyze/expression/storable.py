@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from cratepy import limits
 from cratepy.errors import UnsupportedFeature
 from cratepy.limits import ARRAY_DEPTH_MAX
@@ -13,9 +15,13 @@ from cratepy.types.data_types import (
     TypeKind,
     innermost,
     is_anonymous,
+    numeric,
     unbounded,
 )
 from cratepy.types.registry import definition_of
+
+#: The type in which earlier versions store a computed NUMERIC. They cannot refresh a view that has another.
+EARLIER_NUMERIC: Final = numeric(38, 18)
 
 
 def to_column_type(kind: DataType) -> DataType:

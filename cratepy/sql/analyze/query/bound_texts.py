@@ -36,7 +36,7 @@ def drop_schemas_of_columns(text: str, catalog: CatalogView, *, is_stored: bool 
     for node in nodes:
         if isinstance(node, tree.TableName):
             found = catalog.find(node.parts) if is_stored or node.alias is None else None
-            schemas.setdefault(node.alias or node.parts[-1], set()).add(found and found.name.schema)
+            schemas.setdefault(node.alias or node.parts[-1], set()).add(None if found is None else found.name.schema)
         elif isinstance(node, tree.DerivedTable | tree.FunctionTable) and node.alias is not None:
             schemas.setdefault(node.alias, set()).add(None)
     indexes = _index_tokens(cursor)
@@ -154,7 +154,7 @@ def _index_tokens(cursor: Cursor) -> dict[int, int]:
 
 def _apply_edits(cursor: Cursor, edits: Iterable[_Edit]) -> str:
     """Return the cursor's text with the edits made."""
-    pieces, copied_to = [], 0
+    pieces, copied_to = list[str](), 0
     for first, end, text in sorted(edits):
         cursor.rewind(first)
         before = cursor.source[copied_to : cursor.start]

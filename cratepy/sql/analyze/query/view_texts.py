@@ -41,7 +41,7 @@ def format_dumped_view(context: Context, oid: str) -> Literal:
     """Return what ``pg_get_viewdef`` gives pg_dump: the view's query with a schema before each name, or NULL."""
     state, access = context.catalog.state, context.catalog.access
     view, hint = next((one for one in state.views.values() if str(one.oid) == oid), None), ""
-    binding = view and ViewBinding(view)
+    binding = None if view is None else ViewBinding(view)
     for table in (one.definition for one in state.tables.values()):
         if str(table.oid) == oid and (stored := table.materialized) is not None:
             view = ViewDefinition(table.name, table.oid, stored.sql, stored.owner, stored.search_path)

@@ -272,7 +272,8 @@ def _list_related(aggregate: Aggregate) -> Iterator[Aggregate]:
         if kind.is_integer or kind.kind in (TypeKind.REAL, TypeKind.DOUBLE):
             total = replace(aggregate, function="sum", type=BIGINT if kind.is_integer else kind)
             # A sum of bigints can overflow where their average does not. Its partial sum cannot.
-            yield replace(total, function="_sum_exact", type=EXACT_SUM) if kind == BIGINT else total
+            may_overflow = kind == BIGINT and aggregate.function == "avg"
+            yield replace(total, function="_sum_exact", type=EXACT_SUM) if may_overflow else total
             yield replace(aggregate, function="avg", type=DOUBLE)
 
 
