@@ -1029,8 +1029,6 @@ RETENTION_INTERVAL_MS: Final = 60_000
 RETENTION_WATCH_S: Final = 1.0
 #: How often the master looks whether a table still has the rows that its rollups skip.
 RETENTION_SEAL_CHECK_S: Final = 3.0
-#: How long retention waits, to claim it and again to refresh it, for a rollup that may not hold retention back.
-RETENTION_UNPROTECTED_VIEW_S: Final = 15.0
 #: How long the expired rows of a published table stay unchanged before they go, so that subscribers get the last ones.
 RETENTION_PUBLISHED_WAIT_S: Final = 1.0
 #: Rows expire into rollups in steps of at most this share of the retention period.
@@ -1051,7 +1049,7 @@ VIEW_LONG_TURN_WAIT_MS: Final = 30_000
 #: Setting ``cluster.materialized_views.refresh_timeout``: the default.
 VIEW_REFRESH_TIMEOUT_MS: Final = 3_600_000
 #: How long retention waits for rollups whose owners may not hold it back. Expired partitions refuse writes meanwhile.
-VIEW_READERS_WAIT_S: Final = 60.0
+VIEW_READERS_WAIT_S: Final = 300.0
 #: How long a refresh pauses before each use of a compute thread while the statements of clients are using them.
 BACKGROUND_PAUSE_S: Final = 0.01
 #: After a refresh, the schedule leaves a view alone for this many times the refresh's duration, up to a maximum.

@@ -15,7 +15,7 @@ from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
 
-from cratepy.cluster.metadata.materialized_views import end_refresh
+from cratepy.cluster.metadata.materialized_views import end_refresh, notify_left_out_views
 from cratepy.cluster.metadata.table_commands import drop_partitions, drop_tables, list_partitions, with_definitions
 from cratepy.errors import DependentObjects, VersionConflict
 from cratepy.model.catalog.expiry import Boundary, Seal, TableExpiry
@@ -55,13 +55,15 @@ def expire_rows(state: ClusterState, command: ExpireRows) -> ClusterState:
         raise VersionConflict("The table was dropped while its rows expired")
     above = find_rollups_above(state, source.name)
     required = {view.oid for view in find_protected_views(state, (source.name,)) if view in above}
-    ended = {end.view_oid for end in command.ends if not end.error} - {command.source_oid}
+    ended = {end.view_oid for end in command.ends} - {command.source_oid}
     if not required <= ended <= {view.oid for view in above}:
         raise VersionConflict("The materialized views of the table were changed while its rows expired")
     if command.boundary is not None or command.seal_id or command.drop is not None:
         _refuse_while_saved(state, (source, *(view for view in above if view.oid in required)) if above else ())
     if command.seal_id and (source.seal is None or source.seal.id != command.seal_id):
         raise VersionConflict("The table was swapped or restored while its rows expired")
+    if command.drop is not None or command.at_ms:
+        state = notify_left_out_views(state, source.name, ended)
     for end in command.ends:
         state = end_refresh(state, end)
     if command.at_ms:
