@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol, assert_never
 
 import msgspec
@@ -24,11 +24,13 @@ from cratepy.execution.multi_step import run_multi_step
 from cratepy.execution.results import Result
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.catalog.catalog_objects import UserFunction
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
-from cratepy.model.cluster.commands import CreateTable, EnableSubscription, PutObjects
+from cratepy.model.cluster.commands import CreateTable, EnableSubscription, PutObjects, SwapTables
 from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import (
+    ChangeHistoryPlan,
     ClosePlan,
     ClusterPlan,
     CommandPlan,
@@ -46,6 +48,7 @@ from cratepy.model.plan.plans import (
     DropSnapshotPlan,
     ExecutePlan,
     ExplainPlan,
+    ExtendViewPlan,
     FetchPlan,
     ImportSchemaPlan,
     InsertPlan,
@@ -60,6 +63,7 @@ from cratepy.model.plan.plans import (
     ReadPublicationPlan,
     RefreshPlan,
     RefreshViewPlan,
+    Renaming,
     ResetPlan,
     ResizePlan,
     RestoreSnapshotPlan,
@@ -94,6 +98,21 @@ class MaterializedViews(Protocol):
 
     async def refresh(self, oid: int, *, has_data: bool) -> Result:
         """Bring a materialized view up to date, or empty it."""
+
+
+class RollupHistory(Protocol):
+    """Changes and protects the expired rows of rollups. The server implements it too."""
+
+    async def change(
+        self, plan: ChangeHistoryPlan, write: Callable[[InsertPlan | DeletePlan], Awaitable[Result]]
+    ) -> Result:
+        """Insert or delete expired rows by means of ``write``."""
+
+    async def extend(self, plan: ExtendViewPlan) -> Result:
+        """Add columns to a rollup."""
+
+    async def keep_late_rows(self, names: Sequence[RelationName]) -> None:
+        """Prepare the rollups of tables for a swap or a restore, which may bring back rows that they have counted."""
 
 
 class PlanExecutor:
@@ -133,6 +152,7 @@ class PlanExecutor:
         self._external = external
         #: Set by the server once its sessions can run statements.
         self.views: MaterializedViews | None = None
+        self.history: RollupHistory | None = None
 
     async def execute(self, plan: Plan, compiled: CompiledStatement, context: StatementContext) -> Result:
         """Execute a plan that is not a query and return its result.
@@ -142,6 +162,8 @@ class PlanExecutor:
         state = self._cluster.state
         if state.version > compiled.state_version:  # A privilege may have been revoked since the plan was made.
             authorize_plan(plan, state, Access(state.roles, context.user, is_ingest=compiled.is_ingest))
+        if self.history is not None and (refilled := _list_refilled_tables(plan)):
+            await self.history.keep_late_rows(refilled)
         match plan:
             case InsertPlan():
                 return await self._writes.insert(plan, context)
@@ -186,6 +208,12 @@ class PlanExecutor:
             case RefreshViewPlan():
                 assert self.views is not None
                 return await self.views.refresh(plan.view_oid, has_data=plan.has_data)
+            case ChangeHistoryPlan():
+                assert self.history is not None
+                return await self.history.change(plan, lambda write: self.execute(write, compiled, context))
+            case ExtendViewPlan():
+                assert self.history is not None
+                return await self.history.extend(plan)
             case ClusterPlan():
                 return await self._alter_cluster.run(plan, context)
             case (
@@ -307,3 +335,12 @@ class PlanExecutor:
         await self._writes.refresh(RefreshPlan(tables=(table_uuid,)))
         if await self._count(RowCount(table_uuid=table_uuid, table=table.definition.name, columns=())) > 0:
             raise UnsupportedFeature("Cannot add a generated column to a table that isn't empty")
+
+
+def _list_refilled_tables(plan: Plan) -> Sequence[RelationName]:
+    """Return the names of the tables that a swap replaces, or that a restore may add partitions to."""
+    if isinstance(plan, CommandPlan) and isinstance(plan.command, SwapTables):
+        return plan.command.source, plan.command.target
+    if isinstance(plan, RestoreSnapshotPlan) and (plan.schemas, plan.names) == (Renaming(), Renaming()):
+        return [table.name for table in plan.tables or () if table.partition]
+    return ()

@@ -48,7 +48,7 @@ from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry, no_entries
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
-from cratepy.execution.plan_executor import MaterializedViews, PlanExecutor
+from cratepy.execution.plan_executor import MaterializedViews, PlanExecutor, RollupHistory
 from cratepy.execution.results import BatchResult, BulkItem, Result, run_length_encode
 from cratepy.execution.routing_retry import Recompile, RoutingRetrier
 from cratepy.execution.scan.inline_searches import InlineSearches
@@ -193,9 +193,9 @@ class ExecutionService:
             value_of=self._value_of,
         )
 
-    def use_views(self, views: MaterializedViews) -> None:
-        """Set the service that executes CREATE and REFRESH MATERIALIZED VIEW."""
-        self._plans.views = views
+    def use_views(self, views: MaterializedViews, history: RollupHistory) -> None:
+        """Set the services that fill materialized views and that change their expired rows."""
+        self._plans.views, self._plans.history = views, history
 
     @property
     def jobs(self) -> JobRegistry:

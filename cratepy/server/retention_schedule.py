@@ -274,7 +274,7 @@ class RetentionSchedule:
     async def _remove_by_rows(
         self, table: TableDefinition, policy: RetentionPolicy, bound_ms: int
     ) -> tuple[RetentionCause, str] | None:
-        """Remove the old rows of a table whose partitions, if any, do not tell their age. Return what that waits for."""
+        """Remove the old rows of a table that has no partitions by their age. Return what that waits for."""
         state, downsampler = self._cluster.state, self._downsampler
         above = find_rollups_above(state, table.name)
         if not downsampler.has_boundaries and any(view in above for view in find_protected_views(state, (table.name,))):

@@ -38,6 +38,7 @@ from cratepy.server.backups.schedule import BackupSchedule
 from cratepy.server.session.compiling import Compiler
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session, SessionServices
+from cratepy.server.views.history import ViewHistory
 from cratepy.server.views.refresh import ViewRefresher
 from cratepy.shards.lifecycle.planner_statistics import PlannerStatistics
 from cratepy.shards.lifecycle.row_counts import RowCounts
@@ -152,7 +153,7 @@ class StatementServices:
         )
         self.execution.sessions = self.for_sessions.sessions.entries
         self.views = ViewRefresher(cluster, self.for_sessions)
-        self.execution.use_views(self.views)
+        self.execution.use_views(self.views, ViewHistory(cluster, self.for_sessions, self.views))
         self.backups = BackupSchedule(cluster, self.for_sessions, self.shards.snapshots)
 
     def warm_up(self) -> None:

@@ -20,6 +20,7 @@ from cratepy.model.cluster.commands import (
     CreateTable,
 )
 from cratepy.model.plan.plans import (
+    ChangeHistoryPlan,
     CopyFromPlan,
     CopyToPlan,
     InsertPlan,
@@ -102,6 +103,13 @@ class AnalyzedDelete(msgspec.Struct, frozen=True, kw_only=True):
     columns: tuple[OutputColumn, ...] | None
 
 
+class AnalyzedHistoryChange(msgspec.Struct, frozen=True, kw_only=True):
+    """An analyzed change of a rollup's expired rows. The planner fills in ``plan.write`` from ``write``."""
+
+    plan: ChangeHistoryPlan
+    write: AnalyzedInsert | AnalyzedDelete
+
+
 AnalyzedStep = AnalyzedQuery | AnalyzedInsert | AnalyzedUpdate | AnalyzedDelete
 
 
@@ -170,6 +178,7 @@ AnalyzedStatement = (
     | AnalyzedCreateTableAs
     | AnalyzedUpdate
     | AnalyzedDelete
+    | AnalyzedHistoryChange
     | AnalyzedMultiStep
     | AnalyzedSessionCalls
     | AnalyzedCopyFrom

@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping, Sequence, Set
 
 from cratepy.model.catalog.catalog_objects import ForeignTable
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.rollup_sources import list_history_tables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.compile_budget import leave_event_loop
@@ -25,7 +26,7 @@ from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.plan.relations import PartitionColumn
 from cratepy.model.plan.statistics import Statistics, no_statistics
 from cratepy.model.settings.access_paths import AccessPath, is_open
-from cratepy.model.settings.session_settings import CATALOG_TYPES
+from cratepy.model.settings.session_settings import CATALOG_TYPES, DUMP, DUMP_MODE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.analyzer import analyze
 from cratepy.sql.analyze.catalog import CatalogView
@@ -91,6 +92,9 @@ def compile_text(
     catalog.sees_blob_content = session.sees_blob_parts
     if (maintained := state.tables.get(session.maintained_uuid)) is not None:
         catalog.maintain(maintained.definition)
+    if catalog.rollups and session.settings.get(DUMP_MODE) == DUMP:
+        history = list_history_tables(state, catalog.access)
+        catalog.history_tables = {(table.name.schema, table.name.name): table for table in history}
     if catalog.rollups:
         rollups = RollupCatalog(
             state=state,

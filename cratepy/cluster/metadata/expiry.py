@@ -5,8 +5,8 @@
     SealRows ─► rollups count the rows ─► ExpireRows ─► the rows are deleted ─► SealRows ─► SealRows
     writes wait                           rollups skip them                     no skipping    writes go on
 
-Partitions need only ExpireRows, which drops them. A swap or a restore that may bring counted rows back makes the rollups
-skip them, and the master then takes the last two steps as soon as the table has none.
+Partitions need only ExpireRows, which drops them. A swap or a restore that may bring counted rows back makes the
+rollups skip them, and the master then takes the last two steps as soon as the table has none.
 """
 
 from __future__ import annotations

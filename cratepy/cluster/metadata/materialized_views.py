@@ -43,6 +43,7 @@ from cratepy.model.cluster.view_dependencies import (
     find_dependent_views,
     find_materialized_view,
     find_protected_views,
+    find_rollups_above,
     list_materialized_views,
     refuse_broken_views,
     refuse_expired_partitions,

@@ -117,6 +117,7 @@ from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_health import has_active_copies, wanted_replicas
 from cratepy.model.plan.plans import (
+    ChangeHistoryPlan,
     CommandPlan,
     CopyFromPlan,
     CopyToPlan,
@@ -126,6 +127,7 @@ from cratepy.model.plan.plans import (
     DeletePlan,
     DropSnapshotPlan,
     ExplainPlan,
+    ExtendViewPlan,
     InsertPlan,
     KillPlan,
     MultiStepPlan,
@@ -485,6 +487,8 @@ def classify_plan(plan: Plan) -> str:
             return "UPDATE"
         case DeletePlan():
             return "DELETE"
+        case ChangeHistoryPlan():
+            return "DELETE" if isinstance(plan.write, DeletePlan) else "INSERT"
         case CopyFromPlan() | CopyToPlan():
             return "COPY"
         case (
@@ -492,6 +496,7 @@ def classify_plan(plan: Plan) -> str:
             | CreateTableAsPlan()
             | CreateMaterializedViewPlan()
             | RefreshViewPlan()
+            | ExtendViewPlan()
             | RolePlan()
             | ResizePlan()
             | RewritePlan()

@@ -10,6 +10,8 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
+from msgspec.structs import replace
+
 from cratepy.execution.system import pg_types
 from cratepy.execution.system.information_schema import user_tables
 from cratepy.execution.system.view import Row, SystemView
@@ -18,10 +20,12 @@ from cratepy.functions.registry import SCALARS
 from cratepy.model.catalog.catalog_objects import UserFunction, user_types_in
 from cratepy.model.catalog.names import BLOB_SCHEMA, SUPERUSER, RelationName
 from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, default_oid, role_oid, schema_oid
+from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.sequences import shown_default
 from cratepy.model.catalog.subcolumns import split_path
-from cratepy.model.cluster.state import relation_oid
+from cratepy.model.cluster.rollup_sources import list_history_tables
+from cratepy.model.cluster.state import ClusterState, TableState, relation_oid
 from cratepy.types.pg_types import procedure_oid
 from cratepy.types.registry import type_oid
 from cratepy.types.system_relations import PG_CATALOG_OIDS
@@ -48,6 +52,13 @@ def adapt_for_dump(table: RelationName, view: SystemView, rows: Iterable[Row]) -
     """Return the rows of a system table as pg_dump is to see them."""
     adapt = _ADAPTERS.get(table.name) if table.schema == "pg_catalog" else None
     return rows if adapt is None else adapt(view, rows)
+
+
+def add_history_tables(visible: ClusterState, state: ClusterState, user: str) -> ClusterState:
+    """Return the part of a cluster state that a user sees, with the tables for the expired rows of rollups."""
+    history = list_history_tables(state, Access(state.roles, user))
+    tables = {f"{one.uuid}/history": TableState(replace(one, uuid=f"{one.uuid}/history"), ()) for one in history}
+    return replace(visible, tables={**visible.tables, **tables}) if tables else visible
 
 
 def _pg_namespace(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:

@@ -35,7 +35,7 @@ from cratepy.execution.system import (
     sys_cluster,
     sys_node,
 )
-from cratepy.execution.system.pg_dump import adapt_for_dump
+from cratepy.execution.system.pg_dump import adapt_for_dump, add_history_tables
 from cratepy.execution.system.roles import restrict_to_user
 from cratepy.execution.system.view import DescribeViews, FindViewSources, Provider, SystemView, find_no_sources
 from cratepy.functions.catalog.pg_functions import is_dumping
@@ -109,9 +109,10 @@ class SystemTables:
             return {name: found for name, found in described.items() if str(name) in visible.views}
 
         shown = replace(local, state=self._show_current_types(local.state)) if table in _COLUMN_CATALOGS else local
-        view = SystemView(
-            restrict_to_user(context.user, shown), context, describe_views, local.state, self._find_view_sources
-        )
+        shown = restrict_to_user(context.user, shown)
+        if is_dumping(context) and table.schema == "pg_catalog":
+            shown = replace(shown, state=add_history_tables(shown.state, local.state, context.user))
+        view = SystemView(shown, context, describe_views, local.state, self._find_view_sources)
         provided = () if provider is None else provider(view)
         rows = list(adapt_for_dump(table, view, provided) if is_dumping(context) else provided)
         fields = [pa.field(f"c{column.id}", arrow_type(column.type)) for column in columns]

@@ -34,6 +34,7 @@ from cratepy.model.catalog.sequences import SequenceDefinition, own_sequences
 from cratepy.model.catalog.stored_compatibility import show_query, show_table
 from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.catalog.temporary_schemas import is_temporary
+from cratepy.model.cluster.rollup_sources import list_history_tables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.visibility import filter_visible
 from cratepy.model.plan.plans import StatementContext
@@ -432,22 +433,23 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
 )
 
 #: The most recently built catalog, with the cluster state and the user it was built for.
-_CATALOG_CACHE: Final[list[tuple[ClusterState, str, CatalogFacts]]] = []
+_CATALOG_CACHE: Final[list[tuple[ClusterState, tuple[str, bool], CatalogFacts]]] = []
 
 
-def visible_catalog(state: ClusterState, user: str) -> CatalogFacts:
+def visible_catalog(state: ClusterState, user: str, *, is_dump: bool = False) -> CatalogFacts:
     """Return the catalog objects of a cluster state that the user may see. The most recent result is cached."""
     for known, of, facts in _CATALOG_CACHE:
-        if known is state and of == user:
+        if known is state and of == (user, is_dump):
             return facts
     visible = filter_visible(state, Access(state.roles, user))
+    history = list_history_tables(state, Access(state.roles, user)) if is_dump else ()
     made = CatalogFacts(
-        tuple(table.definition for table in visible.tables.values() if table.definition.is_relation),
+        (*(table.definition for table in visible.tables.values() if table.definition.is_relation), *history),
         tuple(visible.views.values()),
         state.roles,
         tuple(visible.all_sequences()),
         tuple(kind.named for kind in visible.user_types() if kind.named),
         tuple(known for known in visible.objects.values() if isinstance(known, ForeignTable | UserFunction)),
     )
-    _CATALOG_CACHE[:] = [(state, user, made)]
+    _CATALOG_CACHE[:] = [(state, (user, is_dump), made)]
     return made

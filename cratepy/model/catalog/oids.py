@@ -20,6 +20,8 @@ SUPERUSER_OID: Final = 10
 DATABASE_OID: Final = 1
 #: The oid of a primary key index is its table's oid plus this offset.
 PRIMARY_KEY_INDEX_OFFSET: Final = 1_000_000_000
+#: The oid of the table in which a dump has the expired rows of a rollup is the view's oid plus this offset.
+HISTORY_TABLE_OFFSET: Final = 500_000_000
 
 
 def constraint_oid(table_oid: int, name: str) -> int:

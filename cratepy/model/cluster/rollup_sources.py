@@ -6,10 +6,13 @@ from functools import reduce
 
 from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.oids import HISTORY_TABLE_OFFSET
+from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.rollup_history import build_history_table
 from cratepy.model.catalog.rollups import HISTORY_PREFIX
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.view_dependencies import find_rollups_above
+from cratepy.model.cluster.state import ClusterState, relation_oid
+from cratepy.model.cluster.view_dependencies import find_rollups_above, list_materialized_views
 
 
 def find_relation(state: ClusterState, oid: int) -> TableDefinition | None:
@@ -41,3 +44,17 @@ def has_new_history(table: TableDefinition) -> bool:
         return table.seal is not None
     has_columns = any(column.name.startswith(HISTORY_PREFIX) for column in table.columns)
     return has_columns or progress.revision > 0 or progress.skipped is not None or progress.shown_from is not None
+
+
+def list_history_tables(state: ClusterState, access: Access) -> list[TableDefinition]:
+    """Return the tables in which a user's dump has the expired rows of rollups.
+
+    They hold more than the views show, so a user other than the owner must be able to read the source too.
+    """
+    tables = []
+    for view, record in list_materialized_views(state):
+        names = (view.name, *(() if record.owner == access.user else (source.name for source in record.sources)))
+        is_readable = all(access.may("DQL", name.schema, name.name) for name in names)
+        if is_readable and record.rollup is not None and record.rollup.has_expired_rows:
+            tables.append(build_history_table(view, view.oid + HISTORY_TABLE_OFFSET))
+    return [table for table in tables if relation_oid(state, table.name) is None]

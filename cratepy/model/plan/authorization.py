@@ -75,6 +75,12 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             authorize_command(plan.command, state, access)
         case plans.RefreshViewPlan():
             _require(access, "DDL", plan.view)
+        case plans.ChangeHistoryPlan() | plans.ExtendViewPlan():
+            _require(access, "DDL", plan.view)
+            if (view := state.table(plan.view)) is None or not _owns_view(access, state, view.definition.uuid):
+                raise MissingPrivilege(f"Only the owner of materialized view '{plan.view}' may change it")
+            if isinstance(plan, plans.ChangeHistoryPlan) and plan.dump is not None:
+                _require(access, "DDL", plan.dump)
         case plans.RefreshPlan():
             _require_on_tables(access, "DQL", state, plan.tables)
         case plans.OptimizePlan():

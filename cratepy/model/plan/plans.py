@@ -23,6 +23,8 @@ from typing import Any, Final
 import msgspec
 
 from cratepy.model.catalog.catalog_facts import CatalogFacts
+from cratepy.model.catalog.expiry import Boundary
+from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, SettingValue, TableDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
@@ -427,6 +429,35 @@ class RefreshViewPlan(msgspec.Struct, frozen=True, tag_field="$", tag="refresh_v
     has_data: bool
 
 
+class ChangeHistoryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="change_history", kw_only=True):
+    """The plan of an INSERT or DELETE of a rollup's expired rows. An insert leaves their generation to the executor."""
+
+    view: RelationName
+    view_oid: int
+    write: InsertPlan | DeletePlan | None = None
+    #: The columns that the view's table had when the statement was compiled, and the hidden ones that it needs.
+    columns: tuple[ColumnDefinition, ...]
+    added: tuple[ColumnDefinition, ...] = ()
+    #: If the rows come from a dump: its table, which is then dropped, and what the dump says about the view's boundary.
+    dump: RelationName | None = None
+    dump_uuid: str = ""
+    expired: Boundary | None = None
+    skips: bool = False
+
+
+class ExtendViewPlan(msgspec.Struct, frozen=True, tag_field="$", tag="extend_view", kw_only=True):
+    """The plan of ALTER MATERIALIZED VIEW … ADD COLUMN. ``record`` has the new query."""
+
+    view: RelationName
+    view_oid: int
+    #: The columns that the view's table had when the statement was compiled.
+    known_columns: tuple[ColumnDefinition, ...]
+    record: MaterializedView
+    columns: tuple[ColumnDefinition, ...]
+    #: The hidden columns to set in expired rows, each with the columns of which one must be true there, if any.
+    unknown: tuple[tuple[str, tuple[str, ...]], ...]
+
+
 class PutRepositoryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="put_repository", kw_only=True):
     """The plan of CREATE REPOSITORY, or of ALTER REPOSITORY if ``replaced`` is set.
 
@@ -681,6 +712,8 @@ Plan = (
     | CreateTableAsPlan
     | CreateMaterializedViewPlan
     | RefreshViewPlan
+    | ChangeHistoryPlan
+    | ExtendViewPlan
     | ImportSchemaPlan
     | RefreshPlan
     | OptimizePlan

@@ -52,6 +52,7 @@ from cratepy.model.masking import split_secrets
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.external import FileCall, FilesWanted, FileTable
 from cratepy.model.plan.plans import (
+    ChangeHistoryPlan,
     CommandPlan,
     CompiledStatement,
     CopyFromPlan,
@@ -62,6 +63,7 @@ from cratepy.model.plan.plans import (
     DeletePlan,
     ExecutePlan,
     ExplainPlan,
+    ExtendViewPlan,
     FetchPlan,
     ImportSchemaPlan,
     InsertPlan,
@@ -131,6 +133,8 @@ _WRITE_PLANS: Final = (
     CreateTableAsPlan,
     CreateMaterializedViewPlan,
     RefreshViewPlan,
+    ChangeHistoryPlan,
+    ExtendViewPlan,
     RolePlan,
     ResizePlan,
     RewritePlan,
@@ -702,7 +706,9 @@ class Session:
             backend_pid=self.backend_pid,
             drawn=self.sequence_values,
             traceparent=self.traceparent,
-            catalog=visible_catalog(services.cluster.state, self.user) if compiled.reads_catalog else None,
+            catalog=visible_catalog(services.cluster.state, self.user, is_dump=self.settings.dump_mode == DUMP)
+            if compiled.reads_catalog
+            else None,
             is_background=bool(self.maintained_uuid),
             duration_ms_max=ceilings.statement_ms_max,
             memory_bytes_max=ceilings.statement_bytes_max,

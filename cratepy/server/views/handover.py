@@ -50,7 +50,7 @@ class _Claimed:
 
 
 class Handover:
-    """One transfer of a relation's expiring rows to its rollups. ``stack`` releases the claims if the transfer fails."""
+    """One transfer of a relation's expiring rows to its rollups. ``stack`` releases the claims if it fails."""
 
     def __init__(
         self,

@@ -14,6 +14,7 @@ from cratepy.errors import CrateError, StatementTooComplex, TypeUnknown
 from cratepy.limits import PARAMETERS_MAX
 from cratepy.model.catalog.catalog_objects import user_types_in
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
+from cratepy.model.settings.session_settings import RESTORE
 from cratepy.sql.analyze.admin import sessions, snapshots
 from cratepy.sql.analyze.admin.privileges import check_statement_privileges
 from cratepy.sql.analyze.admin.publications import analyze_replication_statement
@@ -25,6 +26,7 @@ from cratepy.sql.analyze.ddl import dispatch
 from cratepy.sql.analyze.ddl.sequences import plan_truncate_restart
 from cratepy.sql.analyze.dml import copy_from, copy_to, inserts, update_delete
 from cratepy.sql.analyze.dml.copy_streams import analyze_copy_stream
+from cratepy.sql.analyze.dml.expired_buckets import analyze_history_change, analyze_history_restore, find_owned_rollup
 from cratepy.sql.analyze.dml.multi_step import analyze_multi_step
 from cratepy.sql.analyze.expression.session_calls import extract_session_calls
 from cratepy.sql.analyze.query import shows
@@ -122,6 +124,15 @@ def _analyze_statement(
             node, calls = extract_session_calls(context, node)
             found = analyze_top_level_query(context, node)
             return AnalyzedSessionCalls(query=found, calls=calls) if calls else found, "SELECT"
+        case statement_tree.InsertNode() | statement_tree.DeleteNode(is_truncate=False) if view := find_owned_rollup(
+            context, node.name
+        ):
+            is_insert = isinstance(node, statement_tree.InsertNode)
+            return analyze_history_change(context, node, view), "INSERT 0" if is_insert else "DELETE"
+        case statement_tree.RefreshMaterializedViewNode(has_data=True) if context.dump_mode == RESTORE and (
+            restore := analyze_history_restore(context, node.name)
+        ):
+            return restore, "REFRESH"
         case statement_tree.DeleteNode() if script := plan_truncate_restart(context, node):
             return AnalyzedDirect(plan=script, columns=None, tag="TRUNCATE TABLE"), "TRUNCATE TABLE"
         case statement_tree.InsertNode():

@@ -127,6 +127,8 @@ class CatalogView:
         self.sees_blob_content = False
         #: The table that a refresh fills. Its statements name it ``MAINTAINED``, and need no privilege on it.
         self.maintained: TableDefinition | None = None
+        #: For a session that serves a dump, the tables with the expired rows of rollups, by their qualified names.
+        self.history_tables: dict[tuple[str, ...], TableDefinition] = {}
         #: Set while the stored query of a view is analyzed.
         self.binding: ViewBinding | None = None
         #: False inside another user's view, where a suggestion would name a relation that only the owner can see.
@@ -282,6 +284,8 @@ class CatalogView:
             return self.maintained
         if self.maintained is not None and parts == (RECOMPUTED.schema, RECOMPUTED.name):
             return msgspec.structs.replace(self.maintained, name=RECOMPUTED, materialized=None)
+        if (history := self.history_tables.get(parts)) is not None and permission in ("DQL", None):
+            return history
         found = self.find(parts)
         if found is not None:
             # A request that writes a blob also reads its chunks, and needs only DML.

@@ -50,6 +50,7 @@ from cratepy.sql.analyzed_statements import (
     AnalyzedDelete,
     AnalyzedDirect,
     AnalyzedExplain,
+    AnalyzedHistoryChange,
     AnalyzedInsert,
     AnalyzedMultiStep,
     AnalyzedQuery,
@@ -152,6 +153,8 @@ def _dispatch_statement(statement: AnalyzedStatement, context: PlannerContext) -
             return PlannedStatement(_plan_update(statement, context), statement.columns)
         case AnalyzedDelete():
             return PlannedStatement(_plan_delete(statement, context), statement.columns)
+        case AnalyzedHistoryChange():
+            return PlannedStatement(_plan_history_change(statement, context), None)
         case AnalyzedMultiStep():
             return _plan_multi_step(statement, context)
         case AnalyzedSessionCalls(calls=calls):
@@ -310,6 +313,17 @@ def _plan_delete(statement: AnalyzedDelete, context: PlannerContext) -> DeletePl
         returning=statement.returning,
         expects_version=statement.expects_version,
         refreshes=statement.refreshes,
+    )
+
+
+def _plan_history_change(statement: AnalyzedHistoryChange, context: PlannerContext) -> Plan:
+    """Plan a change of a rollup's expired rows. A DELETE never drops partitions, which have other rows too."""
+    write = statement.write
+    if isinstance(write, AnalyzedInsert):
+        return msgspec.structs.replace(statement.plan, write=_plan_insert(write, context))
+    find = plan_analyzed_query(write.find, context, may_be_direct=False).plan
+    return msgspec.structs.replace(
+        statement.plan, write=DeletePlan(table_uuid=write.table_uuid, table=write.table, find=find)
     )
 
 

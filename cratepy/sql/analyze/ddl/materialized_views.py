@@ -22,7 +22,14 @@ from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateTable, DropMaterializedViews
 from cratepy.model.plan.plans import CommandPlan, CreateMaterializedViewPlan, NoOperationPlan, Plan, RefreshViewPlan
 from cratepy.model.settings.access_paths import CLOSED_PATHS
-from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, POSTGRES, POSTGRES_DEFAULTS, VIEW_READS
+from cratepy.model.settings.session_settings import (
+    COMPATIBILITY,
+    CRATEDB,
+    POSTGRES,
+    POSTGRES_DEFAULTS,
+    RESTORE,
+    VIEW_READS,
+)
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.table_definitions import define_query_table
@@ -79,7 +86,18 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
     definition = replace(define_query_table(context, node.table, name, result.relation, columns), materialized=view)
     definition = _choose_maintenance(context, definition)
     command = CreateTable(definition=definition, if_not_exists=node.table.if_not_exists)
-    return CreateMaterializedViewPlan(command=command) if node.has_data else CommandPlan(command=command)
+    has_data = node.has_data or (context.dump_mode == RESTORE and _must_keep_rows(context, definition))
+    return CreateMaterializedViewPlan(command=command) if has_data else CommandPlan(command=command)
+
+
+def _must_keep_rows(context: Context, view: TableDefinition) -> bool:
+    """Return True for a rollup whose source may lose rows to retention before a dump refreshes its views."""
+    assert view.materialized is not None
+    source = None if view.rollup is None else context.catalog.state.table(view.materialized.sources[0].name)
+    if source is None:
+        return False
+    lower = source.definition.materialized
+    return PERIOD in source.definition.settings if lower is None else lower.is_populated
 
 
 def _settings_of_query(context: Context) -> dict[str, SettingValue]:

@@ -48,8 +48,11 @@ from cratepy.types.cast_rules import stored_common_type
 from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind, innermost, is_undetermined, with_micros
 
 
-def analyze_insert(context: Context, node: statement_tree.InsertNode) -> AnalyzedInsert:
-    table = context.catalog.table(node.name, "INSERT")
+def analyze_insert(
+    context: Context, node: statement_tree.InsertNode, table: TableDefinition | None = None
+) -> AnalyzedInsert:
+    """Analyze an INSERT into the table that it names, or into ``table`` if the caller has resolved the name."""
+    table = table or context.catalog.table(node.name, "INSERT")
     context.start_ids_above(highest_oid(table))
     if node.query is None and node.rows is None:
         given = tuple(tree.Name((column.name,)) for column in table.columns if column.generated_sql is None)

@@ -71,8 +71,11 @@ def analyze_update(context: Context, node: statement_tree.UpdateNode) -> Analyze
     )
 
 
-def analyze_delete(context: Context, node: statement_tree.DeleteNode) -> AnalyzedDelete:
-    table = context.catalog.table(node.name, "DELETE")
+def analyze_delete(
+    context: Context, node: statement_tree.DeleteNode, table: TableDefinition | None = None
+) -> AnalyzedDelete:
+    """Analyze a DELETE from the table that it names, or from ``table`` if the caller has resolved the name."""
+    table = table or context.catalog.table(node.name, "DELETE")
     context.start_ids_above(highest_oid(table))
     scope, source = stored_expressions.table_scope(context, table, node.alias)
     join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None

@@ -25,6 +25,7 @@ from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.materialized_views import RECOMPUTED
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.rollup_history import name_history_table
 from cratepy.model.catalog.rollups import table_of_shard
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.cluster.partitions import tables_with_shards
@@ -137,6 +138,9 @@ class _Rewriter:
             return scan
         if scan.table == RECOMPUTED:
             return self._recompute(scan, self._describe_for_owner(table.definition))
+        if scan.table == name_history_table(table.definition.name):
+            rollup = self._catalog.describe(table.definition)
+            return StoredRows(rollup, rollup.table.name, self._new_id).build_expired(scan.columns)
         if scan.table_uuid == self._catalog.maintained_uuid:
             return scan
         assert table.definition.materialized is not None

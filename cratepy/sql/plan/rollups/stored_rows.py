@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
-from cratepy.errors import TypeMismatch
+from msgspec.structs import replace
+
+from cratepy.errors import TypeMismatch, UnsupportedFeature
 from cratepy.functions.span_conditions import build_span_condition
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rollups import BUCKET_COLUMN, EXPIRED_COLUMN, GENERATION_COLUMN, ObsoleteRows
@@ -13,8 +15,8 @@ from cratepy.model.cluster.partitions import partition_columns
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.relations import Filter, Item, PartitionColumn, Project, Relation, Scan, ScanColumn
 from cratepy.model.plan.rollup_reads import IS_KEPT, IS_STORED, build_placeholder
-from cratepy.model.plan.walk import conjunction, disjunction
-from cratepy.sql.plan.rollups.definition import Rollup, StoredValue, cast_if_needed
+from cratepy.model.plan.walk import column_ids, conjunction, disjunction, substitute
+from cratepy.sql.plan.rollups.definition import Rollup, StoredValue, canonical_key, cast_if_needed
 from cratepy.sql.plan.rollups.widening import find_columns
 from cratepy.types.data_types import BIGINT, BOOLEAN
 from cratepy.types.time_spans import complement
@@ -28,7 +30,7 @@ class StoredRows:
         self._columns: dict[str, ScanColumn] = {}
 
     def build(self, values: Sequence[StoredValue], names: Iterable[str], slot: int, *, with_expired: bool) -> Relation:
-        """Return the values and the named columns of the current buckets' rows and, ``with_expired``, of expired rows."""
+        """Return the values and named columns of current buckets and, ``with_expired``, of expired rows."""
         progress, bucket = self._rollup.progress, self._read_named(BUCKET_COLUMN)
         is_read: Expression = build_placeholder(IS_STORED, bucket, slot)
         if progress.has_expired_rows:
@@ -36,21 +38,39 @@ class StoredRows:
             is_read = conjunction([Call("op_not", (is_expired,), BOOLEAN), is_read])
             if with_expired:
                 is_read = disjunction([conjunction([is_expired, build_placeholder(IS_KEPT, bucket, slot)]), is_read])
-        return self._build_scan(values, names, is_read)
+        items = tuple(Item(self._new_id(), value.label, self._read_value(value)) for value in values)
+        items += tuple(Item(self._new_id(), name, self._read_named(name)) for name in names)
+        return self._build_scan(items, is_read)
 
-    def build_expired(self, values: Sequence[StoredValue], names: Iterable[str]) -> Relation:
-        """Return the values and the named columns of all expired rows, also of those that the view no longer shows."""
-        return self._build_scan(values, names, self._read_named(EXPIRED_COLUMN))
+    def build_expired(self, columns: Sequence[ScanColumn]) -> Relation:
+        """Return some columns of all expired rows, also of those that the view no longer shows.
 
-    def _build_scan(self, values: Sequence[StoredValue], names: Iterable[str], is_read: Expression) -> Relation:
+        Raise UnsupportedFeature for one of the view's own columns that is not computed from the group keys.
+        """
+        rollup, items = self._rollup, []
+        own = {f"c{column.oid}": output for column, output in zip(rollup.table.columns, rollup.outputs, strict=False)}
+        keys = {key.id: rollup.stored_keys[canonical_key(key.expression)] for key in rollup.groups.keys}
+        for column in columns:
+            if (output := own.get(column.source)) is None or column.name in rollup.filled_outputs:
+                read = self._columns.setdefault(column.source, replace(column, id=self._new_id()))
+                value: Expression = Column(read.id, read.name, read.type)
+            elif column_ids(output) <= keys.keys():
+                value = substitute(output, {key: self._read_value(keys[key]) for key in column_ids(output)})
+            else:
+                raise UnsupportedFeature(
+                    f"Select expired buckets of '{rollup.table.name}' by their time and keys, not by '{column.name}'"
+                )
+            items.append(Item(column.id, column.name, cast_if_needed(value, column.type)))
+        return self._build_scan(tuple(items), self._read_named(EXPIRED_COLUMN))
+
+    def _build_scan(self, items: tuple[Item, ...], is_read: Expression) -> Relation:
+        """Return the items of the rows that count and satisfy a condition."""
         table, progress = self._rollup.table, self._rollup.progress
         conditions = [
             is_read,
             self._compare_generation("op_<=", progress.generation),
             *map(self._exclude, progress.list_obsolete_rows(progress.aborted)),
         ]
-        items = tuple(Item(self._new_id(), value.label, self._read_value(value)) for value in values)
-        items += tuple(Item(self._new_id(), name, self._read_named(name)) for name in names)
         scan = Scan(
             table_uuid=table.uuid,
             table=self._shown_name,
@@ -100,7 +120,7 @@ class StoredRows:
 
     def _read(self, column: ColumnDefinition, label: str) -> Column:
         """Add a column to the scan, and return the reference to it."""
-        if column.name not in self._columns:
-            self._columns[column.name] = ScanColumn(self._new_id(), label, column.type, f"c{column.oid}")
-        found = self._columns[column.name]
+        if (source := f"c{column.oid}") not in self._columns:
+            self._columns[source] = ScanColumn(self._new_id(), label, column.type, source)
+        found = self._columns[source]
         return Column(found.id, found.name, found.type)
