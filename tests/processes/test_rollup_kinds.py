@@ -190,7 +190,7 @@ def test_the_owner_of_a_view_must_still_read_the_joined_table(client, cluster):
         check_views(owner, create_views(owner, JOINS[:1]))
         client.run("DENY DQL ON TABLE devices TO joiner")
         for mode in "fresh", "stored":
-            with pytest.raises(psycopg.Error, match="devices|privilege"):
+            with pytest.raises(psycopg.Error, match=r"devices|privilege"):
                 client.run(f"SET materialized_view_reads = {mode}", "SELECT * FROM v0")
     finally:
         owner.connection.close()
@@ -251,6 +251,30 @@ def test_expired_buckets_are_kept_and_joined_to_the_current_devices(client, rete
         wait_for(retention, f"SELECT count(*) FROM {client.schema}.{name}", [[0]])
     check_views(client, weekly)
     client.run("DROP TABLE recent CASCADE")
+
+
+def test_history_is_imported_in_local_time_and_without_joined_columns(client):
+    local = f"SELECT date_trunc('day', fine {BERLIN}) AS b, sum(v) AS total FROM readings GROUP BY 1"
+    joined = (
+        f"SELECT {DAY}, device, site, sum(v) AS total FROM readings JOIN devices d ON d.id = device GROUP BY 1, 2, 3"
+    )
+    create_views(client, [local, joined, JOINS[0]])
+    client.run(
+        "INSERT INTO v0 VALUES ('2020-07-01', 5)", "INSERT INTO v1 (b, device, total) VALUES ('2020-07-01', 2, 7)"
+    )
+    client.run("INSERT INTO readings (fine, v) VALUES ('2020-06-30 22:30Z', 1)", "REFRESH TABLE readings")
+    assert client.run("SELECT total FROM v0 WHERE b < '2021-01-01'") == [(6,)]
+    assert client.run("SELECT site, total FROM v1 WHERE b < '2021-01-01'") == [("south", 7)]
+    for text, words in (
+        ("INSERT INTO v0 VALUES ('2020-06-30 22:00', 5)", "time_is_start_of_bucket"),
+        ("INSERT INTO v1 VALUES ('2020-07-01', 2, 'west', 7)", "comes from the join"),
+        ("ALTER MATERIALIZED VIEW v2 ADD COLUMN middle AS median(v)", "cannot be merged"),
+    ):
+        with pytest.raises(psycopg.Error, match=words):
+            client.run(text)
+    client.run("DELETE FROM v0 WHERE b = '2020-07-01'", "ALTER MATERIALIZED VIEW v1 ADD COLUMN least AS min(v)")
+    assert client.run("SELECT total FROM v0 WHERE b < '2021-01-01'") == [(1,)]
+    assert client.run("SELECT min(least) FROM v1") == [(0,)]
 
 
 def test_retention_does_not_take_buckets_of_integers_for_times(client, retention):  # noqa: F811

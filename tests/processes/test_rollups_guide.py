@@ -12,7 +12,7 @@ SAMPLES = HOURS * 3 * 2 + 1
 
 
 def test_a_year_of_hours_outlives_its_readings(cluster):
-    create, late, stored, explain, retain, expired, daily, other, status = sql_blocks("rollups.md")
+    create, late, stored, explain, retain, expired, daily, joined, other, status = sql_blocks("rollups.md")
     node, notices = cluster.nodes[0], []
     with psycopg.connect(node.dsn, autocommit=True) as session:
         session.add_notice_handler(lambda notice: notices.append(notice.message_primary))
@@ -41,5 +41,9 @@ def test_a_year_of_hours_outlives_its_readings(cluster):
                 ("hottest", False, None),
                 ("hourly", True, None),
             ]
+            run(joined)
+            assert notices[-1].endswith("is incremental")
+            run(["UPDATE devices SET site = 'roof' WHERE name = 'pump'", "REFRESH TABLE devices"])
+            assert run(["SELECT DISTINCT site FROM by_site ORDER BY 1"]) == [[("cellar",), ("roof",)]]
         finally:
             run(["DROP SCHEMA IF EXISTS rollups_guide CASCADE", "RESET GLOBAL cluster.retention.interval"])

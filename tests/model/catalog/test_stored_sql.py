@@ -50,6 +50,7 @@ def test_nothing_but_credentials_is_masked(query: str) -> None:
         "READ_CSV /* password = 'hush' */ ($$s3://id:hush@bucket/a$$)",
         "pg_catalog.\"read_json\"(['/a', E's3:\\x2f/id:hush\\100bucket/a'])",
         "read_file('s3://id:' || 'hush' || '@bucket/a')",
+        "read_csv('s3://a/b', secret_key := 'hush', access_key:='hush')",
         "read_file(concat('https://host/a?sig=', 'hush'))",
         "read_parquet('az://a/b', key = 'hu' || lower('hush'), \"sas_token\" => $$hush$$, (access_key => 'hush'))",
         "read_csv('s3://a/b', (secret_key) => ('hush'), endpoint => 'https://id:hush@host')",

@@ -20,7 +20,8 @@ from cratepy.sql.analyze.query.rollups import analyze_rollup, complete_columns, 
 from cratepy.sql.analyze.view_binding import walk_syntax
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.tokens import tokenize_statements
-from cratepy.sql.plan.rollups.definition import NotIncremental, Rollup, canonical_key
+from cratepy.sql.plan.rollups.definition import Rollup, canonical_key
+from cratepy.sql.plan.rollups.not_incremental import NotIncremental
 from cratepy.types.data_types import BOOLEAN, unbounded
 
 

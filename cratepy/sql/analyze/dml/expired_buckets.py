@@ -116,8 +116,14 @@ def _analyze_import(
 
 def _find_keys(rollup: Rollup, given: Mapping[int, Expression]) -> dict[int, Expression]:
     """Return the inserted value of each group key by its id. Raise a CrateError unless all are among the columns."""
-    keys, name = {}, rollup.table.name
-    for key in rollup.groups.keys:
+    keys, name, written = {}, rollup.table.name, rollup.written_bucket
+    own_ids = {item.id for item in (*rollup.groups.keys, *rollup.groups.aggregates)}
+    for position in (position for position in given if not column_ids(rollup.outputs[position]) <= own_ids):
+        raise OperationOnInaccessibleRelation(
+            f'Cannot insert into column "{rollup.table.columns[position].name}" of materialized view "{name}": '
+            "it comes from the join, which runs when the view is read"
+        )
+    for key in (written, *(key for key in rollup.groups.keys[1:] if key is not written)):
         positions = [position for position, output in enumerate(rollup.outputs) if output == item_reference(key)]
         if not positions:
             raise OperationOnInaccessibleRelation(
@@ -127,7 +133,7 @@ def _find_keys(rollup: Rollup, given: Mapping[int, Expression]) -> dict[int, Exp
             column = rollup.table.columns[positions[0]].name
             raise SQLParseError(f"Column `{column}` is required but is missing from the insert statement")
         keys[key.id] = cast_if_needed(given[position], key.expression.type)
-    return keys
+    return keys | {rollup.groups.keys[0].id: rollup.scale.to_column_ticks(keys[written.id])}
 
 
 def _list_aggregates(rollup: Rollup, given: Mapping[int, Expression]) -> _Row:

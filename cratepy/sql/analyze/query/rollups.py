@@ -47,7 +47,7 @@ def describe_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> 
         try:
             if table.materialized.notice and reads_itself(state, table):
                 raise NotIncremental("it reads itself")
-            described[table.uuid] = analyze_rollup(table, state, fold)
+            described[table.uuid] = analyze_rollup(table, state, fold, is_new=False)
         except (RelationUnknown, SchemaUnknown, ColumnUnknown) as error:
             if not table.materialized.notice:
                 raise
@@ -61,7 +61,7 @@ def describe_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> 
     return described[table.uuid]
 
 
-def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> Rollup:
+def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold, *, is_new: bool = True) -> Rollup:
     """Analyze a view's query under the settings of its creation. Raise NotIncremental if it is not a rollup.
 
     No privileges are checked: a query of the base table needs none of the view's owner.
@@ -94,7 +94,9 @@ def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> R
 
     query = fold_constants(result.relation, fold)
     merges_counters = all(node.protocol_level >= Capability.LEVEL_8_FUNCTIONS for node in state.nodes.values())
-    return assign_columns(define_rollup(table, query, find_table, find_lower, merges_counters=merges_counters))
+    return assign_columns(
+        define_rollup(table, query, find_table, find_lower, is_new=is_new, merges_counters=merges_counters)
+    )
 
 
 def with_current_types(table: TableDefinition, state: ClusterState, fold: Fold) -> TableDefinition:

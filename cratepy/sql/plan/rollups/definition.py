@@ -226,14 +226,16 @@ def define_rollup(
     find_table: Callable[[Scan], TableDefinition],
     find_lower: Callable[[Scan], Rollup | None],
     *,
+    is_new: bool,
     merges_counters: bool,
 ) -> Rollup:
     """Describe the analyzed and constant-folded query of a view as a rollup, or raise NotIncremental.
 
-    ``find_lower`` returns the rollup that a scan reads, or None for a table.
+    ``find_lower`` returns the rollup that a scan reads, or None for a table. A query that ``is_new`` must also suit the
+    keys and partitions of its tables. An existing view stays readable when those change.
     """
     aggregation, steps = _split_steps(query, (Filter, Project, Sort))
-    new_id, join, is_new = unused_ids(query).__next__, None, table.rollup is None
+    new_id, join = unused_ids(query).__next__, None
     results = {column.id: reference(column) for column in output_columns(aggregation)}
     if isinstance(aggregation, Aggregation) and has_join(aggregation):
         aggregation, join = split_join(aggregation, new_id)

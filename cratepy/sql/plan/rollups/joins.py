@@ -220,7 +220,7 @@ def _is_implicit_cast(expression: Expression) -> bool:
 
 
 def check_new_join(series: Aggregation, join: RollupJoin, find_table: Callable[[Scan], TableDefinition]) -> None:
-    """Raise NotIncremental unless a view that is being created gains from a rollup, and can merge its aggregates."""
+    """Raise NotIncremental unless the new query of a view gains from a rollup, and can merge its aggregates."""
     scan = series.child.child if isinstance(series.child, Filter) else series.child
     assert isinstance(scan, Scan)
     if any(table.partitioned_by or table.materialized for table in map(find_table, join.scans)):
