@@ -118,9 +118,9 @@ def _find_keys(rollup: Rollup, given: Mapping[int, Expression]) -> dict[int, Exp
     """Return the inserted value of each group key by its id. Raise a CrateError unless all are among the columns."""
     keys, name, written = {}, rollup.table.name, rollup.written_bucket
     own_ids = {item.id for item in (*rollup.groups.keys, *rollup.groups.aggregates)}
-    for position in (position for position in given if not column_ids(rollup.outputs[position]) <= own_ids):
+    if joined := [position for position in given if not column_ids(rollup.outputs[position]) <= own_ids]:
         raise OperationOnInaccessibleRelation(
-            f'Cannot insert into column "{rollup.table.columns[position].name}" of materialized view "{name}": '
+            f'Cannot insert into column "{rollup.table.columns[joined[0]].name}" of materialized view "{name}": '
             "it comes from the join, which runs when the view is read"
         )
     for key in (written, *(key for key in rollup.groups.keys[1:] if key is not written)):
