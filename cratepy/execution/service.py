@@ -19,7 +19,7 @@ import pyarrow as pa
 import trio
 from msgspec.structs import replace
 
-from cratepy import limits
+from cratepy import limits, machine
 from cratepy.clock import Clock
 from cratepy.cluster.missing_nodes import MissingNodeTracker
 from cratepy.cluster.service import ClusterService
@@ -49,7 +49,7 @@ from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry, no_entries
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
-from cratepy.execution.plan_executor import MaterializedViews, PlanExecutor
+from cratepy.execution.plan_executor import MaterializedViews, PlanExecutor, RollupHistory
 from cratepy.execution.results import BatchResult, BulkItem, Result, run_length_encode
 from cratepy.execution.routing_retry import Recompile, RoutingRetrier
 from cratepy.execution.scan.inline_searches import InlineSearches
@@ -195,9 +195,9 @@ class ExecutionService:
             value_of=self._value_of,
         )
 
-    def use_views(self, views: MaterializedViews) -> None:
-        """Set the service that executes CREATE and REFRESH MATERIALIZED VIEW."""
-        self._plans.views = views
+    def use_views(self, views: MaterializedViews, history: RollupHistory) -> None:
+        """Set the services that fill materialized views and that change their expired rows."""
+        self._plans.views, self._plans.history = views, history
 
     @property
     def jobs(self) -> JobRegistry:
@@ -284,6 +284,10 @@ class ExecutionService:
         return Result(
             notices=(f"COPY continues in the background as job {context.job_id}: see sys.jobs, then sys.jobs_log",)
         )
+
+    def are_clients_busy(self) -> bool:
+        """Return True if this node runs at least as many statements of clients as it has processors."""
+        return self._jobs.count_client_jobs() >= machine.compute_threads()
 
     async def describe_files(self, call: FileCall, context: StatementContext, *, timeout_s: float | None) -> FileTable:
         """Infer the columns of the files of a table function.

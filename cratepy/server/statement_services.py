@@ -38,11 +38,13 @@ from cratepy.server.backups.schedule import BackupSchedule
 from cratepy.server.session.compiling import Compiler
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session, SessionServices
+from cratepy.server.views.history import ViewHistory
 from cratepy.server.views.refresh import ViewRefresher
 from cratepy.shards.lifecycle.planner_statistics import PlannerStatistics
 from cratepy.shards.lifecycle.row_counts import RowCounts
 from cratepy.shards.service import ShardServices
 from cratepy.shards.snapshots.locations import NO_LOCATIONS, RepositoryLocations
+from cratepy.sql.analyze.query.rollups import show_current_types
 from cratepy.sql.analyze.query.view_texts import find_view_sources
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.parse.parser import parse
@@ -114,7 +116,11 @@ class StatementServices:
             running_queries=running_queries,
             engine=self.engine,
             clock=clock,
-            system_tables=SystemTables(describe_views=self._describe_views, find_view_sources=find_view_sources),
+            system_tables=SystemTables(
+                describe_views=self._describe_views,
+                find_view_sources=find_view_sources,
+                show_current_types=partial(show_current_types, fold=fold),
+            ),
             recompile=self._recompile,
             spill_path=spill_path,
             outside=outside,
@@ -147,7 +153,7 @@ class StatementServices:
         )
         self.execution.sessions = self.for_sessions.sessions.entries
         self.views = ViewRefresher(cluster, self.for_sessions)
-        self.execution.use_views(self.views)
+        self.execution.use_views(self.views, ViewHistory(cluster, self.for_sessions, self.views))
         self.backups = BackupSchedule(cluster, self.for_sessions, self.shards.snapshots)
 
     def warm_up(self) -> None:
@@ -246,12 +252,13 @@ class StatementServices:
     def _describe_view(self, view: ViewDefinition) -> tuple[tuple[str, DataType], ...]:
         """Return the names and types of a view's columns, or none if it does not compile.
 
-        The view is compiled as its owner, so that ``SELECT *`` does not reveal the columns of a table that the owner
-        may no longer read.
+        The view's query runs as its owner, so ``SELECT *`` does not reveal the columns of a table that the owner may no
+        longer read.
         """
-        session = SessionView(user=view.owner, search_path=view.search_path)
+        session = SessionView(search_path=view.search_path)
+        query = f"SELECT * FROM {quoted_name(view.name.schema, view.name.name)}"
         try:
-            work = partial(self._compile, view.sql, session, (), self._cluster.state)
+            work = partial(self._compile, query, session, (), self._cluster.state)
             (compiled,) = CompileBudget(is_inline=False).run(work)
         except CrateError:
             return ()

@@ -14,6 +14,7 @@ import msgspec
 
 from cratepy.cluster.allocation import allocation, full_disks, rerouting
 from cratepy.cluster.metadata import (
+    expiry,
     materialized_views,
     resizes,
     restores,
@@ -103,8 +104,10 @@ from cratepy.model.cluster.commands import (
     ReportRepositoryWait,
     RerouteShard,
     ReserveNumbers,
+    RestoreHistory,
     RetireNodes,
     RetryFailedShards,
+    SealRows,
     SetClusterSettings,
     SetCounter,
     ShardFailed,
@@ -113,10 +116,20 @@ from cratepy.model.cluster.commands import (
     SyncSubscription,
 )
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.view_dependencies import find_dependent_views, list_materialized_views
+from cratepy.model.cluster.view_dependencies import find_protected_views, list_materialized_views
 
 replace = msgspec.structs.replace
 _RESERVED_SCHEMAS: Final = SYSTEM_SCHEMAS | {DEFAULT_SCHEMA}
+#: The commands that can drop a source of a materialized view, or change its columns without a rewrite.
+_CHANGES_OF_SOURCES: Final = (
+    DropTable,
+    DropView,
+    DropMaterializedViews,
+    DropSchema,
+    DropObjects,
+    ChangeTable,
+    SwapTables,
+)
 
 
 def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) -> ClusterState:
@@ -125,7 +138,10 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
 
     ``avoided`` lists nodes that have stopped responding to the master. They get new shards only if no other node can.
     """
-    changed = allocation.reroute_after_change(state, _dispatch(state, command, avoided), avoided)
+    changed = _dispatch(state, command, avoided)
+    if isinstance(command, _CHANGES_OF_SOURCES):
+        changed = materialized_views.notify_broken_views(state, changed)
+    changed = allocation.reroute_after_change(state, changed, avoided)
     return full_disks.unblock_relocated_tables(state, changed)
 
 
@@ -146,7 +162,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case AddColumns():
             return table_commands.add_columns(state, command)
         case ChangeTable():
-            return table_commands.change_table(state, command)
+            altered = table_commands.change_table(state, command)
+            return expiry.follow_column_changes(state, altered, command.definition.uuid)
         case EndVerification():
             return end_verification(state, command)
         case CreateView():
@@ -159,7 +176,11 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case BeginRefresh():
             return materialized_views.begin_refresh(state, command, avoided)
         case ExpireRows():
-            return materialized_views.expire_rows(state, command)
+            return expiry.expire_rows(state, command)
+        case RestoreHistory():
+            return expiry.restore_history(state, command)
+        case SealRows():
+            return expiry.seal_rows(state, command)
         case EndRefresh():
             return materialized_views.end_refresh(state, command)
         case CreateSchema():
@@ -172,7 +193,7 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return materialized_views.follow_rename(table_commands.rename_table(state, command), command)
         case SwapTables():
             materialized_views.check_swap(state, command)
-            return table_commands.swap_tables(state, command)
+            return expiry.follow_swap(table_commands.swap_tables(state, command), (command.source, command.target))
         case CreateAnalyzer():
             return _create_analyzer(state, command)
         case DropAnalyzer():
@@ -343,7 +364,7 @@ def _drop_one_schema(state: ClusterState, name: str, command: DropSchema) -> Clu
         raise DependentObjects(f'Cannot drop schema "{name}" because other objects depend on it')
     for uuid in sorted(tables):
         check_replication(state.tables[uuid].definition, "DROP")
-    readers = find_dependent_views(state, state.list_relation_names(name))
+    readers = find_protected_views(state, state.list_relation_names(name))
     tables.update(view.uuid for view in readers)
     state = change_sequences(state, DropSequences(keys=sequences, cascade=True))
     return replace(

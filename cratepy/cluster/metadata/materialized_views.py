@@ -10,7 +10,7 @@ Each step is one change of the state, so a query reads either all the old rows o
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 from msgspec.structs import replace
 
@@ -19,12 +19,12 @@ from cratepy.cluster.allocation import allocation
 from cratepy.cluster.metadata.table_commands import (
     check_primaries,
     check_shard_limit,
-    drop_partitions,
     drop_tables,
     list_partitions,
     with_definitions,
 )
 from cratepy.errors import DependentObjects, RelationUnknown, VersionConflict
+from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.mirrors import FormerIdentity
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rollups import RollupProgress
@@ -33,20 +33,22 @@ from cratepy.model.cluster.commands import (
     BeginRefresh,
     DropMaterializedViews,
     EndRefresh,
-    ExpireRows,
     RenameTable,
     SwapTables,
 )
 from cratepy.model.cluster.partitions import partitions_of, tables_with_shards
-from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.state import ClusterState, relation_oid
 from cratepy.model.cluster.view_dependencies import (
+    find_broken_columns,
     find_dependent_views,
     find_materialized_view,
+    find_protected_views,
     find_rollups_above,
     list_materialized_views,
     refuse_broken_views,
     refuse_expired_partitions,
 )
+from cratepy.types.time_spans import ALL_TIMES
 
 
 def begin_refresh(state: ClusterState, command: BeginRefresh, avoided: Collection[str]) -> ClusterState:
@@ -69,7 +71,7 @@ def begin_refresh(state: ClusterState, command: BeginRefresh, avoided: Collectio
     view = replace(
         table.materialized,
         claim=command.claim,
-        rollup=table.rollup and table.rollup.start_generation(command.claim.started_ms),
+        rollup=table.rollup and table.rollup.start_generation(command.claim.started_ms, revises=command.revises),
     )
     if command.columns:
         next_oid = max(column.oid for column in command.columns) + 1
@@ -109,7 +111,8 @@ def end_refresh(state: ClusterState, command: EndRefresh) -> ClusterState:
     if command.error:
         if claim.is_creation:
             return drop_tables(state, (table.uuid,))
-        view = replace(view, claim=None, error=command.error, failed_ms=command.ended_ms)
+        rollup = view.rollup and view.rollup.end_revision()
+        view = replace(view, claim=None, error=command.error, failed_ms=command.ended_ms, rollup=rollup)
         state = with_definitions(state, (replace(table, materialized=view),))
         return drop_tables(state, (claim.staging_uuid,)) if claim.staging_uuid else state
     view = replace(
@@ -120,30 +123,21 @@ def end_refresh(state: ClusterState, command: EndRefresh) -> ClusterState:
         duration_ms=max(0, command.ended_ms - claim.started_ms) if command.is_populated else None,
         error="",
         failed_ms=None,
-        rollup=view.rollup and (command.progress or RollupProgress(started=view.rollup.started)),
+        rollup=view.rollup and _publish_progress(view.rollup, command),
     )
     table = replace(table, materialized=view)
     state = with_definitions(state, (table,))
     return _switch_to_staging(state, table, claim.staging_uuid) if claim.staging_uuid else state
 
 
-def expire_rows(state: ClusterState, command: ExpireRows) -> ClusterState:
-    """End the refreshes of the rollups above a relation and drop its expired partitions, in one step.
-
-    Raises VersionConflict if a refresh has lost its claim, or if the relation has other rollups by now.
-    """
-    definitions = (table.definition for table in state.tables.values() if table.definition.is_relation)
-    source = next((table for table in definitions if table.oid == command.source_oid), None)
-    ended = {end.view_oid for end in command.ends} - {command.source_oid}
-    if source is None or {view.oid for view in find_rollups_above(state, source.name)} != ended:
-        raise VersionConflict("The materialized views of the table were changed while its rows expired")
-    for end in command.ends:
-        state = end_refresh(state, end)
-    if command.drop is None:
-        return state
-    if not state.tables.keys() >= set(command.drop.partitions):
-        raise VersionConflict("A partition was dropped or resized while it expired")
-    return drop_partitions(state, command.drop)
+def _publish_progress(current: RollupProgress, command: EndRefresh) -> RollupProgress:
+    """Return the progress that a refresh has written, with the boundaries as they are now."""
+    if command.progress is None:
+        return RollupProgress(started=current.started, revision=current.revision).end_revision()
+    progress = replace(
+        command.progress.end_revision(), expired=current.expired, expired_ms=current.expired_ms, skipped=current.skipped
+    )
+    return progress if command.expired_before_us is None else progress.with_history_before(command.expired_before_us)
 
 
 def _switch_to_staging(state: ClusterState, view: TableDefinition, staging_uuid: str) -> ClusterState:
@@ -192,14 +186,55 @@ def drop_dependent_views(state: ClusterState, names: Collection[RelationName], *
     """
     if not cascade:
         refuse_dependent_views(state, names)
-    dependents = find_dependent_views(state, names)
+    dependents = find_protected_views(state, names)
     return drop_tables(state, [view.uuid for view in dependents]) if dependents else state
 
 
 def refuse_dependent_views(state: ClusterState, names: Collection[RelationName]) -> None:
     """Raise DependentObjects if a materialized view depends on one of the relations that are about to be dropped."""
-    for view in find_dependent_views(state, names):
+    for view in find_protected_views(state, names):
         raise DependentObjects(f"Cannot drop {', '.join(map(str, names))}: materialized view '{view.name}' reads it")
+
+
+def notify_broken_views(before: ClusterState, after: ClusterState) -> ClusterState:
+    """Return the state after a command, with a notice in each materialized view whose source it has dropped or changed.
+
+    Such a view belongs to a user who could only read the source. It keeps its rows.
+    """
+    changed = [
+        replace(table, materialized=replace(view, notice=notice, error=notice))
+        for table, view in (list_materialized_views(after) if after is not before else ())
+        if (notice := next(_describe_losses(view, before, after), ""))
+    ]
+    return with_definitions(after, changed) if changed else after
+
+
+def notify_left_out_views(state: ClusterState, source: RelationName, refreshed: Collection[int]) -> ClusterState:
+    """Return the state with a notice in each rollup above a relation that has not taken over its expiring rows.
+
+    ``refreshed`` has the oids of those that have. The stored buckets of the others are no longer current.
+    """
+    changed = []
+    for table in find_rollups_above(state, source):
+        if table.oid not in refreshed and (view := table.materialized) is not None and view.rollup is not None:
+            notice = (
+                f"Retention has removed rows of '{source}' that the view could not take over, so it has lost them. "
+                "Retention waits only for views whose owner has DDL on what they read"
+            )
+            noted = replace(view, notice=notice, rollup=replace(view.rollup, pending=ALL_TIMES))
+            changed.append(replace(table, materialized=noted))
+    return with_definitions(state, changed) if changed else state
+
+
+def _describe_losses(view: MaterializedView, before: ClusterState, after: ClusterState) -> Iterator[str]:
+    """Yield a sentence for each relation or column that a view reads and that is no longer as it was."""
+    for name in (source.name for source in view.sources):
+        old, new = before.table(name), after.table(name)
+        if old is not None and new is not None:
+            for column in find_broken_columns(view, old.definition, new.definition):
+                yield f"Column '{column}' of '{name}', which the view reads, was dropped, renamed or given another type"
+        elif relation_oid(before, name) is not None and relation_oid(after, name) is None:
+            yield f"Relation '{name}', which the view reads, was dropped"
 
 
 def follow_rename(state: ClusterState, command: RenameTable) -> ClusterState:

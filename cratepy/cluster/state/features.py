@@ -13,8 +13,9 @@ from cratepy.cluster.state.diff import StateDiff
 from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.catalog.schema import has_missing_values
 from cratepy.model.cluster.new_types import find_new_type, has_low_precision
+from cratepy.model.cluster.rollup_sources import has_new_history
 from cratepy.model.cluster.state import ClusterState, TableState
-from cratepy.model.cluster.view_dependencies import has_materialized_views
+from cratepy.model.cluster.view_dependencies import has_materialized_views, list_materialized_views
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 
@@ -50,6 +51,16 @@ FEATURES: Final = (
     ),
     StateFeature(
         Capability.MATERIALIZED_VIEWS, "materialized views", lambda state: has_materialized_views(state.tables)
+    ),
+    StateFeature(
+        Capability.MORE_ROLLUPS,
+        "rollups with joins, or with buckets of dates, integers or converted times",
+        lambda state: any(not view.is_plain_rollup for _, view in list_materialized_views(state)),
+    ),
+    StateFeature(
+        Capability.EXPIRY_BOUNDARIES,
+        "rollups with the history of tables without partitions, of other rollups or of their owners",
+        lambda state: any(has_new_history(table.definition) for table in state.tables.values()),
     ),
     StateFeature(
         Capability.TABLE_REWRITES,

@@ -103,8 +103,10 @@ from cratepy.model.cluster.commands import (
     ReportRepositoryWait,
     RerouteShard,
     ReserveNumbers,
+    RestoreHistory,
     RetireNodes,
     RetryFailedShards,
+    SealRows,
     SetClusterSettings,
     SetCounter,
     ShardFailed,
@@ -117,6 +119,7 @@ from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_health import has_active_copies, wanted_replicas
 from cratepy.model.plan.plans import (
+    ChangeHistoryPlan,
     CommandPlan,
     CopyFromPlan,
     CopyToPlan,
@@ -126,6 +129,7 @@ from cratepy.model.plan.plans import (
     DeletePlan,
     DropSnapshotPlan,
     ExplainPlan,
+    ExtendViewPlan,
     InsertPlan,
     KeyUpdatePlan,
     KillPlan,
@@ -368,6 +372,8 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | BeginRefresh()
             | EndRefresh()
             | ExpireRows()
+            | SealRows()
+            | RestoreHistory()
             | BeginResize()
             | BeginRewrite()
             | AdvanceResize()
@@ -484,6 +490,8 @@ def classify_plan(plan: Plan) -> str:
             return "UPDATE"
         case DeletePlan():
             return "DELETE"
+        case ChangeHistoryPlan():
+            return "DELETE" if isinstance(plan.write, DeletePlan) else "INSERT"
         case CopyFromPlan() | CopyToPlan():
             return "COPY"
         case (
@@ -491,6 +499,7 @@ def classify_plan(plan: Plan) -> str:
             | CreateTableAsPlan()
             | CreateMaterializedViewPlan()
             | RefreshViewPlan()
+            | ExtendViewPlan()
             | RolePlan()
             | ResizePlan()
             | RewritePlan()

@@ -27,6 +27,8 @@ from cratepy.types.numeric_bounds import bounded_argument, bounded_result
 #: A type that holds the sum of as many 64-bit integers as a cluster can store.
 EXACT_SUM: Final = numeric(38, 0)
 _IDEMPOTENT: Final = frozenset({"min", "max", "any_value", "bool_and", "bool_or", "bit_and", "bit_or"})
+#: The aggregates whose result does not depend on how often a value occurs.
+IGNORE_DUPLICATES: Final = _IDEMPOTENT | {"hyperloglog_distinct"}
 _DISPERSION_FUNCTIONS: Final = frozenset({"variance", "var_samp", "stddev_pop", "stddev_samp"})
 
 
@@ -69,7 +71,7 @@ def split_aggregate(aggregate: Aggregate, new_id: Callable[[], int]) -> SplitAgg
             return _split_min_max_by(aggregate, new_id)
         case "_covariance":
             return _split_covariance(aggregate, new_id)
-        case "hyperloglog" | "percentile_agg" | "rollup":
+        case "hyperloglog" | "percentile_agg" | "histogram" | "rollup" if aggregate.type.element != DOUBLE:
             return _split_simple(aggregate, "rollup", aggregate.type, new_id)
         case "collect_set":
             return _split_simple(aggregate, "_merge_sets", aggregate.type, new_id)

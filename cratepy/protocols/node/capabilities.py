@@ -28,7 +28,7 @@ class Capability(IntEnum):
     KEY_SUMMARIES = 6  # Partitions rows by 32-bit hashes, and exchanges summaries of their keys.
     SMALL_QUERIES = 6  # Answers ``job/collect``.
     MACHINES = 6  # As master, keeps the copies of a shard off the processes of one machine.
-    NEWEST_FUNCTIONS = 7  # Has the built-in functions that neither release 0.1.0 nor ``functions/level_6.txt`` has.
+    NEWEST_FUNCTIONS = 7  # Has the built-in functions that ``functions/level_7.txt`` lists.
     POSTGRES_COMPATIBILITY = 7  # Has the setting ``compatibility``, and reads stored SQL that names it.
     MATERIALIZED_VIEWS = 7  # Knows the tables that store materialized views, and the commands that refresh them.
     TABLE_REWRITES = 7  # Rewrites tables to another schema, and answers ``table/earlier_writes``.
@@ -36,12 +36,16 @@ class Capability(IntEnum):
     LOW_PRECISIONS = 8  # Rounds to ``timestamp(0)`` to ``(2)``, and to the precision of a time or an interval.
     DECIMAL_WIDENING = 8  # As master, gives a guessed numeric more digits.
     STAGED_SUBSCRIPTIONS = 8  # Knows the staging tables that replace subscribed tables and partitions.
+    LEVEL_8_FUNCTIONS = 8  # Has the built-in functions that are in none of the lists in ``functions/``.
+    MORE_ROLLUPS = 8  # Maintains rollups with joins, and with buckets of dates, integers and converted times.
     CONSTRAINT_VERIFICATIONS = 8  # Keeps ``TableDefinition.unverified``, and applies ``EndVerification`` as master.
     MISSING_VALUES = 8  # Gives the default of an added column to older rows, in place or by a rewrite.
     KEY_UPDATES = 8  # Applies an UPDATE of a primary key in a rewrite.
     REPOSITORY_WAITS = 8  # Applies ``ReportRepositoryWait`` as master, and answers ``snapshot/verified``.
     NUMERIC_SERIES = 8  # Runs ``generate_series`` over numerics.
+    BOUND_VIEWS = 8  # Keeps the sources of plain views, and refreshes views with a NUMERIC without a precision.
     AGENT_CREDENTIALS = 8  # Knows the privilege INSERT, named tokens and the limits of users.
+    EXPIRY_BOUNDARIES = 8  # Keeps the boundaries between expired and live rows, and obeys the seals of tables.
     SNAPSHOT_POLICIES = 8  # Knows snapshot policies, and keeps the outcomes of backups and of retention.
 
 

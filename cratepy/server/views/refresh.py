@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Final
 
@@ -16,14 +16,15 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService
+from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, RelationUnknown, RequestTimeout, StaleRouting, VersionConflict
 from cratepy.execution.commands.statements import run_command
 from cratepy.execution.engine.constants import fold
 from cratepy.execution.results import Result
 from cratepy.model.catalog.materialized_views import RefreshClaim
 from cratepy.model.catalog.refresh_schedule import ROLLUP_REFRESH_MS
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.rollup_history import add_columns
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.commands import BeginRefresh, CreateTable, EndRefresh
 from cratepy.model.cluster.partitions import tables_with_shards
@@ -33,6 +34,7 @@ from cratepy.server.session.session import SessionServices
 from cratepy.server.views.full_refresh import fill_from_query, find_column_types
 from cratepy.server.views.incremental_refresh import ExpiringRows, IncrementalRefresh
 from cratepy.server.views.maintenance import MaintenanceSession
+from cratepy.server.views.supervision import Supervisor
 from cratepy.sql.analyze.query.rollups import complete_columns, describe_rollup
 
 logger = logging.getLogger(__name__)
@@ -50,6 +52,7 @@ class ViewRefresher:
         self._clock = services.clock
         #: The ids of the claims that this process holds or has asked for.
         self._claim_ids: set[str] = set()
+        self.supervisor = Supervisor()
 
     async def create(self, command: CreateTable) -> Result:
         """Create a materialized view and fill it. The row count is the number of its rows. A failure leaves no view."""
@@ -61,10 +64,12 @@ class ViewRefresher:
             table = self._cluster.state.tables.get(definition.uuid)
             if table is None:
                 return created
-            if table.definition.rollup is not None:
-                return Result(rowcount=await self._write_generation(table.definition, claim), warnings=created.warnings)
-            rows = await self._fill(table.definition, definition.uuid)
-            await self._finish(table.definition.oid, claim, is_populated=True)
+            with self.supervisor.supervise(table.definition.oid):
+                if table.definition.rollup is not None:
+                    rows = await self._write_generation(table.definition, claim)
+                else:
+                    rows = await self._fill(table.definition, definition.uuid)
+                    await self._finish(table.definition.oid, claim, is_populated=True)
         return Result(rowcount=rows, warnings=created.warnings)
 
     async def refresh(self, oid: int, *, has_data: bool = True) -> Result:
@@ -77,7 +82,8 @@ class ViewRefresher:
         attempts = 1
         while True:
             try:
-                return Result(rowcount=await self._refresh_once(oid, has_data=has_data))
+                with self.supervisor.supervise(oid):
+                    return Result(rowcount=await self._refresh_once(oid, has_data=has_data))
             except VersionConflict:  # Another refresh, a resize or a snapshot came first.
                 if attempts == limits.VIEW_REFRESH_ATTEMPTS_MAX:
                     raise
@@ -96,7 +102,8 @@ class ViewRefresher:
             try:
                 check_blocks(view, "INSERT")
                 async with aclosing(MaintenanceSession(self._services, view, view.uuid)) as session:
-                    types = await find_column_types(session, view) if has_data else ()
+                    level = lowest_protocol_level(self._cluster)
+                    types = await find_column_types(session, view, level) if has_data else ()
             except CrateError:
                 # The claim is needed only to record the error.
                 await self._cluster.submit(BeginRefresh(view_oid=oid, claim=replace(claim, staging_uuid="")))
@@ -120,14 +127,19 @@ class ViewRefresher:
         return False
 
     @asynccontextmanager
-    async def claim_rollup(self, oid: int) -> AsyncIterator[tuple[TableDefinition, RefreshClaim]]:
-        """Claim a rollup for a new generation, and provide its table and the claim. The block must end the refresh."""
+    async def claim_rollup(
+        self, oid: int, *, added: Sequence[ColumnDefinition] = (), revises: bool = False
+    ) -> AsyncIterator[tuple[TableDefinition, RefreshClaim]]:
+        """Claim a rollup for a new generation, and provide its table and the claim. The block must end the refresh.
+
+        The table gets those hidden columns in ``added`` that it lacks. ``revises`` announces a change of expired rows.
+        """
         view = await self._wait_until_idle(oid)
         async with self._new_claim() as claim:
-            begin = BeginRefresh(view_oid=oid, claim=claim)
+            begin = BeginRefresh(view_oid=oid, claim=claim, revises=revises)
             try:
                 check_blocks(view, "INSERT")
-                columns = complete_columns(describe_rollup(view, self._cluster.state, fold))
+                columns = add_columns(view, complete_columns(describe_rollup(view, self._cluster.state, fold)), added)
             except CrateError:
                 await self._cluster.submit(begin)  # The claim is needed only to record the error.
                 raise
@@ -173,12 +185,13 @@ class ViewRefresher:
         try:
             yield claim
         except BaseException as raised:
-            message = raised.message if isinstance(raised, CrateError) else repr(raised)
+            cause = raised if isinstance(raised, Exception) else self.supervisor.find_stop_error()
+            message = _CANCELLED if cause is None else cause.message if isinstance(cause, CrateError) else repr(cause)
             with trio.move_on_after(limits.VIEW_RELEASE_WAIT_S) as scope:
                 scope.shield = True
                 for table, view in list_materialized_views(self._cluster.state):
                     if view.claim is not None and view.claim.id == claim.id:
-                        await self._release(table, claim, message if isinstance(raised, Exception) else _CANCELLED)
+                        await self._release(table, claim, message)
             raise
         finally:
             self._claim_ids.remove(claim.id)

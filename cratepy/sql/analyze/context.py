@@ -20,7 +20,7 @@ from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import UNDEFINED, DataType
 
 if TYPE_CHECKING:
-    from cratepy.sql.analyze.query.scope import WithBinding
+    from cratepy.sql.analyze.query.scope import NameTrace, WithBinding
     from cratepy.sql.parse.tree import TableName
 
 #: A function that evaluates deterministic calls with constant arguments (``execution.engine.constants.fold``).
@@ -54,6 +54,8 @@ class Context:
         #: Each place outside views where the statement names a relation, its qualified name, and the names of the
         #: columns of a table that are read there. Those are complete once the analysis has ended.
         self.named_relations: list[tuple[TableName, RelationName, Collection[str]]] = []
+        #: Set to learn what the names and stars of a view's query stand for.
+        self.name_trace: NameTrace | None = None
         self.is_cacheable = True
         #: True if the statement calls a function that looks up names or definitions by oid.
         self.reads_catalog = False
@@ -162,8 +164,7 @@ class Context:
     def require_function(self, name: str) -> None:
         """Raise UnsupportedFeature if the name is that of a built-in function which a node of the cluster lacks."""
         if registry.is_added(name):
-            needed = Capability.NEWEST_FUNCTIONS if registry.is_newest(name) else Capability.ADDED_FUNCTIONS
-            self.require(needed, f"The function {name}")
+            self.require(Capability(registry.protocol_level_of(name)), f"The function {name}")
 
     def start_ids_above(self, highest: int) -> None:
         """Make all further column ids greater than ``highest``."""

@@ -26,8 +26,10 @@ T = TypeVar("T")
 FORMAT_WITH_VIEWS: Final = 2
 FORMAT_WITH_CREDENTIALS: Final = 3
 FORMAT_WITH_MISSING_VALUES: Final = 4
+#: They would also miscount the expired rows of some rollups.
+FORMAT_WITH_HISTORY: Final = 5
 #: The newest format.
-FORMAT: Final = FORMAT_WITH_MISSING_VALUES
+FORMAT: Final = FORMAT_WITH_HISTORY
 _HEADER: Final = struct.Struct("<8sIIQ")
 _CHECKSUM: Final = struct.Struct("<I")
 

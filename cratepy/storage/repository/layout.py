@@ -30,9 +30,11 @@ from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Role, has_agent_credentials
 from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefinition, has_missing_values
+from cratepy.model.cluster.rollup_sources import has_new_history
 from cratepy.storage.manifest import FileEntry, Manifest
 from cratepy.storage.repository.envelope import (
     FORMAT_WITH_CREDENTIALS,
+    FORMAT_WITH_HISTORY,
     FORMAT_WITH_MISSING_VALUES,
     FORMAT_WITH_VIEWS,
     decode_envelope,
@@ -260,6 +262,8 @@ class SnapshotLibrary:
             number = FORMAT_WITH_CREDENTIALS
         if has_missing_values(contents.tables):
             number = FORMAT_WITH_MISSING_VALUES
+        if any(map(has_new_history, contents.tables)):
+            number = FORMAT_WITH_HISTORY
         data = encode_envelope(_CONTENTS, contents, is_compressed=self._is_compressed, format_number=number)
         name = f"{CONTENTS}/{snapshot_id}-{attempt}"
         self.store.put(name, [data], len(data))

@@ -22,18 +22,26 @@ from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateTable, DropMaterializedViews
 from cratepy.model.plan.plans import CommandPlan, CreateMaterializedViewPlan, NoOperationPlan, Plan, RefreshViewPlan
 from cratepy.model.settings.access_paths import CLOSED_PATHS
-from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, POSTGRES, POSTGRES_DEFAULTS, VIEW_READS
+from cratepy.model.settings.session_settings import (
+    COMPATIBILITY,
+    CRATEDB,
+    POSTGRES,
+    POSTGRES_DEFAULTS,
+    RESTORE,
+    VIEW_READS,
+)
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.table_definitions import define_query_table
 from cratepy.sql.analyze.expression.stored_expressions import qualify_user_objects, to_stored_query
+from cratepy.sql.analyze.query.bound_texts import drop_schemas_of_columns
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyze.query.rollups import analyze_rollup, complete_columns
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.parse.tokens import tokenize_statements
-from cratepy.sql.plan.rollups.definition import NotIncremental
+from cratepy.sql.plan.rollups.not_incremental import NotIncremental
 
 #: The prefixes of the session settings that choose among plans with the same result. A view does not keep them.
 _TUNING_SETTINGS: Final = (CLOSED_PATHS, VIEW_READS, "optimizer_", "enable_hashjoin", "insert_select_fail_fast")
@@ -52,13 +60,14 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
     # The text is parsed on its own, so that the positions of its names are relative to it.
     text = qualify_user_objects(context.catalog, to_stored_query(context, node.text))
+    text = drop_schemas_of_columns(text, context.catalog)
     context.is_postgres = is_postgres_sql(text)
     (parsed,) = parse(text)
     assert isinstance(parsed.tree, tree.Query)
     result = analyze_query(context, parsed.tree, parent=None, with_names={})
     if context.parameter_types:
         raise SQLParseError("Cannot use parameters in CREATE MATERIALIZED VIEW")
-    sources = _collect_sources(context)
+    sources = collect_sources(context)
     if any(is_temporary(used.schema) for used in (name, *(source.name for source in sources))):
         raise UnsupportedFeature("A materialized view cannot be temporary or read temporary tables or views")
     if len(node.columns) > len(result.columns):
@@ -77,7 +86,18 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
     definition = replace(define_query_table(context, node.table, name, result.relation, columns), materialized=view)
     definition = _choose_maintenance(context, definition)
     command = CreateTable(definition=definition, if_not_exists=node.table.if_not_exists)
-    return CreateMaterializedViewPlan(command=command) if node.has_data else CommandPlan(command=command)
+    has_data = node.has_data or (context.dump_mode == RESTORE and _must_keep_rows(context, definition))
+    return CreateMaterializedViewPlan(command=command) if has_data else CommandPlan(command=command)
+
+
+def _must_keep_rows(context: Context, view: TableDefinition) -> bool:
+    """Return True for a rollup whose source may lose rows to retention before a dump refreshes its views."""
+    assert view.materialized is not None
+    source = None if view.rollup is None else context.catalog.state.table(view.materialized.sources[0].name)
+    if source is None:
+        return False
+    lower = source.definition.materialized
+    return PERIOD in source.definition.settings if lower is None else lower.is_populated
 
 
 def _settings_of_query(context: Context) -> dict[str, SettingValue]:
@@ -96,6 +116,9 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
     assert table.materialized is not None
     try:
         rollup = analyze_rollup(table, context.catalog.state, context.fold)
+        is_plain = rollup.bucketing.is_plain and rollup.join is None
+        if not is_plain and not context.all_nodes_have(Capability.MORE_ROLLUPS):
+            raise NotIncremental("a node of the cluster has a version that cannot maintain its join or its time bucket")
     except NotIncremental as reason:
         context.notices.append(f'materialized view "{table.name.name}" is not incremental: {reason}')
         return replace(table, materialized=replace(table.materialized, not_incremental_reason=str(reason)))
@@ -105,11 +128,12 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
         context.notices.append(
             f"{source.name} has no partitions, so the rows that its retention deletes leave the view"
         )
-    view = replace(table.materialized, rollup=RollupProgress().start_generation(0))
+    view = replace(table.materialized, rollup=RollupProgress().start_generation(0), is_plain_rollup=is_plain)
+    view = replace(view, sources=tuple(sorted(view.sources, key=lambda one: one.name != source.name)))
     return replace(table, columns=complete_columns(rollup), materialized=view)
 
 
-def _collect_sources(context: Context) -> tuple[ViewSource, ...]:
+def collect_sources(context: Context) -> tuple[ViewSource, ...]:
     """Return the user relations that the analyzed query names, each with the columns that the query reads."""
     found: dict[RelationName, dict[str, None]] = {}
     for _, name, columns in context.named_relations:

@@ -79,8 +79,11 @@ def analyze_update(
     return update if key_update is None else msgspec.structs.replace(update, key_update=key_update)
 
 
-def analyze_delete(context: Context, node: statement_tree.DeleteNode) -> AnalyzedDelete:
-    table = context.catalog.table(node.name, "DELETE")
+def analyze_delete(
+    context: Context, node: statement_tree.DeleteNode, table: TableDefinition | None = None
+) -> AnalyzedDelete:
+    """Analyze a DELETE from the table that it names, or from ``table`` if the caller has resolved the name."""
+    table = table or context.catalog.table(node.name, "DELETE")
     context.start_ids_above(highest_oid(table))
     scope, source = stored_expressions.table_scope(context, table, node.alias)
     join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from cratepy import limits
 from cratepy.errors import UnsupportedFeature
 from cratepy.limits import ARRAY_DEPTH_MAX
@@ -13,8 +15,20 @@ from cratepy.types.data_types import (
     TypeKind,
     innermost,
     is_anonymous,
+    numeric,
+    unbounded,
 )
 from cratepy.types.registry import definition_of
+
+#: The type in which earlier versions store a computed NUMERIC. They cannot refresh a view that has another.
+EARLIER_NUMERIC: Final = numeric(38, 18)
+
+
+def to_column_type(kind: DataType) -> DataType:
+    """Return the type of a column that stores a query's values of this type unchanged. Raise an error if none can."""
+    stored = unbounded(kind)
+    check_storable(stored)
+    return stored
 
 
 def check_storable(kind: DataType) -> None:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
+from msgspec.structs import replace
+
+from cratepy.errors import TypeMismatch, UnsupportedFeature
 from cratepy.functions.span_conditions import build_span_condition
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rollups import BUCKET_COLUMN, EXPIRED_COLUMN, GENERATION_COLUMN, ObsoleteRows
@@ -11,9 +14,10 @@ from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.cluster.partitions import partition_columns
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.relations import Filter, Item, PartitionColumn, Project, Relation, Scan, ScanColumn
-from cratepy.model.plan.rollup_reads import IS_STORED, build_placeholder
-from cratepy.model.plan.walk import conjunction, disjunction
-from cratepy.sql.plan.rollups.definition import Rollup, StoredValue, cast_if_needed
+from cratepy.model.plan.rollup_reads import IS_KEPT, IS_STORED, build_placeholder
+from cratepy.model.plan.walk import column_ids, conjunction, disjunction, substitute
+from cratepy.sql.plan.rollups.definition import Rollup, StoredValue, canonical_key, cast_if_needed
+from cratepy.sql.plan.rollups.widening import find_columns
 from cratepy.types.data_types import BIGINT, BOOLEAN
 from cratepy.types.time_spans import complement
 
@@ -25,20 +29,48 @@ class StoredRows:
         self._rollup, self._shown_name, self._new_id = rollup, shown_name, new_id
         self._columns: dict[str, ScanColumn] = {}
 
-    def build(self, values: Sequence[StoredValue], slot: int, *, with_expired: bool) -> Relation:
-        """Return the values of the current buckets' rows and, ``with_expired``, of all expired rows."""
+    def build(self, values: Sequence[StoredValue], names: Iterable[str], slot: int, *, with_expired: bool) -> Relation:
+        """Return the values and named columns of current buckets and, ``with_expired``, of expired rows."""
+        progress, bucket = self._rollup.progress, self._read_named(BUCKET_COLUMN)
+        is_read: Expression = build_placeholder(IS_STORED, bucket, slot)
+        if progress.has_expired_rows:
+            is_expired = self._read_named(EXPIRED_COLUMN)
+            is_read = conjunction([Call("op_not", (is_expired,), BOOLEAN), is_read])
+            if with_expired:
+                is_read = disjunction([conjunction([is_expired, build_placeholder(IS_KEPT, bucket, slot)]), is_read])
+        items = tuple(Item(self._new_id(), value.label, self._read_value(value)) for value in values)
+        items += tuple(Item(self._new_id(), name, self._read_named(name)) for name in names)
+        return self._build_scan(items, is_read)
+
+    def build_expired(self, columns: Sequence[ScanColumn]) -> Relation:
+        """Return some columns of all expired rows, also of those that the view no longer shows.
+
+        Raise UnsupportedFeature for one of the view's own columns that is not computed from the group keys.
+        """
+        rollup, items = self._rollup, []
+        own = {f"c{column.oid}": output for column, output in zip(rollup.table.columns, rollup.outputs, strict=False)}
+        keys = {key.id: rollup.stored_keys[canonical_key(key.expression)] for key in rollup.groups.keys}
+        for column in columns:
+            if (output := own.get(column.source)) is None or column.name in rollup.filled_outputs:
+                read = self._columns.setdefault(column.source, replace(column, id=self._new_id()))
+                value: Expression = Column(read.id, read.name, read.type)
+            elif column_ids(output) <= keys.keys():
+                value = substitute(output, {key: self._read_value(keys[key]) for key in column_ids(output)})
+            else:
+                raise UnsupportedFeature(
+                    f"Select expired buckets of '{rollup.table.name}' by their time and keys, not by '{column.name}'"
+                )
+            items.append(Item(column.id, column.name, cast_if_needed(value, column.type)))
+        return self._build_scan(tuple(items), self._read_named(EXPIRED_COLUMN))
+
+    def _build_scan(self, items: tuple[Item, ...], is_read: Expression) -> Relation:
+        """Return the items of the rows that count and satisfy a condition."""
         table, progress = self._rollup.table, self._rollup.progress
-        is_current: Expression = build_placeholder(IS_STORED, self._read_named(BUCKET_COLUMN), slot)
-        if with_expired and progress.has_expired_rows:
-            is_current = disjunction([self._read_named(EXPIRED_COLUMN), is_current])
-        elif progress.has_expired_rows:
-            is_current = conjunction([Call("op_not", (self._read_named(EXPIRED_COLUMN),), BOOLEAN), is_current])
         conditions = [
-            is_current,
+            is_read,
             self._compare_generation("op_<=", progress.generation),
             *map(self._exclude, progress.list_obsolete_rows(progress.aborted)),
         ]
-        items = tuple(Item(self._new_id(), value.label, self._read_value(value)) for value in values)
         scan = Scan(
             table_uuid=table.uuid,
             table=self._shown_name,
@@ -52,7 +84,9 @@ class StoredRows:
         reasons = [self._compare_generation("op_>", obsolete.last_generation)]
         if obsolete.first_generation:
             reasons.append(self._compare_generation("op_<", obsolete.first_generation))
-        if obsolete.spares_expired and self._rollup.progress.has_expired_rows:
+        if obsolete.kind == "expired":
+            reasons.append(Call("op_not", (self._read_named(EXPIRED_COLUMN),), BOOLEAN))
+        elif obsolete.kind == "live" and self._rollup.progress.has_expired_rows:
             reasons.append(self._read_named(EXPIRED_COLUMN))
         return disjunction(
             [*reasons, build_span_condition(self._read_named(BUCKET_COLUMN), complement(obsolete.buckets))]
@@ -62,17 +96,22 @@ class StoredRows:
         return Call(operator, (self._read_named(GENERATION_COLUMN), Literal(generation, BIGINT)), BOOLEAN)
 
     def _read_value(self, value: StoredValue) -> Expression:
-        """Return a stored value. Rows from before a column of the base table was widened have it in another column."""
+        """Return a stored value. Rows from before a column of the base table was widened have it in another column.
+
+        Raise TypeMismatch if no column has it.
+        """
         if not value.stem:
             return self._rollup.apply_to_bucket(value.expression, self._read_named(BUCKET_COLUMN))
         wanted = value.expression.type
-        current = {other.column_name for other in self._rollup.stored_values} - {value.column_name}
         found = [
-            cast_if_needed(self._read(column, value.label), wanted)
-            for column in self._rollup.table.columns
-            if value.is_stored_in(column.name) and column.name not in current
+            cast_if_needed(self._read(column, value.label), wanted) for column in find_columns(self._rollup, value)
         ]
-        return Call("coalesce", tuple(found), wanted) if len(found) > 1 else (*found, Literal(None, wanted))[0]
+        if not found:
+            raise TypeMismatch(
+                f"Materialized view '{self._shown_name}' has not stored {value.label} as {wanted.name}. "
+                "Use REFRESH MATERIALIZED VIEW"
+            )
+        return Call("coalesce", tuple(found), wanted) if len(found) > 1 else found[0]
 
     def _read_named(self, name: str) -> Column:
         column = self._rollup.table.column(name)
@@ -81,7 +120,7 @@ class StoredRows:
 
     def _read(self, column: ColumnDefinition, label: str) -> Column:
         """Add a column to the scan, and return the reference to it."""
-        if column.name not in self._columns:
-            self._columns[column.name] = ScanColumn(self._new_id(), label, column.type, f"c{column.oid}")
-        found = self._columns[column.name]
+        if (source := f"c{column.oid}") not in self._columns:
+            self._columns[source] = ScanColumn(self._new_id(), label, column.type, source)
+        found = self._columns[source]
         return Column(found.id, found.name, found.type)

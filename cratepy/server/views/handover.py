@@ -1,0 +1,124 @@
+"""Has the rollups above a relation take over its expiring rows, and publishes all of them in one step.
+
+Every rollup above the relation is claimed and refreshed. Those that read it directly also write the aggregates of the
+expiring rows, as rows that are never replaced. One change of the cluster state then publishes these generations and
+takes the rows out of what the rollups read, so no query sees a row in both places or in neither.
+
+If anything fails, nothing has changed. Only a rollup whose owner may not hold back retention is left out instead
+(:mod:`cratepy.server.views.expiry_waits`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AsyncExitStack, aclosing
+
+from msgspec.structs import replace
+
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError, VersionConflict
+from cratepy.execution.engine.constants import fold
+from cratepy.model.catalog.materialized_views import RefreshClaim
+from cratepy.model.catalog.rollups import WHOLE_COLUMN, RollupProgress, ShardMark
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.cluster.commands import EndRefresh, ExpireRows
+from cratepy.model.cluster.rollup_sources import reads_directly
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.view_dependencies import find_rollups_above
+from cratepy.records import dataclass
+from cratepy.server.session.session import SessionServices
+from cratepy.server.views.expiry_waits import ExpiryWaits
+from cratepy.server.views.incremental_refresh import ExpiringRows, IncrementalRefresh
+from cratepy.server.views.maintenance import MaintenanceSession
+from cratepy.server.views.refresh import ViewRefresher
+from cratepy.sql.analyze.query.rollups import describe_rollup
+from cratepy.sql.plan.rollups.group_parts import list_unmergeable
+from cratepy.types.data_types import BIGINT
+
+
+@dataclass(slots=True, kw_only=True)
+class _Claimed:
+    """A claimed rollup, and the outcome of its refresh."""
+
+    view: TableDefinition
+    claim: RefreshClaim
+    refresh: IncrementalRefresh
+    #: Releases the claim if it is left with an error.
+    stack: AsyncExitStack
+    progress: RollupProgress | None = None
+    expired_marks: dict[str, ShardMark] | None = None
+
+
+class Handover:
+    """One transfer of a relation's expiring rows to its rollups. ``stack`` releases the claims if it fails."""
+
+    def __init__(
+        self,
+        cluster: ClusterService,
+        services: SessionServices,
+        refresher: ViewRefresher,
+        source: TableDefinition,
+        stack: AsyncExitStack,
+    ) -> None:
+        self._cluster, self._services, self._refresher = cluster, services, refresher
+        self._source, self._stack = source, stack
+        self._claimed: list[_Claimed] = []
+
+    @property
+    def claim_id(self) -> str:
+        """The id of a claim that ends with this transfer, or an empty string if there are no rollups."""
+        return self._claimed[0].claim.id if self._claimed else ""
+
+    async def claim(self, *, keeps_whole_rows: bool) -> None:
+        """Claim the rollups above the relation, and the relation itself if it is one."""
+        source, state, waits = self._source, self._cluster.state, self._start_waits()
+        for listed in (*((source,) if source.rollup else ()), *find_rollups_above(state, source.name)):
+            is_split = keeps_whole_rows and reads_directly(listed, source.name) and _has_unmergeable(state, listed)
+            added = (ColumnDefinition(oid=0, name=WHOLE_COLUMN, type=BIGINT),) if is_split else ()
+            stack = await self._stack.enter_async_context(AsyncExitStack())
+            async with waits.attempt(listed, stack) as own:
+                view, claim = await own.enter_async_context(self._refresher.claim_rollup(listed.oid, added=added))
+                session = await own.enter_async_context(aclosing(MaintenanceSession(self._services, view, view.uuid)))
+                refresh = IncrementalRefresh(self._cluster, self._services, session, view)
+                self._claimed.append(_Claimed(view=view, claim=claim, refresh=refresh, stack=stack))
+
+    def _start_waits(self) -> ExpiryWaits:
+        now_ms = self._services.clock.wall_ms()
+        return ExpiryWaits(self._refresher.supervisor, self._cluster.state, self._source, now_ms=now_ms)
+
+    async def write(self, choose: Callable[[TableDefinition], ExpiringRows]) -> None:
+        """Refresh the claimed rollups. ``choose`` returns the rows that one directly above the relation takes over."""
+        waits = self._start_waits()
+        for one in self._claimed:
+            expiring = choose(one.view) if reads_directly(one.view, self._source.name) else ExpiringRows()
+            async with waits.attempt(one.view, one.stack) as own:
+                own.push_async_exit(one.stack.pop_all())
+                written = await one.refresh.write(expiring)
+                one.progress = written.progress
+                one.expired_marks = written.expired_marks if expiring.partitions else None
+        self._claimed = [one for one in self._claimed if one.progress is not None]
+
+    def change_progress(self, change: Callable[[TableDefinition, RollupProgress], RollupProgress]) -> None:
+        """Change the progress that each refreshed rollup is going to publish."""
+        for one in self._claimed:
+            one.progress = one.progress and change(one.view, one.progress)
+
+    async def publish(self, command: ExpireRows) -> None:
+        """Submit the command with the ends of all refreshes. Raises VersionConflict if something came in between."""
+        partitions = () if command.drop is None else command.drop.partitions
+        for one in self._claimed:
+            if one.expired_marks is not None and await one.refresh.find_marks(partitions) != one.expired_marks:
+                raise VersionConflict("A write that was under way has changed an expired partition")
+        ended_ms = self._services.clock.wall_ms()
+        ends = (
+            EndRefresh(view_oid=one.view.oid, claim_id=one.claim.id, ended_ms=ended_ms, progress=one.progress)
+            for one in self._claimed
+        )
+        await self._cluster.submit(replace(command, ends=tuple(ends)))
+
+
+def _has_unmergeable(state: ClusterState, view: TableDefinition) -> bool:
+    try:
+        return bool(list_unmergeable(describe_rollup(view, state, fold)))
+    except CrateError:
+        return False  # The claim records the error.
