@@ -107,7 +107,8 @@ def test_a_rollup_widens_at_once_with_its_expired_buckets(client, cluster, compa
     query = (
         "SELECT date_trunc('day', ts) AS d, g, max(v) AS most, sum(v) AS total, avg(v) AS mean, stddev(v) AS spread, "
         "round(avg(v)::numeric, 2) AS rounded, count(*) FILTER (WHERE v > 1.5) AS high, sum(v * 0.5) AS half, "
-        "max(abs(v) / 1) AS size, last(v, ts) AS newest, array_agg(v ORDER BY v) AS each FROM {} GROUP BY 1, 2"
+        "max(abs(v) / 1) AS size, last(v, ts) AS newest, array_agg(v ORDER BY v) AS each, "
+        "avg(DISTINCT v) AS kinds, avg(v * 3) + sum(v * 2) AS mixed FROM {} GROUP BY 1, 2"
     )
 
     def insert(values):
@@ -137,6 +138,25 @@ def test_a_rollup_widens_at_once_with_its_expired_buckets(client, cluster, compa
             "AND table_name = 'm' AND column_name = 'most'"
         ) == [("double precision",)]
         client.run("REFRESH MATERIALIZED VIEW m", "REFRESH MATERIALIZED VIEW top")
+
+
+@pytest.mark.parametrize(
+    "value", ["avg(v)", "avg(v) + sum(v * 2) + count(v)", "var_pop(v * 0.5) + sum(v)", "avg(DISTINCT v)"]
+)
+def test_a_widening_may_change_the_aggregates_of_a_rollup(client, value):
+    """With PostgreSQL's meaning, only the average of integers is a quotient of two aggregates."""
+    query = f"SELECT date_trunc('day', ts), ({value})::float8 AS x FROM t {{}} GROUP BY 1"
+    client.run(
+        "SET compatibility = postgres",
+        f"CREATE TABLE t (ts TIMESTAMPTZ) {ONE_SHARD} WITH (column_policy = 'dynamic')",
+        "INSERT INTO t (ts, v) VALUES ('2020-01-01', 1), ('2020-01-01', 2)",
+        f"CREATE MATERIALIZED VIEW m {STORED} AS {query.format('')}",
+        "INSERT INTO t (ts, v) VALUES ('2020-01-02', 0.5::float8)",
+        "REFRESH TABLE t",
+    )
+    assert client.run("SELECT * FROM m") == client.run_on_raw_rows(query.format(""))
+    stored = client.run("SET materialized_view_reads = stored", "SELECT * FROM m")
+    assert stored == client.run_on_raw_rows(query.format("WHERE v >= 1"))
 
 
 def test_stored_results_keep_their_digits_and_long_texts(client):

@@ -22,7 +22,7 @@ from cratepy.sql.analyze.view_binding import ViewBinding
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.plan.rollups.definition import NotIncremental, Rollup, define_rollup
-from cratepy.sql.plan.rollups.widening import assign_columns
+from cratepy.sql.plan.rollups.widening import assign_columns, refuse_lost_values
 from cratepy.sql.plan.rules.constants import fold_constants
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import BIGINT, BOOLEAN, unbounded
@@ -116,6 +116,7 @@ def complete_columns(rollup: Rollup) -> tuple[ColumnDefinition, ...]:
     The view's own columns hold no values, so one whose type has changed is replaced by a new column. A partition column
     keeps its type, because it only places the rows.
     """
+    refuse_lost_values(rollup)
     table = rollup.table
     oids = itertools.count(max(table.next_column_oid, *(column.oid + 1 for column in table.columns)))
     columns = list(table.columns)

@@ -15,8 +15,8 @@ from cratepy.model.plan.relations import Filter, Item, PartitionColumn, Project,
 from cratepy.model.plan.rollup_reads import IS_STORED, build_placeholder
 from cratepy.model.plan.walk import conjunction, disjunction
 from cratepy.sql.plan.rollups.definition import Rollup, StoredValue, cast_if_needed
-from cratepy.sql.plan.rollups.widening import find_columns
-from cratepy.types.data_types import BIGINT, BOOLEAN
+from cratepy.sql.plan.rollups.widening import find_columns, find_quotient
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE
 from cratepy.types.time_spans import complement
 
 
@@ -74,6 +74,10 @@ class StoredRows:
         found = [
             cast_if_needed(self._read(column, value.label), wanted) for column in find_columns(self._rollup, value)
         ]
+        if (quotient := find_quotient(self._rollup, value)) is not None:
+            total, count = (self._read(column, value.label) for column in quotient)
+            divisor = cast_if_needed(Call("nullif", (count, Literal(0, BIGINT)), BIGINT), DOUBLE)
+            found.append(cast_if_needed(Call("op_/", (cast_if_needed(total, DOUBLE), divisor), DOUBLE), wanted))
         if not found:
             raise TypeMismatch(
                 f"Materialized view '{self._shown_name}' has not stored {value.label} as {wanted.name}. "

@@ -4,23 +4,33 @@ A widening changes the types of the values, and can change their functions and c
 column, and the rows that were written earlier keep theirs. Two things connect the columns of a value: the stem of their
 names, and their *roles*. A role is a place in the view's query, which no widening changes::
 
-    mean/0        the first aggregate in the view's column ``mean``
-    mean/0/1of2   the first of that aggregate's two partial results
-    /1            the second group key
+    mean/sum(v)/0   the first sum over ``v`` among the partial aggregates of the view's column ``mean``
+    /1              the second group key
+
+The role of an aggregate that has partial aggregates consists of its function and their roles.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import itertools
+from collections import Counter
 from collections.abc import Iterator, Mapping
+from typing import Final
 
+from msgspec.structs import replace
+
+from cratepy.errors import TypeMismatch
 from cratepy.functions.aggregate.partial import split_aggregate
 from cratepy.model.catalog.rollups import BUCKET_COLUMN
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.expressions import Aggregate, Column, Expression
 from cratepy.model.plan.walk import subexpressions
 from cratepy.sql.plan.rollups.definition import Rollup, StoredValue, canonical_key
+from cratepy.types.data_types import BIGINT, DOUBLE
+
+#: Separates the parts of the role of a whole aggregate. No name of a column has it.
+_JOINT: Final = "\0"
 
 
 def assign_columns(rollup: Rollup) -> Rollup:
@@ -58,6 +68,31 @@ def find_columns(rollup: Rollup, value: StoredValue) -> list[ColumnDefinition]:
     return list(filter(holds_value, reversed(rollup.table.columns[len(rollup.outputs) :])))
 
 
+def find_quotient(rollup: Rollup, value: StoredValue) -> tuple[ColumnDefinition, ColumnDefinition] | None:
+    """Return the columns of the sum and the count that stood for an average, or None if no rows need them.
+
+    With PostgreSQL's meaning, the average of integers is such a quotient, and that of doubles is one aggregate.
+    """
+    for function, *parts in (role.split(_JOINT) for role in value.roles):
+        if function == "avg" and len(parts) == 2:
+            total, count = ([column for column in rollup.table.columns if part in column.roles] for part in parts)
+            if total and count and value.column_type == DOUBLE != total[0].type:
+                return total[0], count[0]
+    return None
+
+
+def refuse_lost_values(rollup: Rollup) -> None:
+    """Raise TypeMismatch if a stored column of the view needs a value now that its expired rows do not have."""
+    stored = {role.rsplit("/", 2)[0] for column in rollup.table.columns for role in column.roles}
+    for value in rollup.stored_aggregates.values() if rollup.progress.has_expired_rows else ():
+        is_needed = any(_JOINT not in role and role.rsplit("/", 2)[0] in stored for role in value.roles)
+        if is_needed and not find_columns(rollup, value):
+            raise TypeMismatch(
+                f"The expired rows of materialized view '{rollup.table.name}' have no {value.label} for the new types "
+                "of its query"
+            )
+
+
 def _has_other_type(column: ColumnDefinition | None, value: StoredValue) -> bool:
     return column is not None and column.type != value.column_type
 
@@ -70,11 +105,27 @@ def _list_roles(rollup: Rollup) -> Iterator[tuple[str, Expression]]:
     places = [(column.name, output) for column, output in zip(rollup.table.columns, rollup.outputs, strict=False)]
     places += ((f"/having{position}", condition) for position, condition in enumerate(rollup.having))
     for name, expression in places:
+        counts: Counter[str] = Counter()
         used = (node.id for node in subexpressions(expression) if isinstance(node, Column) and node.id in aggregates)
-        for position, aggregate in enumerate(map(aggregates.__getitem__, used)):
+        for aggregate in map(aggregates.__getitem__, used):
             assert isinstance(aggregate, Aggregate)
-            yield f"{name}/{position}", aggregate
-            split = split_aggregate(aggregate, itertools.count().__next__)
-            parts = () if split is None else split.partial
-            for number, part in enumerate(parts, 1):
-                yield f"{name}/{position}/{number}of{len(parts)}", part.expression
+            parts, roles = _list_parts(aggregate), []
+            for part in parts:
+                function = "sum" if part.function == "_sum_exact" else part.function
+                columns = sorted({node.name for node in subexpressions(part) if isinstance(node, Column)})
+                call = f"{function}({'distinct ' * part.is_distinct}{','.join(columns)})"
+                roles.append(f"{name}/{call}/{counts[call]}")
+                counts[call] += 1
+            yield from zip(roles, parts, strict=True)
+            if parts != [aggregate]:
+                yield _JOINT.join((aggregate.function, *roles)), aggregate
+
+
+def _list_parts(aggregate: Aggregate) -> list[Aggregate]:
+    """Return the partial aggregates of an aggregate, or itself if it has none. An average always has two."""
+    split = split_aggregate(aggregate, itertools.count().__next__)
+    if split is not None:
+        return [item.expression for item in split.partial if isinstance(item.expression, Aggregate)]
+    if aggregate.function == "avg":
+        return [replace(aggregate, function="sum"), replace(aggregate, function="count", type=BIGINT)]
+    return [aggregate]
