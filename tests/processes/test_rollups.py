@@ -286,9 +286,9 @@ def test_buckets_outlive_raw_partitions_and_the_views_below(client, retention):
     assert client.run(DERIVED[1]) == client.run_on_raw_rows(DERIVED[1])
 
     client.run("""ALTER TABLE readings RESET ("retention.period")""")
-    with pytest.raises(psycopg.Error, match="would count them twice"):
-        client.run("ALTER CLUSTER SWAP TABLE backup TO readings")
-    client.run("DROP TABLE backup")
+    client.run("ALTER CLUSTER SWAP TABLE backup TO readings", "REFRESH TABLE readings")
+    assert client.run("SELECT sum(n) FROM hourly") == [(205 - client.run("SELECT count(*) FROM backup")[0][0],)]
+    client.run("ALTER CLUSTER SWAP TABLE backup TO readings WITH (drop_source = true)")
     client.run(f"INSERT INTO {table} (id, ts, host, v) VALUES (-1, {start_ms}, 'h1', 100)", "REFRESH TABLE readings")
     first = f"SELECT n, total, middle FROM hourly WHERE hour = {start_ms}::timestamptz AND host = 'h1'"
     assert client.run(first) == [(2, 101, None)]

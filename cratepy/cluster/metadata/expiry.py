@@ -86,7 +86,12 @@ def _record_expiry(
         if (boundary := command.boundary or progress.expired) is not None:
             skipped = boundary.unite(progress.skipped) if command.seal_id else progress.skipped
             expired = boundary.unite(progress.expired)
-            changed.append(_with_progress(view, expired=expired, expired_ms=at_ms, skipped=skipped))
+            # A boundary without a removal is an estimate for the partitions that had expired before there were any.
+            is_estimate = command.boundary is not None and command.removal is None
+            partitions = () if is_estimate else progress.expired_partitions
+            changed.append(
+                _with_progress(view, expired=expired, expired_ms=at_ms, skipped=skipped, expired_partitions=partitions)
+            )
     if source.rollup is None:
         record = source.expiry or TableExpiry()
         if record.seal is None:

@@ -7,7 +7,7 @@ type, followed by *hints*: comments that PostgreSQL skips and our grammar reads 
 
 ``column`` replaces the type and adds clauses, and ``guessed`` lists the paths whose types were guessed. ``table``, on
 the first column, has the key, the named indexes, the layout and the settings. A materialized view has it before its
-query. ``aggregate`` marks a function as one.
+query, after its time ``zone``. ``aggregate`` marks a function as one.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.stored_sql import print_stored_sql
+from cratepy.model.settings.session_settings import TIME_ZONE
 from cratepy.types.data_types import INET, VARCHAR, DataType, Field, TypeKind, array_of, innermost, is_undetermined
 from cratepy.types.pg_names import format_type, type_modifier
 from cratepy.types.registry import type_oid
@@ -79,9 +80,13 @@ def format_dumped_type(data_type: DataType) -> str:
 
 
 def format_dumped_layout(view: TableDefinition) -> str:
-    """Return the hint that precedes the query of a materialized view: the names of its columns, and its layout."""
+    """Return the hints before the query of a materialized view: its time zone, its columns and its layout."""
     names = ", ".join(quoted_name(column.name) for column in view.columns)
-    return format_hint("table", f"({names}) {_format_table_hint(replace(view, primary_key=(), indexes=()))}")
+    zone = None if view.materialized is None else view.materialized.settings.get(TIME_ZONE)
+    zone_hint = "" if zone is None else format_hint("zone", str(zone))
+    return zone_hint + format_hint(
+        "table", f"({names}) {_format_table_hint(replace(view, primary_key=(), indexes=()))}"
+    )
 
 
 def _format_table_hint(table: TableDefinition) -> str:

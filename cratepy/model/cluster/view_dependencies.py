@@ -95,11 +95,9 @@ def refuse_expired_partitions(
 
 
 def check_not_expired(view: TableDefinition, partitions: Collection[tuple[str | None, ...]]) -> None:
-    """Raise DependentObjects if a rollup without a boundary has the expired rows of one of these partitions."""
+    """Raise DependentObjects if one of these partitions has expired into a rollup that recorded no boundary."""
     assert view.materialized is not None
     assert view.rollup is not None
-    if view.rollup.expired is not None:
-        return
     for values in filter(partitions.__contains__, view.rollup.expired_partitions):
         raise DependentObjects(
             f"Partition '{partition_ident(values)}' cannot be in '{view.materialized.sources[0].name}': its rows have "

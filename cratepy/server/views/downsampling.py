@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from functools import reduce
 from typing import Final
 
 import trio
@@ -130,10 +131,10 @@ class Downsampler:
         """
         if table.rollup is not None or not self.has_boundaries:
             return
-        for view in find_direct_rollups(self._cluster.state, table.name):
-            if view.rollup and view.rollup.has_expired_rows and view.rollup.expired is None:
-                if (estimate := await self._estimate_boundary(table, view)) is not None:
-                    await self._count_rows(table, estimate)
+        views = find_direct_rollups(self._cluster.state, table.name)
+        unbounded = [view for view in views if view.rollup and view.rollup.expired_partitions]
+        if estimates := [one for view in unbounded if (one := await self._estimate_boundary(table, view))]:
+            await self._count_rows(table, reduce(Boundary.unite, estimates))
         progresses = [view.rollup for view in find_direct_rollups(self._cluster.state, table.name) if view.rollup]
         open_ones = [one.expired for one in progresses if one.expired and one.expired != one.skipped]
         if open_ones:
@@ -181,7 +182,9 @@ class Downsampler:
             await self._wait_for_all_nodes()
             if table.is_published and removal is not None:
                 await trio.sleep(limits.RETENTION_PUBLISHED_WAIT_S)
-            await handover.write(lambda view: ExpiringRows(before=boundary or (view.rollup and view.rollup.expired)))
+            await handover.write(
+                lambda view: ExpiringRows(before=boundary or (view.rollup.expired if view.rollup else None))
+            )
             at_ms = self._services.clock.wall_ms()
             await handover.publish(
                 ExpireRows(

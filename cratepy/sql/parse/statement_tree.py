@@ -93,6 +93,8 @@ class CreateMaterializedViewNode(msgspec.Struct, frozen=True, kw_only=True):
     columns: tuple[str, ...]
     text: str
     has_data: bool
+    #: From the hint of a dump: the time zone in which the view was created.
+    zone: str | None = None
 
 
 class RefreshMaterializedViewNode(msgspec.Struct, frozen=True, kw_only=True):

@@ -28,6 +28,7 @@ from cratepy.model.settings.session_settings import (
     POSTGRES,
     POSTGRES_DEFAULTS,
     RESTORE,
+    TIME_ZONE,
     VIEW_READS,
 )
 from cratepy.protocols.node.capabilities import Capability
@@ -42,6 +43,7 @@ from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.parse.tokens import tokenize_statements
 from cratepy.sql.plan.rollups.definition import NotIncremental
+from cratepy.types.time_zones import parse_zone_setting
 
 #: The prefixes of the session settings that choose among plans with the same result. A view does not keep them.
 _TUNING_SETTINGS: Final = (CLOSED_PATHS, VIEW_READS, "optimizer_", "enable_hashjoin", "insert_select_fail_fast")
@@ -58,6 +60,10 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
         if node.table.if_not_exists:
             return NoOperationPlan(notice=f'relation "{name.name}" already exists, skipping')
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
+    if node.zone is not None:
+        settings = {**context.session.settings, TIME_ZONE: parse_zone_setting(node.zone).name}
+        context.session = replace(context.session, settings=settings)
+        context.zone = context.session.zone
     # The text is parsed on its own, so that the positions of its names are relative to it.
     text = qualify_user_objects(context.catalog, to_stored_query(context, node.text))
     text = drop_schemas_of_columns(text, context.catalog)

@@ -16,13 +16,16 @@ def parse_create_materialized_view(cursor: Cursor) -> CreateMaterializedViewNode
     columns, table = _parse_columns_and_layout(cursor, named)
     start = cursor.start
     cursor.expect("as")
-    if hint := read_hints(cursor.snippet(start, cursor.index)).get("table"):
+    hints = read_hints(cursor.snippet(start, cursor.index))
+    if hint := hints.get("table"):
         with open_hint(hint) as inner:
             columns, table = _parse_columns_and_layout(inner, named)
     start = cursor.start
     parse_query(cursor)
     text = cursor.snippet(start, cursor.index)
-    return CreateMaterializedViewNode(table=table, columns=tuple(columns), text=text, has_data=_parse_data(cursor))
+    return CreateMaterializedViewNode(
+        table=table, columns=tuple(columns), text=text, has_data=_parse_data(cursor), zone=hints.get("zone")
+    )
 
 
 def _parse_columns_and_layout(cursor: Cursor, table: CreateTableNode) -> tuple[list[str], CreateTableNode]:
