@@ -126,6 +126,12 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
         """Return the progress in which the last generation replaces the older rows of these buckets."""
         return replace(self, replaced=(*self.replaced, (self.generation, buckets)), replaced_ms=now_ms)
 
+    def without_buckets_before(self, start: int, now_ms: int) -> RollupProgress:
+        """Return the progress in which only expired rows count before a time, also among the last generation's."""
+        if start <= EARLIEST:
+            return self
+        return replace(self, replaced=(*self.replaced, (self.generation + 1, ((EARLIEST, start),))), replaced_ms=now_ms)
+
     def with_start(self, start: int) -> RollupProgress:
         """Return the progress of a view that shows the buckets from this time on."""
         if self.shown_from is None and self.kept_from > EARLIEST:

@@ -282,7 +282,7 @@ class Downsampler:
             if one.oid != view.oid:
                 # A late row can make a value unknown as it is handed over, which no shard of the table shows.
                 return progress if reads_directly(one, view.name) else replace(progress, pending=handed)
-            moved = progress.with_start(start).with_replaced(((EARLIEST, start),), now_ms)
+            moved = progress.with_start(start).without_buckets_before(start, now_ms)
             removed = (*moved.removed, (moved.generation, end)) if handed else moved.removed
             return replace(moved, removed=removed, kept_from=EARLIEST if is_top else moved.kept_from)
 
