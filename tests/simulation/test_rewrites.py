@@ -19,6 +19,7 @@ from cratepy.errors import (
     CrateError,
     DependentObjects,
     DuplicateKey,
+    InternalError,
     NotNullViolation,
     ResizeFailed,
     RestoreIncompatible,
@@ -514,5 +515,20 @@ def test_a_rewrite_that_has_failed_is_not_listed_as_a_resize(tmp_path: Path) -> 
             with pytest.raises(ValueConversionError):
                 await node.sql("ALTER TABLE t ALTER v TYPE INT USING (v || 'x')::int")
             assert await fetch(node, "SELECT DISTINCT kind, state FROM sys.resizes") == [("rewrite", "FAILED")]
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_bug_in_the_conversion_fails_the_statement_and_not_the_node(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node)
+        before = await fetch(node, ROWS)
+        with (
+            mock.patch("cratepy.execution.writes.rows.conversion._change_type", side_effect=IndexError),
+            pytest.raises(InternalError, match="keeps its rows"),
+        ):
+            await node.sql("ALTER TABLE t ALTER v TYPE INT USING v::int")
+        assert await fetch(node, ROWS) == before
+        assert_no_mirror_is_left(node)
 
     run_local_script(script, tmp_path)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
@@ -10,7 +11,15 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.errors import CircuitBreaking, Condition, CrateError, ShardUnavailable, StaleRouting, error_to_wire
+from cratepy.errors import (
+    CircuitBreaking,
+    Condition,
+    CrateError,
+    InternalError,
+    ShardUnavailable,
+    StaleRouting,
+    error_to_wire,
+)
 from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, Resize
 from cratepy.model.catalog.rewrites import apply_rewrite
 from cratepy.model.catalog.schema import TableDefinition
@@ -25,6 +34,8 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
     from cratepy.storage.shard import Shard
     from cratepy.storage.store import ShardStore
+
+logger = logging.getLogger(__name__)
 
 CHANGES: Final = "shard/changes"
 _ALL_HASHES: Final = HashRange(1, 0, 1)
@@ -138,10 +149,15 @@ def _read_page(copy: Shard, request: ReadChanges, convert: ConvertRows) -> Shard
         table = msgspec.structs.replace(copy.definition, rewrite=rewrite)
         try:
             rows = _convert_page(table, rows, request.wanted, convert)
-        except CircuitBreaking:
+        except (CircuitBreaking, StaleRouting):
             raise
         except CrateError as error:
             return ShardChanges(cursor=page.cursor, error=error_to_wire(error))
+        except Exception:
+            # The rewrite is in the cluster state, so a bug that stopped the node would stop it again after a restart.
+            logger.exception("%s cannot convert rows for a rewrite", copy)
+            bug = InternalError(f"internal error in the rewrite of {table.name}, which keeps its rows")
+            return ShardChanges(cursor=page.cursor, error=error_to_wire(bug))
     return ShardChanges(
         cursor=page.cursor,
         deleted=page.deleted,
