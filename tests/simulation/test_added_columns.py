@@ -14,6 +14,7 @@ from cratepy.errors import (
     NotNullViolation,
     OperationOnInaccessibleRelation,
     RestoreIncompatible,
+    SQLParseError,
     UnsupportedFeature,
 )
 from cratepy.execution.plan_executor import PlanExecutor
@@ -284,5 +285,24 @@ def test_restored_tables_and_older_partitions_have_the_value(tmp_path: Path) -> 
         )
         with pytest.raises(RestoreIncompatible, match="column 'v' has another value"):
             await node.sql(f"RESTORE SNAPSHOT r.after TABLE t PARTITION (d = 0) {waits}")
+
+    run_local_script(script, tmp_path)
+
+
+def test_an_expression_that_the_table_keeps_cannot_have_parameters(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await node.sql("CREATE TABLE t (k INT) CLUSTERED INTO 1 SHARDS")
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        for statement in (
+            "ALTER TABLE t ADD x INT DEFAULT $1",
+            "ALTER TABLE t ADD x DOUBLE DEFAULT random() * $1",
+            "ALTER TABLE t ADD x INT CHECK (x > $1)",
+            "ALTER TABLE t ADD CHECK (k > $1)",
+            "ALTER TABLE t ALTER k SET DEFAULT $1",
+            "CREATE TABLE u (k INT DEFAULT $1)",
+            "CREATE TABLE u (k INT, g INT GENERATED ALWAYS AS k + $1)",
+        ):
+            with pytest.raises(SQLParseError, match="Parameters cannot be used"):
+                await session.compile(statement)
 
     run_local_script(script, tmp_path)

@@ -156,6 +156,9 @@ def _truncate_interval(value: list[int], last: str) -> list[int]:
 
 
 def analyze_parameter(a: ExpressionAnalyzer, node: tree.ParameterNode) -> Expression:
+    if a.clause in ("DEFAULT", "CHECK", "a generated column"):
+        # The table keeps the text of the expression, which would then read the parameters of each INSERT.
+        raise SQLParseError(f"Parameters cannot be used in {a.clause}. Write the value into the statement")
     return a.context.parameter(node.index)
 
 
