@@ -306,3 +306,18 @@ def test_an_expression_that_the_table_keeps_cannot_have_parameters(tmp_path: Pat
                 await session.compile(statement)
 
     run_local_script(script, tmp_path)
+
+
+@pytest.mark.parametrize("rival", ["ALTER TABLE t ADD v BIGINT DEFAULT 1", "INSERT INTO t (k, v) VALUES (2, 1)"])
+def test_a_column_that_another_statement_adds_first_is_not_reported_as_added(rival: str, tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await node.sql("CREATE TABLE t (k INT) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        plain = await session.compile("ALTER TABLE t ADD v BIGINT NOT NULL DEFAULT 7")
+        optional = await session.compile("ALTER TABLE t ADD IF NOT EXISTS v BIGINT NOT NULL DEFAULT 7")
+        await node.sql(rival)
+        with pytest.raises(SQLParseError, match="already has a column named v"):
+            await session.execute(plain)
+        await session.execute(optional)
+
+    run_local_script(script, tmp_path)

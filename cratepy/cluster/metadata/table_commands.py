@@ -174,6 +174,8 @@ def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
             position[column.name] = len(columns) + len(added)
             added.append(_with_large_integers(mark_as_guessed(column), command) if command.is_guessed else column)
         elif known < len(columns):
+            if not command.is_guessed and _describe_values(columns[known]) != _describe_values(column):
+                raise VersionConflict(f"Another statement has added column '{column.name}' at the same time")
             columns[known] = _extend_column(definition, columns[known], column.type, command)
     for column in command.object_fields:
         known = position.get(column.name)
@@ -201,6 +203,11 @@ def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
     definition = extend_ordinals(table.definition, definition)
     check_total_columns(definition)
     return _with_definition(state, definition)
+
+
+def _describe_values(column: ColumnDefinition) -> tuple[object, ...]:
+    """Return what decides the values of a column, apart from its type. Merging two definitions would lose it."""
+    return column.is_nullable, column.default_sql, column.generated_sql, column.missing_value
 
 
 def extend_ordinals(before: TableDefinition, after: TableDefinition) -> TableDefinition:
