@@ -1023,6 +1023,8 @@ ALTER_UNDO_S: Final = 5.0
 MISSING_VALUE_BYTES_MAX: Final = 2 * KIB
 #: The most rows of a table whose primary key an UPDATE may change, which copies all of them.
 KEY_UPDATE_TABLE_ROWS_MAX: Final = 1_000
+#: Attempts of an UPDATE of a primary key. A table runs one at a time, which costs each waiting one an attempt.
+KEY_UPDATE_ATTEMPTS_MAX: Final = 200
 #: The primary terms of the new shards start this far above the old ones, so that a pair of ``_seq_no`` and
 #: ``_primary_term`` never identifies two row versions.
 RESIZE_TERM_GAP: Final = 1_000

@@ -54,7 +54,9 @@ class RoutingRetrier:
 
         Raises ShardUnavailable after too many attempts.
         """
-        for _ in range(limits.ROUTING_RETRIES_MAX):
+        is_key_update = isinstance(compiled.plan, KeyUpdatePlan)
+        attempts = limits.KEY_UPDATE_ATTEMPTS_MAX if is_key_update else limits.ROUTING_RETRIES_MAX
+        for _ in range(attempts):
             try:
                 return await attempt(compiled)
             except StaleRouting as stale:
@@ -69,7 +71,7 @@ class RoutingRetrier:
                 job.materialized.clear()
                 with job.scope():
                     compiled = await self.recompile(compiled, context, ())
-        raise ShardUnavailable(f"routing kept changing; gave up after {limits.ROUTING_RETRIES_MAX} attempts")
+        raise ShardUnavailable(f"routing kept changing; gave up after {attempts} attempts")
 
     async def _recompile_for_new_routing(
         self, compiled: CompiledStatement, context: StatementContext, stale: StaleRouting

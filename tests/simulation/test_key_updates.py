@@ -90,3 +90,15 @@ def test_concurrent_writes_follow_the_row_and_only_one_of_two_updates_moves_it(t
         assert await fetch(node, ROWS) == [(3, "c"), (4, "d"), (9, "z")]
 
     run_local_script(script, tmp_path)
+
+
+def test_updates_that_wait_for_each_other_all_succeed(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node)
+        with mock.patch.object(limits, "ROUTING_RETRIES_MAX", 2):
+            async with trio.open_nursery() as nursery:
+                for _ in range(4):
+                    nursery.start_soon(node.sql, "UPDATE t SET k = k + 10")
+        assert await fetch(node, ROWS) == [(41, "a"), (42, "b"), (43, "c")]
+
+    run_local_script(script, tmp_path)
