@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.errors import CheckViolation, ColumnValidation, DuplicateKey, NotNullViolation
+from cratepy.errors import CheckViolation, ColumnValidation, DuplicateKey, NotNullViolation, ResizeFailed
 from cratepy.shards.mirroring.resizing import Resizer
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 from tests.simulation.test_rewrites import assert_no_mirror_is_left, is_copied, run
@@ -100,5 +100,17 @@ def test_updates_that_wait_for_each_other_all_succeed(tmp_path: Path) -> None:
                 for _ in range(4):
                     nursery.start_soon(node.sql, "UPDATE t SET k = k + 10")
         assert await fetch(node, ROWS) == [(41, "a"), (42, "b"), (43, "c")]
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_partition_that_blocks_writes_stops_the_update(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node, "k, d", "PARTITIONED BY (d)")
+        await run(
+            node, "INSERT INTO t (k, d) VALUES (4, 1)", 'ALTER TABLE t PARTITION (d = 1) SET ("blocks.write" = true)'
+        )
+        with pytest.raises(ResizeFailed, match="read-only, and the statement would change rows"):
+            await node.sql("UPDATE t SET k = 9 WHERE k = 1 AND d = 0")
 
     run_local_script(script, tmp_path)

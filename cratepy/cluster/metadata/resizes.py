@@ -332,7 +332,7 @@ def _find_rewrite_failure(state: ClusterState, table: TableDefinition) -> str:
         return "a partition was restored into the table; try again"
     assert table.rewrite is not None
     if table.rewrite.changes_values and any(map(is_write_protected, entries)):
-        return "the table or one of its partitions was closed or made read-only, and USING would change its rows"
+        return "the table or one of its partitions was closed or made read-only, and the statement would change rows"
     return ""
 
 
