@@ -1025,6 +1025,8 @@ MISSING_VALUE_BYTES_MAX: Final = 2 * KIB
 KEY_UPDATE_TABLE_ROWS_MAX: Final = 1_000
 #: Attempts of an UPDATE of a primary key. A table runs one at a time, which costs each waiting one an attempt.
 KEY_UPDATE_ATTEMPTS_MAX: Final = 200
+#: The largest encoded UPDATE of a primary key, with its parameters. It is part of the cluster state while it runs.
+KEY_UPDATE_BYTES_MAX: Final = 1 * MIB
 #: The primary terms of the new shards start this far above the old ones, so that a pair of ``_seq_no`` and
 #: ``_primary_term`` never identifies two row versions.
 RESIZE_TERM_GAP: Final = 1_000

@@ -10,6 +10,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CheckViolation, ColumnValidation, DuplicateKey, NotNullViolation, ResizeFailed
+from cratepy.server.session.session import Session
 from cratepy.shards.mirroring.resizing import Resizer
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 from tests.simulation.test_rewrites import assert_no_mirror_is_left, is_copied, run
@@ -112,5 +113,17 @@ def test_a_partition_that_blocks_writes_stops_the_update(tmp_path: Path) -> None
         )
         with pytest.raises(ResizeFailed, match="read-only, and the statement would change rows"):
             await node.sql("UPDATE t SET k = 9 WHERE k = 1 AND d = 0")
+
+    run_local_script(script, tmp_path)
+
+
+def test_large_values_stay_out_of_the_cluster_state(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node)
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        update = await session.compile("UPDATE t SET k = 9, v = $1 WHERE k = 1")
+        with pytest.raises(ColumnValidation, match="Set the other columns in another statement"):
+            await session.execute(update, ["x" * limits.KEY_UPDATE_BYTES_MAX])
+        assert (await session.execute(update, ["x"])).rowcount == 1
 
     run_local_script(script, tmp_path)

@@ -11,6 +11,7 @@ from cratepy.errors import ColumnValidation, DuplicateKey
 from cratepy.execution.commands.resizes import run_rewrite
 from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import DUPLICATE_KEY_MESSAGE
+from cratepy.execution.writes.rows.conversion import encode_conversion
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.plan.plans import KeyUpdatePlan, Plan, RefreshPlan, StatementContext
 from cratepy.model.plan.relations import RowCount
@@ -27,9 +28,14 @@ async def run_key_update(
 ) -> Result:
     """Change all matching rows at once, or none, and return how many matched when the statement began.
 
-    Raise ColumnValidation if the table is too large, and the error of a new row that is invalid or a duplicate.
+    Raise ColumnValidation if the table or the values are too large, and the error of an invalid or duplicate row.
     """
     update = plan.update
+    if len(encode_conversion(plan.rewrite.conversion, context)) > limits.KEY_UPDATE_BYTES_MAX:
+        raise ColumnValidation(
+            f"Updating a primary key is not supported with values of more than {limits.KEY_UPDATE_BYTES_MAX} bytes. "
+            "Set the other columns in another statement"
+        )
     await writes.refresh(RefreshPlan(tables=(update.table_uuid,)))
     rows = await count(RowCount(table_uuid=update.table_uuid, table=update.table, columns=()))
     if rows > limits.KEY_UPDATE_TABLE_ROWS_MAX:
