@@ -127,3 +127,17 @@ def test_large_values_stay_out_of_the_cluster_state(tmp_path: Path) -> None:
         assert (await session.execute(update, ["x"])).rowcount == 1
 
     run_local_script(script, tmp_path)
+
+
+def test_a_sub_column_is_assigned_by_the_name_that_the_catalog_lists(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node)
+        await run(
+            node,
+            """UPDATE t SET "o['a']['b']" = 1 WHERE k = 1""",
+            """INSERT INTO t (k) VALUES (1) ON CONFLICT (k) DO UPDATE SET "o['c']" = 'x'""",
+            """UPDATE t SET k = 9, "o['a']['b']" = "o['a']['b']" + 1 WHERE k = 1""",
+        )
+        assert await fetch(node, "SELECT o FROM t WHERE k = 9") == [({"a": {"b": 2}, "c": "x"},)]
+
+    run_local_script(script, tmp_path)

@@ -30,6 +30,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, to_exact_numeric
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.literals import expand_quoted_path
 from cratepy.sql.analyze.expression.naming import format_syntax_node, item_name
 from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
 from cratepy.sql.analyze.expression.storable import check_storable
@@ -263,6 +264,8 @@ def analyze_assignment(
     column or key takes its type from the value. Raise an error if the target may not be updated. With
     ``may_change_key``, a whole column of the primary key may.
     """
+    if isinstance(target, tree.Name) and table.column(target.parts[-1]) is None:
+        target = expand_quoted_path(target) or target
     name, kind, column = _resolve_assignment_target(context, table, target)
     if column is not None:
         if not (may_change_key and name == column.name and name in table.primary_key):

@@ -174,17 +174,24 @@ def analyze_column_name(a: ExpressionAnalyzer, node: tree.Name) -> Expression:
     try:
         return a.scope.resolve(parts)
     except ColumnUnknown:
-        # The catalog names a sub-column by its path. A table's stored expressions have to show which columns they read.
-        base, keys = split_path(parts[-1])
-        if keys and subcolumn_path(base, *keys) == parts[-1] and a.clause not in ("CHECK", "a generated column"):
-            subscript: tree.Node = tree.Name((*parts[:-1], base))
-            for key in keys:
-                subscript = tree.Subscript(subscript, tree.StringLiteral(key))
+        # A table's stored expressions have to show which columns they read.
+        if a.clause not in ("CHECK", "a generated column") and (subscript := expand_quoted_path(node)) is not None:
             return a.analyze(subscript)
         # These words are not reserved, so that columns may have them as names.
         if parts not in (("localtimestamp",), ("localtime",)):
             raise
         return a.call(parts[0], [], node)
+
+
+def expand_quoted_path(node: tree.Name) -> tree.Node | None:
+    """Return the subscripts for a name such as ``"o['a']"``, by which the catalog lists a sub-column, or else None."""
+    base, keys = split_path(node.parts[-1])
+    if not keys or subcolumn_path(base, *keys) != node.parts[-1]:
+        return None
+    subscript: tree.Node = tree.Name((*node.parts[:-1], base))
+    for key in keys:
+        subscript = tree.Subscript(subscript, tree.StringLiteral(key))
+    return subscript
 
 
 def reject_star(_a: ExpressionAnalyzer, _node: tree.Star) -> Expression:
