@@ -9,10 +9,12 @@ from unittest import mock
 import pytest
 
 from cratepy.errors import (
+    BadRequest,
     CheckViolation,
     CrateError,
     NotNullViolation,
     OperationOnInaccessibleRelation,
+    ResizeFailed,
     RestoreIncompatible,
     SQLParseError,
     UnsupportedFeature,
@@ -319,5 +321,24 @@ def test_a_column_that_another_statement_adds_first_is_not_reported_as_added(riv
         with pytest.raises(SQLParseError, match="already has a column named v"):
             await session.execute(plain)
         await session.execute(optional)
+
+    run_local_script(script, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("setting", "error"),
+    [
+        ('"cluster.max_shards_per_node" = 1', BadRequest),
+        ("\"cluster.routing.allocation.enable\" = 'none'", ResizeFailed),
+    ],
+)
+def test_an_empty_table_needs_no_room_for_a_rewrite(setting: str, error: type[CrateError], tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await node.sql("CREATE TABLE t (k INT) CLUSTERED INTO 1 SHARDS")
+        await node.sql(f"SET GLOBAL TRANSIENT {setting}")
+        await run(node, "ALTER TABLE t ADD a UUID NOT NULL DEFAULT gen_random_uuid()", "INSERT INTO t (k) VALUES (1)")
+        with pytest.raises(error):
+            await node.sql("ALTER TABLE t ADD b UUID DEFAULT gen_random_uuid()")
+        assert [len(row) for row in await fetch(node, "SELECT * FROM t WHERE a IS NOT NULL")] == [2]
 
     run_local_script(script, tmp_path)

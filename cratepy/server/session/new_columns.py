@@ -10,7 +10,14 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.errors import MissingPrivilege, UnsupportedFeature, VersionConflict, error_to_wire
+from cratepy.errors import (
+    BadRequest,
+    MissingPrivilege,
+    ResizeFailed,
+    UnsupportedFeature,
+    VersionConflict,
+    error_to_wire,
+)
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
 from cratepy.execution.writes.rows.added_columns import (
@@ -46,12 +53,27 @@ async def _try_to_add(session: Session, compiled: CompiledStatement) -> Result:
         context = session.make_context(compiled, ())
         added = await trio.to_thread.run_sync(compute_added_values, plan, context, abandon_on_cancel=True)
         if all(len(value) <= limits.MISSING_VALUE_BYTES_MAX for value in added.missing_values.values()):
-            result = await session.execute(replace(compiled, plan=_plan_command(plan, added)))
-            await _check_concurrent_rows(session, plan, added)
-            return result
+            return await _add_in_place(session, compiled, plan, added)
     if plan.rewrite is None:
         raise UnsupportedFeature(f"So large a default takes a rewrite of {plan.table}. Open its partitions first")
-    return await session.execute(replace(compiled, plan=plan.rewrite))
+    try:
+        return await session.execute(replace(compiled, plan=plan.rewrite))
+    except (BadRequest, ResizeFailed) as error:
+        # There may be no room for new shards, which an empty table does not need.
+        filled = {one.name: b"" for one in plan.rewrite.target.columns if one.missing_value == b""}
+        required = tuple(one.name for one in plan.columns if not one.is_nullable)
+        checks = tuple(one.name for one in plan.conversion.checks)
+        added = AddedValues(missing_values=filled, error=error, null_columns=required, failed_checks=checks)
+        return await _add_in_place(session, compiled, plan, added)
+
+
+async def _add_in_place(
+    session: Session, compiled: CompiledStatement, plan: AddColumnsPlan, added: AddedValues
+) -> Result:
+    """Add the columns without a rewrite. Raise ``added.error``, if there is one, unless the table is empty."""
+    result = await session.execute(replace(compiled, plan=_plan_command(plan, added)))
+    await _check_concurrent_rows(session, plan, added)
+    return result
 
 
 def _plan_command(plan: AddColumnsPlan, added: AddedValues) -> CommandPlan:
