@@ -285,6 +285,7 @@ def test_restored_tables_and_older_partitions_have_the_value(tmp_path: Path) -> 
             "CREATE TABLE t (k INT, d INT, words TEXT INDEX USING FULLTEXT, v INT, PRIMARY KEY (k, d)) "
             "PARTITIONED BY (d)"
         )
+        await node.sql("INSERT INTO t (k, d) VALUES (1, 1)")
         with pytest.raises(RestoreIncompatible, match="column 'v' has another value"):
             await node.sql(f"RESTORE SNAPSHOT r.after TABLE t PARTITION (d = 0) {waits}")
 
@@ -340,5 +341,36 @@ def test_an_empty_table_needs_no_room_for_a_rewrite(setting: str, error: type[Cr
         with pytest.raises(error):
             await node.sql("ALTER TABLE t ADD b UUID DEFAULT gen_random_uuid()")
         assert [len(row) for row in await fetch(node, "SELECT * FROM t WHERE a IS NOT NULL")] == [2]
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_partition_is_restored_into_a_table_that_got_the_column_in_another_way(tmp_path: Path) -> None:
+    waits = "WITH (wait_for_completion = true)"
+    create = "CREATE TABLE t (k INT, d INT{}) CLUSTERED INTO 1 SHARDS PARTITIONED BY (d)"
+    saved_row, own_row = "INSERT INTO t (k, d) VALUES (1, 0)", "INSERT INTO t (k, d) VALUES (2, 1)"
+    plain, declared, add = create.format(""), create.format(", v INT DEFAULT 7"), "ALTER TABLE t ADD v INT DEFAULT {}"
+    cases = (
+        ((plain, saved_row, add.format(7)), (declared, own_row), [(7,), (7,)]),
+        ((plain, saved_row, add.format(7)), (plain, add.format(8)), [(7,)]),
+        ((declared, saved_row), (plain, own_row, add.format(7)), [(7,), (7,)]),
+        ((plain, saved_row, add.format(7)), (plain, own_row, add.format(8)), None),
+        ((plain, saved_row, add.format("NULL")), (plain, add.format(7)), None),
+    )
+
+    async def script(node: LocalNode) -> None:
+        await node.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+        for number, (saved, existing, expected) in enumerate(cases):
+            await run(node, *saved, f"CREATE SNAPSHOT r.s{number} TABLE t {waits}")
+            await node.sql("DROP TABLE t")
+            await run(node, *existing)
+            restore = f"RESTORE SNAPSHOT r.s{number} TABLE t PARTITION (d = 0) {waits}"
+            if expected is None:
+                with pytest.raises(RestoreIncompatible, match="column 'v' has another value"):
+                    await node.sql(restore)
+            else:
+                await run(node, restore)
+                assert await fetch(node, "SELECT v FROM t") == expected, number
+            await node.sql("DROP TABLE t")
 
     run_local_script(script, tmp_path)

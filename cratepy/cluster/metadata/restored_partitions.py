@@ -17,6 +17,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.routing import clustered_position, routing_column
 from cratepy.storage.text.fields import text_fields
+from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType, TypeKind
 
 
@@ -34,6 +35,40 @@ def check_partition_fits(saved: TableDefinition, existing: TableDefinition, *, i
         )
 
 
+def adopt_missing_values(saved: TableDefinition, existing: TableDefinition, *, is_empty: bool) -> TableDefinition:
+    """Return the existing table with those missing values of the ``saved`` one that change none of its own rows.
+
+    A table that was created again, from SHOW CREATE TABLE for example, has the defaults but not the missing values.
+    """
+    saved_columns = {column.oid: column for column in saved.columns}
+
+    def adopt(column: ColumnDefinition) -> ColumnDefinition:
+        before = saved_columns.get(column.oid)
+        if before is None or not before.missing_value or stored_type(before.type) != stored_type(column.type):
+            return column
+        may_adopt = is_empty or _may_gain_missing_value(column, before)
+        return msgspec.structs.replace(column, missing_value=before.missing_value) if may_adopt else column
+
+    return msgspec.structs.replace(existing, columns=tuple(map(adopt, existing.columns)))
+
+
+def _keeps_older_rows(before: ColumnDefinition, column: ColumnDefinition) -> bool:
+    """Return True if the saved rows that are older than the column ``before`` have the right value in ``column``."""
+    if (before.missing_value or None) == (column.missing_value or None) or before.missing_value == b"":
+        return True
+    return _may_gain_missing_value(before, column)
+
+
+def _may_gain_missing_value(column: ColumnDefinition, other: ColumnDefinition) -> bool:
+    """Return True if a column has no missing value, and may be read with that of the ``other`` one.
+
+    It has to be NOT NULL or have the same default. As a rule, its rows then lack it only if an earlier version added
+    it, which should have given them the default.
+    """
+    has_same_default = column.default_sql is not None and column.default_sql == other.default_sql
+    return column.missing_value is None and (not column.is_nullable or has_same_default)
+
+
 def _find_differences(saved: TableDefinition, existing: TableDefinition, *, is_same_table: bool) -> Iterator[str]:
     """Yield each reason why rows of the ``saved`` table may not be valid in the ``existing`` table."""
     if not is_same_table:
@@ -49,7 +84,7 @@ def _find_differences(saved: TableDefinition, existing: TableDefinition, *, is_s
             yield f"column '{column.name}' has another type"
         if before is None and column.missing_value == b"":
             yield f"the rows have no value of column '{column.name}', which a rewrite has filled"
-        if before is not None and (before.missing_value or None) != (column.missing_value or None):
+        if before is not None and not _keeps_older_rows(before, column):
             yield f"column '{column.name}' has another value for the rows that are older than it"
         # Earlier versions left NULL in the table's old rows even if they added a NOT NULL column.
         may_be_null = not (is_same_table or column.missing_value) if before is None else before.is_nullable

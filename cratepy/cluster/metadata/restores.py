@@ -16,7 +16,7 @@ from cratepy import limits
 from cratepy.cluster.allocation import allocation
 from cratepy.cluster.metadata import table_commands
 from cratepy.cluster.metadata.catalog_objects import put_objects
-from cratepy.cluster.metadata.restored_partitions import check_partition_fits
+from cratepy.cluster.metadata.restored_partitions import adopt_missing_values, check_partition_fits
 from cratepy.cluster.metadata.snapshots import get_repository, trim_finished
 from cratepy.errors import OperationOnInaccessibleRelation, PartitionAlreadyExists, RelationAlreadyExists
 from cratepy.model.catalog.schema import TableDefinition
@@ -91,8 +91,7 @@ def _add_restored_tables(
                 if existing.definition.materialized is not None:
                     raise OperationOnInaccessibleRelation(f'cannot change materialized view "{definition.name}"')
                 is_same_table = table.saved_uuid == existing.definition.uuid
-                check_partition_fits(definition, existing.definition, is_same_table=is_same_table)
-                state = _reserve_column_oids(state, existing, definition)
+                state = _prepare_for_partitions(state, existing, definition, is_same_table=is_same_table)
                 joined[definition.uuid] = existing.definition.uuid
                 continue
             if existing is not None or str(definition.name) in state.views or str(definition.name) in names:
@@ -138,13 +137,20 @@ def _attach_partition(state: ClusterState, partition: TableDefinition, table_uui
     return replace(partition, partition=replace(partition.partition, table_uuid=table_uuid))
 
 
-def _reserve_column_oids(state: ClusterState, existing: TableState, restored: TableDefinition) -> ClusterState:
-    """Keep the existing table from giving a new column an oid that the restored files use."""
+def _prepare_for_partitions(
+    state: ClusterState, existing: TableState, restored: TableDefinition, *, is_same_table: bool
+) -> ClusterState:
+    """Make an existing table ready for restored partitions, or raise RestoreIncompatible.
+
+    It takes over their missing values, and will not give a new column an oid that their files use.
+    """
     known = existing.definition
-    next_oid = max(known.next_column_oid, restored.next_column_oid)
-    if next_oid == known.next_column_oid:
+    ready = adopt_missing_values(restored, known, is_empty=not partitions_of(state, known.uuid).by_oid)
+    check_partition_fits(restored, ready, is_same_table=is_same_table)
+    ready = replace(ready, next_column_oid=max(known.next_column_oid, restored.next_column_oid))
+    if ready == known:
         return state
-    changed = replace(existing, definition=replace(known, next_column_oid=next_oid, version=known.version + 1))
+    changed = replace(existing, definition=replace(ready, version=known.version + 1))
     return replace(state, tables={**state.tables, known.uuid: changed})
 
 
