@@ -9,11 +9,14 @@ from unittest import mock
 import pytest
 
 from cratepy.errors import (
+    BadRequest,
     CheckViolation,
     CrateError,
     NotNullViolation,
     OperationOnInaccessibleRelation,
+    ResizeFailed,
     RestoreIncompatible,
+    SQLParseError,
     UnsupportedFeature,
 )
 from cratepy.execution.plan_executor import PlanExecutor
@@ -282,7 +285,92 @@ def test_restored_tables_and_older_partitions_have_the_value(tmp_path: Path) -> 
             "CREATE TABLE t (k INT, d INT, words TEXT INDEX USING FULLTEXT, v INT, PRIMARY KEY (k, d)) "
             "PARTITIONED BY (d)"
         )
+        await node.sql("INSERT INTO t (k, d) VALUES (1, 1)")
         with pytest.raises(RestoreIncompatible, match="column 'v' has another value"):
             await node.sql(f"RESTORE SNAPSHOT r.after TABLE t PARTITION (d = 0) {waits}")
+
+    run_local_script(script, tmp_path)
+
+
+def test_an_expression_that_the_table_keeps_cannot_have_parameters(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await node.sql("CREATE TABLE t (k INT) CLUSTERED INTO 1 SHARDS")
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        for statement in (
+            "ALTER TABLE t ADD x INT DEFAULT $1",
+            "ALTER TABLE t ADD x DOUBLE DEFAULT random() * $1",
+            "ALTER TABLE t ADD x INT CHECK (x > $1)",
+            "ALTER TABLE t ADD CHECK (k > $1)",
+            "ALTER TABLE t ALTER k SET DEFAULT $1",
+            "CREATE TABLE u (k INT DEFAULT $1)",
+            "CREATE TABLE u (k INT, g INT GENERATED ALWAYS AS k + $1)",
+        ):
+            with pytest.raises(SQLParseError, match="Parameters cannot be used"):
+                await session.compile(statement)
+
+    run_local_script(script, tmp_path)
+
+
+@pytest.mark.parametrize("rival", ["ALTER TABLE t ADD v BIGINT DEFAULT 1", "INSERT INTO t (k, v) VALUES (2, 1)"])
+def test_a_column_that_another_statement_adds_first_is_not_reported_as_added(rival: str, tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await node.sql("CREATE TABLE t (k INT) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        plain = await session.compile("ALTER TABLE t ADD v BIGINT NOT NULL DEFAULT 7")
+        optional = await session.compile("ALTER TABLE t ADD IF NOT EXISTS v BIGINT NOT NULL DEFAULT 7")
+        await node.sql(rival)
+        with pytest.raises(SQLParseError, match="already has a column named v"):
+            await session.execute(plain)
+        await session.execute(optional)
+
+    run_local_script(script, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("setting", "error"),
+    [
+        ('"cluster.max_shards_per_node" = 1', BadRequest),
+        ("\"cluster.routing.allocation.enable\" = 'none'", ResizeFailed),
+    ],
+)
+def test_an_empty_table_needs_no_room_for_a_rewrite(setting: str, error: type[CrateError], tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await node.sql("CREATE TABLE t (k INT) CLUSTERED INTO 1 SHARDS")
+        await node.sql(f"SET GLOBAL TRANSIENT {setting}")
+        await run(node, "ALTER TABLE t ADD a UUID NOT NULL DEFAULT gen_random_uuid()", "INSERT INTO t (k) VALUES (1)")
+        with pytest.raises(error):
+            await node.sql("ALTER TABLE t ADD b UUID DEFAULT gen_random_uuid()")
+        assert [len(row) for row in await fetch(node, "SELECT * FROM t WHERE a IS NOT NULL")] == [2]
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_partition_is_restored_into_a_table_that_got_the_column_in_another_way(tmp_path: Path) -> None:
+    waits = "WITH (wait_for_completion = true)"
+    create = "CREATE TABLE t (k INT, d INT{}) CLUSTERED INTO 1 SHARDS PARTITIONED BY (d)"
+    saved_row, own_row = "INSERT INTO t (k, d) VALUES (1, 0)", "INSERT INTO t (k, d) VALUES (2, 1)"
+    plain, declared, add = create.format(""), create.format(", v INT DEFAULT 7"), "ALTER TABLE t ADD v INT DEFAULT {}"
+    cases = (
+        ((plain, saved_row, add.format(7)), (declared, own_row), [(7,), (7,)]),
+        ((plain, saved_row, add.format(7)), (plain, add.format(8)), [(7,)]),
+        ((declared, saved_row), (plain, own_row, add.format(7)), [(7,), (7,)]),
+        ((plain, saved_row, add.format(7)), (plain, own_row, add.format(8)), None),
+        ((plain, saved_row, add.format("NULL")), (plain, add.format(7)), None),
+    )
+
+    async def script(node: LocalNode) -> None:
+        await node.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+        for number, (saved, existing, expected) in enumerate(cases):
+            await run(node, *saved, f"CREATE SNAPSHOT r.s{number} TABLE t {waits}")
+            await node.sql("DROP TABLE t")
+            await run(node, *existing)
+            restore = f"RESTORE SNAPSHOT r.s{number} TABLE t PARTITION (d = 0) {waits}"
+            if expected is None:
+                with pytest.raises(RestoreIncompatible, match="column 'v' has another value"):
+                    await node.sql(restore)
+            else:
+                await run(node, restore)
+                assert await fetch(node, "SELECT v FROM t") == expected, number
+            await node.sql("DROP TABLE t")
 
     run_local_script(script, tmp_path)

@@ -9,7 +9,8 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.errors import CheckViolation, ColumnValidation, DuplicateKey, NotNullViolation
+from cratepy.errors import CheckViolation, ColumnValidation, DuplicateKey, NotNullViolation, ResizeFailed
+from cratepy.server.session.session import Session
 from cratepy.shards.mirroring.resizing import Resizer
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 from tests.simulation.test_rewrites import assert_no_mirror_is_left, is_copied, run
@@ -88,5 +89,55 @@ def test_concurrent_writes_follow_the_row_and_only_one_of_two_updates_moves_it(t
                 assert await fetch(node, ROWS) == [(1, "z"), (3, "c"), (4, "d")]
         assert sorted(counts) == [0, 1]
         assert await fetch(node, ROWS) == [(3, "c"), (4, "d"), (9, "z")]
+
+    run_local_script(script, tmp_path)
+
+
+def test_updates_that_wait_for_each_other_all_succeed(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node)
+        with mock.patch.object(limits, "ROUTING_RETRIES_MAX", 2):
+            async with trio.open_nursery() as nursery:
+                for _ in range(4):
+                    nursery.start_soon(node.sql, "UPDATE t SET k = k + 10")
+        assert await fetch(node, ROWS) == [(41, "a"), (42, "b"), (43, "c")]
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_partition_that_blocks_writes_stops_the_update(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node, "k, d", "PARTITIONED BY (d)")
+        await run(
+            node, "INSERT INTO t (k, d) VALUES (4, 1)", 'ALTER TABLE t PARTITION (d = 1) SET ("blocks.write" = true)'
+        )
+        with pytest.raises(ResizeFailed, match="read-only, and the statement would change rows"):
+            await node.sql("UPDATE t SET k = 9 WHERE k = 1 AND d = 0")
+
+    run_local_script(script, tmp_path)
+
+
+def test_large_values_stay_out_of_the_cluster_state(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node)
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        update = await session.compile("UPDATE t SET k = 9, v = $1 WHERE k = 1")
+        with pytest.raises(ColumnValidation, match="Set the other columns in another statement"):
+            await session.execute(update, ["x" * limits.KEY_UPDATE_BYTES_MAX])
+        assert (await session.execute(update, ["x"])).rowcount == 1
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_sub_column_is_assigned_by_the_name_that_the_catalog_lists(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_table(node)
+        await run(
+            node,
+            """UPDATE t SET "o['a']['b']" = 1 WHERE k = 1""",
+            """INSERT INTO t (k) VALUES (1) ON CONFLICT (k) DO UPDATE SET "o['c']" = 'x'""",
+            """UPDATE t SET k = 9, "o['a']['b']" = "o['a']['b']" + 1 WHERE k = 1""",
+        )
+        assert await fetch(node, "SELECT o FROM t WHERE k = 9") == [({"a": {"b": 2}, "c": "x"},)]
 
     run_local_script(script, tmp_path)
