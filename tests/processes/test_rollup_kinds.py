@@ -295,3 +295,19 @@ def test_gaps_are_filled_in_local_times_up_to_now(client):
 def test_a_width_without_a_unit_is_not_taken_for_seconds(client, cluster):
     with pytest.raises(SqlError, match="has no unit"):
         cluster.nodes[0].sql(f"SELECT time_bucket(?, ms) FROM {client.schema}.readings", ["10"])
+
+
+def test_stored_sql_keeps_the_meaning_of_a_quoted_width(client):
+    """The text that the timestamp column stores is what earlier versions stored for seconds."""
+    query = "SELECT time_bucket('10', n) + 1, time_bucket(ts := n, bucket_width := $$7$$) AS b FROM t GROUP BY 1, 2"
+    client.run(
+        "CREATE TABLE t (ms BIGINT, n INT, hour TIMESTAMPTZ AS time_bucket('3600', ms), ten AS time_bucket('10', n)) "
+        "CLUSTERED INTO 1 SHARDS",
+        f"INSERT INTO t (ms, n) VALUES ({START_MS + 10_000}, 25)",
+        "REFRESH TABLE t",
+        f"CREATE VIEW plain AS {query}",
+        f"CREATE MATERIALIZED VIEW stored {OPTIONS} AS {query} OFFSET 0",
+    )
+    assert client.run("SELECT hour::bigint, ten FROM t") == [(START_MS, 20)]
+    assert client.run("SELECT * FROM plain") == client.run("SELECT * FROM stored") == [(21, 21)]
+    client.run("DROP VIEW plain", "DROP TABLE t CASCADE")

@@ -150,6 +150,11 @@ class CatalogView:
                 self.binding = ViewBinding(view)
 
     @property
+    def is_in_stored_sql(self) -> bool:
+        """True while the stored query of a view or a stored expression of a table is analyzed."""
+        return self.binding is not None or self.is_in_stored_expression
+
+    @property
     def rollups(self) -> dict[RelationName, list[TableDefinition]]:
         """Return all rollups, whether or not the user may see them, by the name of the relation that they read."""
         return self._index.rollups

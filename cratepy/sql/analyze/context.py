@@ -62,6 +62,8 @@ class Context:
         self.calls_user_functions = False
         #: True if the statement calls ``time_bucket_gapfill``, ``locf`` or ``interpolate``.
         self.fills_gaps = False
+        #: The calls of ``time_bucket`` and ``time_bucket_gapfill`` whose quoted width was taken for an integer.
+        self.integer_buckets: set[str] = set()
         #: True if the statement is DDL.
         self.is_ddl = False
         #: The views whose queries are being analyzed, the outermost first.

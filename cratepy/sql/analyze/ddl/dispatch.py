@@ -65,7 +65,7 @@ from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
 from cratepy.sql.analyze.dml.expired_buckets import find_owned_rollup
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
-from cratepy.sql.analyze.expression.stored_expressions import as_written, to_stored_query
+from cratepy.sql.analyze.expression.stored_expressions import as_written, to_stored_query, unquote_widths
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyzed_statements import AnalyzedStatement, wrap_plan
 from cratepy.sql.parse import statement_tree
@@ -231,6 +231,7 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
         is_temporary(tables[uuid].definition.name.schema) for uuid in context.tables
     ):
         raise UnsupportedFeature("A view of a temporary table has to be temporary")
+    view = replace(view, sql=unquote_widths(context, view.sql))
     if context.all_nodes_have(Capability.BOUND_VIEWS):
         view = replace(view, sources=materialized_views.collect_sources(context))
     return CreateView(view=view, or_replace=node.or_replace)

@@ -54,6 +54,9 @@ def analyze_generated_columns(
             check_storable(kind)
         else:
             cast_to(context, expression, kind)
+        if kind.is_timestamp and expression.type.is_integer:
+            # A bucket that is declared a time has a width in seconds, as in the dumps of earlier versions.
+            context.integer_buckets.clear()
         sql = to_stored_sql(context, text, is_generated=True)
         columns[index] = msgspec.structs.replace(
             columns[index], type=kind, generated_sql=sql, generated_shown=format_syntax_node(tree_node)

@@ -34,9 +34,9 @@ from cratepy.model.settings.session_settings import (
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.table_definitions import define_query_table
-from cratepy.sql.analyze.expression.stored_expressions import qualify_user_objects, to_stored_query
+from cratepy.sql.analyze.expression.stored_expressions import qualify_user_objects, to_stored_query, unquote_widths
 from cratepy.sql.analyze.query.bound_texts import drop_schemas_of_columns
-from cratepy.sql.analyze.query.queries import analyze_query
+from cratepy.sql.analyze.query.queries import QueryRelation, analyze_query
 from cratepy.sql.analyze.query.rollups import analyze_rollup, complete_columns
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
@@ -68,9 +68,11 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
     text = qualify_user_objects(context.catalog, to_stored_query(context, node.text))
     text = drop_schemas_of_columns(text, context.catalog)
     context.is_postgres = is_postgres_sql(text)
-    (parsed,) = parse(text)
-    assert isinstance(parsed.tree, tree.Query)
-    result = analyze_query(context, parsed.tree, parent=None, with_names={})
+    result = _analyze_text(context, text)
+    if context.integer_buckets:
+        # A column without an alias is named after its text.
+        context.named_relations.clear()
+        result = _analyze_text(context, text := unquote_widths(context, text))
     if context.parameter_types:
         raise SQLParseError("Cannot use parameters in CREATE MATERIALIZED VIEW")
     sources = collect_sources(context)
@@ -94,6 +96,12 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
     command = CreateTable(definition=definition, if_not_exists=node.table.if_not_exists)
     has_data = node.has_data or (context.dump_mode == RESTORE and _must_keep_rows(context, definition))
     return CreateMaterializedViewPlan(command=command) if has_data else CommandPlan(command=command)
+
+
+def _analyze_text(context: Context, text: str) -> QueryRelation:
+    (parsed,) = parse(text)
+    assert isinstance(parsed.tree, tree.Query)
+    return analyze_query(context, parsed.tree, parent=None, with_names={})
 
 
 def _must_keep_rows(context: Context, view: TableDefinition) -> bool:

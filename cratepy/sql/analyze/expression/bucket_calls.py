@@ -19,6 +19,7 @@ from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Expression,
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.session_zone import zone_argument
 from cratepy.sql.parse import tree
 from cratepy.types import intervals
@@ -93,16 +94,19 @@ def _analyze_time_bucket(a: ExpressionAnalyzer, node: tree.Function) -> Expressi
     named = name_arguments(node, order, required=2, others=("timezone",))
     given = {name: a.analyze(argument) for name, argument in named.items()}
     if (third := given.pop("third argument", None)) is not None:
-        role = "offset" if _counts_integers(given) else _role_of(third)
+        role = "offset" if _counts_integers(a, given) else _role_of(third)
         if given.setdefault(role, third) is not third:
             raise FunctionUnknown(f"Invalid arguments in a call of time_bucket: the {role} is given twice")
     return simplify_bucket(a, _build_bucket(a, given, node), node)
 
 
-def _counts_integers(given: dict[str, Expression]) -> bool:
-    """Return True if the call puts integers into buckets, as opposed to times."""
+def _counts_integers(a: ExpressionAnalyzer, given: dict[str, Expression]) -> bool:
+    """Return True if the call puts integers into buckets, as opposed to times.
+
+    In stored SQL a quoted width is a number of seconds, as it was for the versions that may have stored it.
+    """
     width = given["bucket_width"]
-    is_untyped = width.type == UNDEFINED or _is_quoted_integer(width)
+    is_untyped = width.type == UNDEFINED or (_is_quoted_integer(width) and not a.context.catalog.is_in_stored_sql)
     return width.type.is_integer or (is_untyped and given["ts"].type.is_integer)
 
 
@@ -123,13 +127,15 @@ def _role_of(argument: Expression) -> str:
 def _build_bucket(a: ExpressionAnalyzer, given: dict[str, Expression], node: tree.Function) -> Call:
     """Build the call of ``time_bucket`` that has all of its arguments, in the order of its signatures."""
     context, width, time = a.context, given["bucket_width"], given["ts"]
-    if _counts_integers(given):
+    if _counts_integers(a, given):
         is_integer = time.type.is_integer or time.type == UNDEFINED or _is_quoted_integer(time)
         if "origin" in given or "timezone" in given or not is_integer:
             raise FunctionUnknown(
                 f"Invalid arguments in: {a.format_node(node)}. An integer width needs an integer to round, and takes "
                 "only an offset. Write the width of a time bucket as an interval, such as '5 minutes'"
             )
+        if _is_quoted_integer(width):
+            context.integer_buckets.add(format_syntax_node(node))
         arguments = [cast_to(context, one, BIGINT) for one in (width, time, given.get("offset", Literal(0, BIGINT)))]
     else:
         is_ambiguous = time.type.is_integer and width.type == TEXT and not isinstance(width, Literal)
@@ -176,7 +182,7 @@ def _analyze_gapfill(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     named = name_arguments(node, order, required=2, others=() if has_zone else ("timezone",))
     given = {name: third if positional and one is positional[0] else a.analyze(one) for name, one in named.items()}
     is_open = third.type in (TEXT, UNDEFINED) and not isinstance(third, Literal) and len(positional) == 1
-    may_have_zone = not _counts_integers(given) and given["ts"].type.kind != TypeKind.DATE
+    may_have_zone = not _counts_integers(a, given) and given["ts"].type.kind != TypeKind.DATE
     if is_open and may_have_zone and "timezone" not in given:
         given |= _split_zone_from_start(a, cast_to(a.context, third, TEXT), given["ts"], node)
     bucket = _build_bucket(a, given, node)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import re
+from collections.abc import Collection
 from contextlib import AbstractContextManager
 from typing import Any, Final
 
@@ -40,12 +41,14 @@ from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.query.scope import Scope, TableSource
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse, parse_to_cursor
-from cratepy.sql.parse.tokens import tokenize_statements
+from cratepy.sql.parse.tokens import STRING, Cursor, tokenize_statements
 from cratepy.types.data_types import BOOLEAN, DataType
 from cratepy.types.registry import TYPE_NAMES
 
 #: The prefix that turns a stored expression into a statement that can be parsed.
 _SELECT: Final = "SELECT "
+#: A string without quotes in it, in any of its spellings.
+_STRING: Final = re.compile(r"[^'$]*'[^']*'|\$\w*\$[^$]*\$\w*\$")
 _IDENTIFIER: Final = re.compile(r'[^\W\d][\w@$]*|"(?:[^"]|"")*"')
 
 
@@ -56,6 +59,7 @@ def to_stored_sql(context: Context, text: str, *, is_generated: bool = False) ->
     unless it has a string literal. A comment marks a text that needs PostgreSQL's meaning.
     """
     is_postgres, text = is_postgres_sql(text, default=context.is_postgres), strip_line_comments(unmark_expression(text))
+    text = unquote_widths(context, text)
     pieces: list[str] = []
     copied_to = 0
     for position in sorted(
@@ -83,6 +87,40 @@ def to_stored_query(context: Context, text: str) -> str:
         return unmark_query(text)
     context.require(Capability.POSTGRES_COMPATIBILITY, "A view with PostgreSQL's meaning")
     return mark_query(unmark_query(text), is_postgres=True)
+
+
+def unquote_widths(context: Context, text: str) -> str:
+    """Return an analyzed text with a number for each quoted width of a bucket that was taken for an integer.
+
+    The text then keeps its meaning when it is stored, where a quoted width is a number of seconds.
+    """
+    if not context.integer_buckets:
+        return text
+    (cursor,) = tokenize_statements(text)
+    widths: list[int] = []
+    while cursor.key:
+        if cursor.text in ("time_bucket", "time_bucket_gapfill") and cursor.peek() == "(":
+            widths += _find_quoted_width(cursor, context.integer_buckets)
+        cursor.advance()
+    for index in sorted(widths, reverse=True):
+        cursor.rewind(index)
+        end = cursor.start + len(_STRING.findall(text[cursor.start :])[0])
+        text = f"{text[: cursor.start]}{int(cursor.text)}{text[end:]}"
+    return text
+
+
+def _find_quoted_width(cursor: Cursor, calls: Collection[str]) -> list[int]:
+    """Return the index of the token that is the width of the call at the cursor, or [] if it is not among ``calls``."""
+    depth, length, width = 1, 2, 2
+    while depth:
+        key = cursor.peek(length)
+        width = length if depth == 1 and key == "bucket_width" and cursor.peek(length + 1) in ("=>", ":=") else width
+        depth, length = depth + (key == "(") - (key == ")"), length + 1
+    strings = [cursor.index + ahead for ahead in range(width, length) if cursor.peek(ahead) == STRING]
+    if not strings:
+        return []
+    written = format_syntax_node(_parse_expression(cursor.snippet(cursor.start, cursor.index + length)))
+    return strings[:1] if written in calls or f"pg_catalog.{written}" in calls else []
 
 
 def as_written(context: Context, text: str) -> AbstractContextManager[None]:
