@@ -199,3 +199,18 @@ def test_a_rollup_may_bucket_a_partition_column(client, partitioning):
             assert client.uses_rollup(query)
             assert client.run(query) == client.run_on_raw_rows(query)
         client.run("REFRESH MATERIALIZED VIEW m")
+
+
+def test_buckets_of_integers_survive_a_widening(client):
+    query = "SELECT date_trunc('day', ts) AS day, time_bucket('2', v) AS bar, count(*) AS n FROM t GROUP BY 1, 2"
+    client.run(
+        f"CREATE TABLE t (ts TIMESTAMPTZ) {ONE_SHARD} WITH (column_policy = 'dynamic')",
+        "INSERT INTO t (ts, v) VALUES ('2024-01-01', 3)",
+        "REFRESH TABLE t",
+        f"CREATE VIEW plain AS {query}",
+        f"CREATE MATERIALIZED VIEW stored {STORED} AS {query}",
+        "INSERT INTO t (ts, v) VALUES ('2024-01-01', 3.9), ('2024-01-01', -0.1)",
+        "REFRESH TABLE t",
+    )
+    for name in "plain", "stored":
+        assert client.run(f"SELECT bar, n FROM {name}") == [(-2, 1), (2, 2)]

@@ -128,6 +128,9 @@ def _build_bucket(a: ExpressionAnalyzer, given: dict[str, Expression], node: tre
     """Build the call of ``time_bucket`` that has all of its arguments, in the order of its signatures."""
     context, width, time = a.context, given["bucket_width"], given["ts"]
     if _counts_integers(a, given):
+        if context.catalog.is_in_stored_sql and time.type.is_numeric and not time.type.is_integer:
+            # The integers have been widened since the SQL was stored. A fraction is in the bucket of its whole part.
+            time = Cast(a.call("floor", [time], node), BIGINT)
         is_integer = time.type.is_integer or time.type == UNDEFINED or _is_quoted_integer(time)
         if "origin" in given or "timezone" in given or not is_integer:
             raise FunctionUnknown(
