@@ -311,3 +311,14 @@ def test_stored_sql_keeps_the_meaning_of_a_quoted_width(client):
     assert client.run("SELECT hour::bigint, ten FROM t") == [(START_MS, 20)]
     assert client.run("SELECT * FROM plain") == client.run("SELECT * FROM stored") == [(21, 21)]
     client.run("DROP VIEW plain", "DROP TABLE t CASCADE")
+
+
+def test_rows_without_a_partner_cannot_make_a_view_fail(client):
+    """No device has the id 3."""
+    joined = "FROM readings r JOIN devices d ON d.id = r.device GROUP BY 1"
+    create_views(client, [f"SELECT {DAY}, sum(v / nullif(device - 3, 0)) AS s {joined}"])
+    for number, value in enumerate(("v / (device - 3)", "replace(device::text, '3', 'off')::int")):
+        query = f"SELECT {DAY}, sum({value}) AS s {joined}"
+        client.run(f"CREATE MATERIALIZED VIEW full{number} {OPTIONS} AS {query}")
+        assert "could fail for rows that its join leaves out" in client.notices[-1]
+        check_views(client, {f"full{number}": query})

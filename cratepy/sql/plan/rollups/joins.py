@@ -21,9 +21,10 @@ from msgspec.structs import replace
 
 from cratepy.functions.aggregate.partial import IGNORE_DUPLICATES, split_aggregate
 from cratepy.functions.bucket_boundaries import find_time_bucket
+from cratepy.functions.can_raise import may_fail
 from cratepy.functions.volatility import is_immutable
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.plan.expressions import TRUE, Aggregate, Call, Cast, Column, Expression, conjuncts
+from cratepy.model.plan.expressions import TRUE, Aggregate, Call, Case, Cast, Column, Expression, conjuncts
 from cratepy.model.plan.relations import (
     Aggregation,
     Filter,
@@ -38,6 +39,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.renumbering import renumber_columns
 from cratepy.model.plan.walk import (
+    child_expressions,
     column_ids,
     conjunction,
     expression_key,
@@ -52,6 +54,7 @@ from cratepy.model.plan.walk import (
 from cratepy.records import dataclass
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.rollups.not_incremental import NotIncremental
+from cratepy.types.data_types import TypeKind
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -228,6 +231,14 @@ def check_new_join(series: Aggregation, join: RollupJoin, find_table: Callable[[
     grouped = {key.expression.name for key in series.keys if isinstance(key.expression, Column)}
     if (primary_key := find_table(scan).primary_key) and grouped.issuperset(primary_key):
         raise NotIncremental(f"it joins or groups by the primary key of '{scan.table}', so every row would be stored")
+    steps = operators(join.aggregation.child)
+    if any(isinstance(step, Filter) or (isinstance(step, Join) and step.kind == "inner") for step in steps):
+        for item in (*series.keys, *series.aggregates):
+            if (part := _find_partial_function(item.expression)) is not None:
+                raise NotIncremental(
+                    f"{expression_text(part)} could fail for rows that its join leaves out. Guard it with TRY_CAST, "
+                    "NULLIF or CASE"
+                )
     for aggregate in (item.expression for item in series.aggregates):
         assert isinstance(aggregate, Aggregate)
         if split_aggregate(aggregate, itertools.count().__next__) is None and not _keeps_groups(
@@ -237,6 +248,25 @@ def check_new_join(series: Aggregation, join: RollupJoin, find_table: Callable[[
                 f"its aggregate {expression_text(aggregate)} cannot be merged. Join each table by its primary key, and "
                 "group by the keys of the joins"
             )
+
+
+def _find_partial_function(expression: Expression) -> Expression | None:
+    """Return a part of an expression that fails for ordinary values, such as a cast of a text, and has no guard.
+
+    A rollup computes it for all rows of the series, whereas the query needs it only for those that have a partner.
+    """
+    match expression:
+        case Case():
+            return None
+        case Cast(argument) if argument.type.kind == TypeKind.TEXT and may_fail(expression):
+            return expression
+        case Call("op_/" | "op_%" | "mod", (_, divisor)) if may_fail(expression) and column_ids(divisor):
+            value = divisor.argument if isinstance(divisor, Cast) else divisor
+            if not isinstance(value, Case) and not (isinstance(value, Call) and value.function == "nullif"):
+                return expression
+        case Call("ln" | "log" | "sqrt") if may_fail(expression):
+            return expression
+    return next(filter(None, map(_find_partial_function, child_expressions(expression))), None)
 
 
 def _keeps_groups(series: Aggregation, join: RollupJoin, find_table: Callable[[Scan], TableDefinition]) -> bool:
