@@ -322,3 +322,10 @@ def test_rows_without_a_partner_cannot_make_a_view_fail(client):
         client.run(f"CREATE MATERIALIZED VIEW full{number} {OPTIONS} AS {query}")
         assert "could fail for rows that its join leaves out" in client.notices[-1]
         check_views(client, {f"full{number}": query})
+
+
+def test_summaries_and_histograms_take_named_arguments(client):
+    named = "counter_agg(value := v, ts := ts), time_weight('locf', value => v, ts => ts), "
+    named += "histogram(v, 0, nbuckets := 2, max := 9)"
+    plain = "counter_agg(ts, v), time_weight('locf', ts, v), histogram(v, 0, 9, 2)"
+    assert client.run(f"SELECT {named} FROM readings") == client.run(f"SELECT {plain} FROM readings")

@@ -40,7 +40,12 @@ from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt
 from cratepy.sql.analyze.expression.series_calls import adapt_series_arguments
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.statistics import STATISTICS_OF_PAIRS, expand_statistic
-from cratepy.sql.analyze.expression.summary_calls import SUMMARY_CALLS, analyze_summary_call, require_merging
+from cratepy.sql.analyze.expression.summary_calls import (
+    SUMMARY_CALLS,
+    analyze_summary_call,
+    order_named_arguments,
+    require_merging,
+)
 from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_interval_fields
 from cratepy.sql.analyze.expression.user_calls import analyze_user_call
 from cratepy.sql.analyze.query import view_texts
@@ -95,6 +100,7 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     if not is_built_in and (overloads := a.context.catalog.functions(node.name)):
         return analyze_user_call(a, node, overloads)
     a.context.require_function(name)
+    node = order_named_arguments(node)
     match name.removeprefix("pg_catalog."), node.arguments:
         case "date_part", ((tree.StringLiteral() as unit) | tree.CastNode(tree.StringLiteral() as unit), moment) if (
             registry.is_built_in(f"extract_{unit.value.lower()}")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from cratepy.functions.registry import Resolution
 from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.protocols.node.capabilities import Capability
@@ -24,6 +26,21 @@ SUMMARY_CALLS: Final = {
     "interpolated_integral": ("tws", *_BUCKET, "unit"),
     "integral": ("tws", "unit"),
 }
+#: The names of the arguments of the aggregates that build summaries and histograms.
+_AGGREGATE_ARGUMENTS: Final = {
+    "counter_agg": ("ts", "value"),
+    "time_weight": ("method", "ts", "value"),
+    "histogram": ("value", "min", "max", "nbuckets"),
+}
+
+
+def order_named_arguments(node: tree.Function) -> tree.Function:
+    """Return a call of a built-in function by position, if it is an aggregate whose arguments are given by name."""
+    names = _AGGREGATE_ARGUMENTS.get(node.name[-1])
+    if names is None or not any(isinstance(one, tree.Binary) and one.operator == "=>" for one in node.arguments):
+        return node
+    named = name_arguments(node, names, required=len(names))
+    return replace(node, arguments=tuple(named[name] for name in names))
 
 
 def analyze_summary_call(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
