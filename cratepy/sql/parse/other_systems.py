@@ -50,6 +50,22 @@ _CONTINUOUS: Final = (
     "Leave out timescaledb.continuous. A materialized view that groups a table by time_bucket is maintained "
     "incrementally without it"
 )
+#: What to write in place of the settings of TimescaleDB, by the beginnings of their names after the prefix.
+_SETTING_HINTS: Final = {
+    ("continuous",): _CONTINUOUS,
+    ("hypertable", "partition_column", "chunk_"): _PARTITIONS,
+    ("compress", "enable_columnstore", "columnstore", "segmentby", "orderby"): (
+        "Every table is stored in compressed columns, so leave this setting out"
+    ),
+    ("materialized_only",): "Leave this setting out. To read only stored rows, SET materialized_view_reads = stored",
+}
+
+
+def find_setting_hint(name: str) -> str | None:
+    """Return what to write in place of a table setting of TimescaleDB, or None for any other name."""
+    prefix, _, rest = name.partition(".")
+    hints = (hint for starts, hint in _SETTING_HINTS.items() if rest.startswith(starts))
+    return next(hints, None) if prefix in ("timescaledb", "tsdb") else None
 
 
 def explain_syntax_error(cursor: Cursor) -> ParsingError | None:
@@ -57,6 +73,5 @@ def explain_syntax_error(cursor: Cursor) -> ParsingError | None:
     before = [cursor.peek(-back) if back <= cursor.index else "" for back in (3, 2, 1)]
     # The first of two words has been taken for an alias if it follows the name of a table.
     hint = _SYNTAX_HINTS.get((cursor.key, cursor.peek())) or _SYNTAX_HINTS.get((before[-1], cursor.key))
-    if before == ["timescaledb", ".", "continuous"]:
-        hint = _CONTINUOUS
+    hint = hint or find_setting_hint("".join(before))
     return None if hint is None else syntax_error(cursor.source, cursor.start, hint)

@@ -18,6 +18,7 @@ from cratepy.settings import Setting
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant, text_value
 from cratepy.sql.parse import tree
+from cratepy.sql.parse.other_systems import find_setting_hint
 
 _POSTGRES_STORAGE = re.compile(r"fillfactor|parallel_workers|(?:toast[._]|(?:log_)?autovacuum_|vacuum_).*")
 _ALLOCATION: Final = re.compile(r"routing\.allocation\.(include|require|exclude)\.[\w.-]+\Z")
@@ -85,7 +86,8 @@ def check_changeable(name: str, definition: TableDefinition) -> None:
 def check_table_setting_name(name: str) -> None:
     """Raise SQLParseError unless the name is a table setting or an allocation filter."""
     if name not in TABLE_SETTINGS and not _ALLOCATION.match(name):
-        suggestion = suggest_name(name, TABLE_SETTINGS)
+        hint = find_setting_hint(name)
+        suggestion = suggest_name(name, TABLE_SETTINGS) if hint is None else f". {hint}"
         raise SQLParseError(f'Invalid property "{name}" passed to [ALTER | CREATE] TABLE statement{suggestion}')
 
 
