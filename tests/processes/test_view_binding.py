@@ -214,3 +214,13 @@ def test_buckets_of_integers_survive_a_widening(client):
     )
     for name in "plain", "stored":
         assert client.run(f"SELECT bar, n FROM {name}") == [(-2, 1), (2, 2)]
+
+
+def test_a_whole_row_has_no_later_columns_in_a_dump(client):
+    client.run(f"CREATE TABLE t (a INT, b INT) {ONE_SHARD}", "INSERT INTO t VALUES (1, 2)", "REFRESH TABLE t")
+    queries = ("SELECT row_to_json(t)::text AS c FROM t", "SELECT *, to_json(x.*)::text AS j FROM t x (first)")
+    for number, query in enumerate(queries):
+        client.run(f"CREATE MATERIALIZED VIEW m{number} {STORED} AS {query}")
+    client.run("ALTER TABLE t ADD COLUMN c INT")
+    assert client.run(dump(client, "m0")) == [('{"a":1,"b":2}',)]
+    assert client.run(dump(client, "m1")) == [(1, 2, '{"first":1,"b":2}')]

@@ -15,6 +15,7 @@ from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.plan.external import FilesWanted
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.json_calls import JSON_CALLS
 from cratepy.sql.analyze.query.scope import NameTrace, Scope, matches_qualifier
 from cratepy.sql.analyze.view_binding import ViewBinding, walk_syntax
 from cratepy.sql.parse import tree
@@ -79,10 +80,32 @@ def spell_out_binding(context: Context, view: ViewDefinition, binding: ViewBindi
     catalog.binding = binding
     cursor, query = _parse(drop_schemas_of_columns(view.sql, catalog, is_stored=binding.is_materialized))
     analyze(query, binding, trace := NameTrace())
-    edits = {*_rename_unbound(cursor, trace, binding.mentioned_names), *_expand_stars(cursor, trace)}
+    edits = set(_narrow_whole_rows(cursor, query, trace))
+    edits |= {*_rename_unbound(cursor, trace, binding.mentioned_names), *_expand_stars(cursor, trace)}
     text = _apply_edits(cursor, edits)
     # The text must not tell the user the names of columns that the catalogs hide from them.
     return text if all(context.catalog.access.sees(name.schema, name.name) for name in binding.sources) else view.sql
+
+
+def _narrow_whole_rows(cursor: Cursor, query: tree.Query, trace: NameTrace) -> list[_Edit]:
+    """Replace each relation whose whole row is used, as in ``to_json(t)``, by a subquery of its bound columns.
+
+    These relations are removed from the trace, because they need no other edit.
+    """
+    calls = (node for node in walk_syntax(query) if isinstance(node, tree.Function) and node.name[-1] in JSON_CALLS)
+    arguments = [one for call in calls for one in call.arguments if isinstance(one, tree.Name | tree.Star)]
+    used = {(one.parts if isinstance(one, tree.Name) else one.qualifier)[-1:] for one in arguments}
+    indexes, edits = _index_tokens(cursor), []
+    for table, names, unbound in list(trace.relations):
+        if unbound and (table.alias or table.parts[-1],) in used:
+            trace.relations.remove((table, names, unbound))
+            cursor.rewind(first := indexes[table.start])
+            parse_qualified_name(cursor)
+            listed = ", ".join(format_identifier(name) for name in names if name not in unbound)
+            alias = "" if table.alias is not None else f"AS {format_identifier(table.parts[-1])} "
+            name = ".".join(map(format_identifier, table.parts))
+            edits.append((first, cursor.index, f"(SELECT {listed} FROM {name}) {alias}"))
+    return edits
 
 
 def _rename_unbound(cursor: Cursor, trace: NameTrace, mentioned: Collection[str]) -> Iterator[_Edit]:
