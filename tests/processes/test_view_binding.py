@@ -224,3 +224,10 @@ def test_a_whole_row_has_no_later_columns_in_a_dump(client):
     client.run("ALTER TABLE t ADD COLUMN c INT")
     assert client.run(dump(client, "m0")) == [('{"a":1,"b":2}',)]
     assert client.run(dump(client, "m1")) == [(1, 2, '{"first":1,"b":2}')]
+
+
+def test_a_materialized_view_can_be_written_with_table(client):
+    client.run(f"CREATE TABLE t (a INT) {ONE_SHARD}", "INSERT INTO t VALUES (1)", "REFRESH TABLE t")
+    client.run(f"CREATE MATERIALIZED VIEW m {STORED} AS TABLE t", "ALTER TABLE t ADD COLUMN b INT")
+    assert client.run("REFRESH MATERIALIZED VIEW m", "SELECT * FROM (TABLE m) AS q") == [(1,)]
+    assert client.run(dump(client, "m")) == [(1,)]

@@ -81,7 +81,7 @@ def spell_out_binding(context: Context, view: ViewDefinition, binding: ViewBindi
     cursor, query = _parse(drop_schemas_of_columns(view.sql, catalog, is_stored=binding.is_materialized))
     analyze(query, binding, trace := NameTrace())
     edits = set(_narrow_whole_rows(cursor, query, trace))
-    edits |= {*_rename_unbound(cursor, trace, binding.mentioned_names), *_expand_stars(cursor, trace)}
+    edits |= {*_rename_unbound(cursor, trace, binding.mentioned_names), *_expand_stars(cursor, query, trace)}
     text = _apply_edits(cursor, edits)
     # The text must not tell the user the names of columns that the catalogs hide from them.
     return text if all(context.catalog.access.sees(name.schema, name.name) for name in binding.sources) else view.sql
@@ -128,12 +128,20 @@ def _rename_unbound(cursor: Cursor, trace: NameTrace, mentioned: Collection[str]
         yield first, first + written, f" AS {format_identifier(table.alias or table.parts[-1])} ({listed}) "
 
 
-def _expand_stars(cursor: Cursor, trace: NameTrace) -> Iterator[_Edit]:
-    """List the columns of each ``*`` that covers a relation with unbound columns."""
+def _expand_stars(cursor: Cursor, query: tree.Query, trace: NameTrace) -> Iterator[_Edit]:
+    """List the columns of each ``*`` that covers a relation with unbound columns, also of that in ``TABLE name``."""
     scopes = {id(star): scope for star, scope in trace.stars}
     for star, first, end in _list_stars(cursor):
         if (scope := scopes.get(id(star))) is not None and (columns := _list_star_columns(scope, star.qualifier)):
             yield first, end, f" {', '.join(columns)} "
+    indexes = _index_tokens(cursor)
+    for node in walk_syntax(query):
+        match node:
+            case tree.Select((tree.SelectItem(tree.Star() as star),), tables=(tree.TableName(start=start),)):
+                cursor.rewind(indexes[start] - 1)
+                scope = scopes.get(id(star)) if cursor.key == "table" else None
+                if scope is not None and (columns := _list_star_columns(scope, ())):
+                    yield cursor.index, cursor.index + 1, f"SELECT {', '.join(columns)} FROM "
 
 
 def _list_star_columns(scope: Scope, qualifier: tuple[str, ...]) -> Sequence[str]:

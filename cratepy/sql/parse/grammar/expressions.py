@@ -501,12 +501,13 @@ def _parse_list_item(cursor: Cursor) -> Node:
 
 
 def starts_query(cursor: Cursor) -> bool:
-    """Return True if SELECT, WITH or ``VALUES (`` is at the cursor, after any number of opening parentheses."""
+    """Return True if SELECT, WITH, ``VALUES (`` or ``TABLE name`` is at the cursor, after any opening parentheses."""
     ahead = 0
     while (cursor.peek(ahead) if ahead else cursor.key) == "(":
         ahead += 1
     key = cursor.peek(ahead) if ahead else cursor.key
-    return key in ("select", "with") or (key == "values" and cursor.peek(ahead + 1) == "(")
+    is_call = cursor.peek(ahead + 1) == "("
+    return key in ("select", "with") or key == ("values" if is_call else "table")
 
 
 def holds_query(cursor: Cursor) -> bool:
