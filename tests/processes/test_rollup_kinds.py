@@ -329,3 +329,11 @@ def test_summaries_and_histograms_take_named_arguments(client):
     named += "histogram(v, 0, nbuckets := 2, max := 9)"
     plain = "counter_agg(ts, v), time_weight('locf', ts, v), histogram(v, 0, 9, 2)"
     assert client.run(f"SELECT {named} FROM readings") == client.run(f"SELECT {plain} FROM readings")
+
+
+def test_a_histogram_of_bigints_is_not_merged_as_a_sketch(client):
+    hours = "(SELECT histogram(v, 0, 40, 2)::bigint[] AS h FROM readings GROUP BY device) AS q"
+    with pytest.raises(psycopg.Error, match="If it is a histogram"):
+        client.run(f"SELECT rollup(h) FROM {hours}")
+    expected = client.run("SELECT histogram(v, 0, 40, 2) FROM readings")
+    assert client.run(f"SELECT rollup(h::integer[]) FROM {hours}") == expected

@@ -77,9 +77,13 @@ def merge_sketches(sketch_lists: Any) -> Any:
     entries: np.ndarray = np.delete(elements, starts)
     if ((entries < 0) | (entries >> (_AMOUNT_BITS + _SLOT_BITS) > 0)).any():
         raise _not_a_sketch_error()
+    slots = entries >> _AMOUNT_BITS
+    numbers: np.ndarray = np.repeat(np.arange(len(lengths)), lengths - 1)
+    if ((slots[1:] == slots[:-1]) & (numbers[1:] == numbers[:-1])).any():
+        raise SQLParseError("The array is not a sketch. If it is a histogram, cast it to integer[]")
     owners: np.ndarray = np.repeat(groups, lengths - 1)
     headers: np.ndarray = np.repeat(elements[starts], lengths - 1)
-    return _pack(len(sketch_lists), owners, headers, entries >> _AMOUNT_BITS, entries & _AMOUNT_MAX)
+    return _pack(len(sketch_lists), owners, headers, slots, entries & _AMOUNT_MAX)
 
 
 def _list_values(lists: Any) -> tuple[np.ndarray, Any, np.ndarray]:
