@@ -295,3 +295,45 @@ def test_gaps_are_filled_in_local_times_up_to_now(client):
 def test_a_width_without_a_unit_is_not_taken_for_seconds(client, cluster):
     with pytest.raises(SqlError, match="has no unit"):
         cluster.nodes[0].sql(f"SELECT time_bucket(?, ms) FROM {client.schema}.readings", ["10"])
+
+
+def test_stored_sql_keeps_the_meaning_of_a_quoted_width(client):
+    """The text that the timestamp column stores is what earlier versions stored for seconds."""
+    query = "SELECT time_bucket('10', n) + 1, time_bucket(ts := n, bucket_width := $$7$$) AS b FROM t GROUP BY 1, 2"
+    client.run(
+        "CREATE TABLE t (ms BIGINT, n INT, hour TIMESTAMPTZ AS time_bucket('3600', ms), ten AS time_bucket('10', n)) "
+        "CLUSTERED INTO 1 SHARDS",
+        f"INSERT INTO t (ms, n) VALUES ({START_MS + 10_000}, 25)",
+        "REFRESH TABLE t",
+        f"CREATE VIEW plain AS {query}",
+        f"CREATE MATERIALIZED VIEW stored {OPTIONS} AS {query} OFFSET 0",
+    )
+    assert client.run("SELECT hour::bigint, ten FROM t") == [(START_MS, 20)]
+    assert client.run("SELECT * FROM plain") == client.run("SELECT * FROM stored") == [(21, 21)]
+    client.run("DROP VIEW plain", "DROP TABLE t CASCADE")
+
+
+def test_rows_without_a_partner_cannot_make_a_view_fail(client):
+    """No device has the id 3."""
+    joined = "FROM readings r JOIN devices d ON d.id = r.device GROUP BY 1"
+    create_views(client, [f"SELECT {DAY}, sum(v / nullif(device - 3, 0)) AS s {joined}"])
+    for number, value in enumerate(("v / (device - 3)", "replace(device::text, '3', 'off')::int")):
+        query = f"SELECT {DAY}, sum({value}) AS s {joined}"
+        client.run(f"CREATE MATERIALIZED VIEW full{number} {OPTIONS} AS {query}")
+        assert "could fail for rows that its join leaves out" in client.notices[-1]
+        check_views(client, {f"full{number}": query})
+
+
+def test_summaries_and_histograms_take_named_arguments(client):
+    named = "counter_agg(value := v, ts := ts), time_weight('locf', value => v, ts => ts), "
+    named += "histogram(v, 0, nbuckets := 2, max := 9)"
+    plain = "counter_agg(ts, v), time_weight('locf', ts, v), histogram(v, 0, 9, 2)"
+    assert client.run(f"SELECT {named} FROM readings") == client.run(f"SELECT {plain} FROM readings")
+
+
+def test_a_histogram_of_bigints_is_not_merged_as_a_sketch(client):
+    hours = "(SELECT histogram(v, 0, 40, 2)::bigint[] AS h FROM readings GROUP BY device) AS q"
+    with pytest.raises(psycopg.Error, match="If it is a histogram"):
+        client.run(f"SELECT rollup(h) FROM {hours}")
+    expected = client.run("SELECT histogram(v, 0, 40, 2) FROM readings")
+    assert client.run(f"SELECT rollup(h::integer[]) FROM {hours}") == expected

@@ -199,3 +199,35 @@ def test_a_rollup_may_bucket_a_partition_column(client, partitioning):
             assert client.uses_rollup(query)
             assert client.run(query) == client.run_on_raw_rows(query)
         client.run("REFRESH MATERIALIZED VIEW m")
+
+
+def test_buckets_of_integers_survive_a_widening(client):
+    query = "SELECT date_trunc('day', ts) AS day, time_bucket('2', v) AS bar, count(*) AS n FROM t GROUP BY 1, 2"
+    client.run(
+        f"CREATE TABLE t (ts TIMESTAMPTZ) {ONE_SHARD} WITH (column_policy = 'dynamic')",
+        "INSERT INTO t (ts, v) VALUES ('2024-01-01', 3)",
+        "REFRESH TABLE t",
+        f"CREATE VIEW plain AS {query}",
+        f"CREATE MATERIALIZED VIEW stored {STORED} AS {query}",
+        "INSERT INTO t (ts, v) VALUES ('2024-01-01', 3.9), ('2024-01-01', -0.1)",
+        "REFRESH TABLE t",
+    )
+    for name in "plain", "stored":
+        assert client.run(f"SELECT bar, n FROM {name}") == [(-2, 1), (2, 2)]
+
+
+def test_a_whole_row_has_no_later_columns_in_a_dump(client):
+    client.run(f"CREATE TABLE t (a INT, b INT) {ONE_SHARD}", "INSERT INTO t VALUES (1, 2)", "REFRESH TABLE t")
+    queries = ("SELECT row_to_json(t)::text AS c FROM t", "SELECT *, to_json(x.*)::text AS j FROM t x (first)")
+    for number, query in enumerate(queries):
+        client.run(f"CREATE MATERIALIZED VIEW m{number} {STORED} AS {query}")
+    client.run("ALTER TABLE t ADD COLUMN c INT")
+    assert client.run(dump(client, "m0")) == [('{"a":1,"b":2}',)]
+    assert client.run(dump(client, "m1")) == [(1, 2, '{"first":1,"b":2}')]
+
+
+def test_a_materialized_view_can_be_written_with_table(client):
+    client.run(f"CREATE TABLE t (a INT) {ONE_SHARD}", "INSERT INTO t VALUES (1)", "REFRESH TABLE t")
+    client.run(f"CREATE MATERIALIZED VIEW m {STORED} AS TABLE t", "ALTER TABLE t ADD COLUMN b INT")
+    assert client.run("REFRESH MATERIALIZED VIEW m", "SELECT * FROM (TABLE m) AS q") == [(1,)]
+    assert client.run(dump(client, "m")) == [(1,)]
