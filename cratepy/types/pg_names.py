@@ -117,6 +117,7 @@ def _oids_by_type_name() -> dict[str, int]:
     for name, data_type in TYPE_NAMES.items():
         found.setdefault(name, type_oid(data_type))
         found.setdefault(f"{name}[]", type_oid(array_of(data_type)))
+        found.setdefault(f"{name}_array", type_oid(array_of(data_type)))  # as pg_typeof prints it
     for one in POSTGRES_TYPES:
         found.setdefault(one.name, one.oid)
     for row in pg_type_facts():

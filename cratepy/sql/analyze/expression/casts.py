@@ -160,6 +160,9 @@ def _rewrite_cast(
     if source == BOOLEAN and target.is_integer:
         digit = share_operands([operand], lambda shared: boolean_to_integer(shared[0]), uses=2)
         return cast_to(a.context, digit, target)
+    if target.is_integer and isinstance(node.operand, tree.Function) and node.operand.name[-1] == "pg_typeof":
+        # The function returns the name of a type, as in CrateDB. In PostgreSQL it returns a regtype.
+        return Cast(a.call("_regtype", [operand], node), target) if source == TEXT else None
     if source == GEO_POINT and target.element is not None and target.element.is_numeric:
         return build_cast(a.context, share_operands([operand], _point_to_array, uses=3), target, is_try=node.is_try)
     if source.element is not None and target.kind in CHARACTER_KINDS:
