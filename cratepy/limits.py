@@ -20,6 +20,8 @@ STATEMENT_CHARS_MAX: Final = 262_144
 STATEMENT_NESTING_MAX: Final = 128
 #: Characters of a number in a statement; Python reads 4,300 digits at most, and doubles end at 1e308.
 NUMBER_CHARS_MAX: Final = 1_000
+#: Fewer values than this are cast one by one, which is as fast as calling an array kernel.
+CAST_COLUMN_VALUES_MIN: Final = 48
 #: Expansions of WITH queries and views in one statement. Each can refer to others twice, so the count can grow
 #: exponentially.
 QUERY_EXPANSIONS_MAX: Final = 500
@@ -458,6 +460,8 @@ UPDATE_BYTES: Final = 16 * MIB
 UPDATE_FIRST_ROWS: Final = 1024
 #: Batches up to this many rows are written on the event loop; larger ones on a worker thread.
 WRITE_INLINE_ROWS: Final = 16
+#: The warnings about converted values that one statement gives.
+WRITE_WARNINGS_MAX: Final = 20
 #: The largest batch, in bytes, that is written on the event loop.
 WRITE_INLINE_BYTES: Final = 256 * KIB
 #: Parameter values of a bulk request that are read on the event loop, at a µs each or less; more on a worker thread.

@@ -13,11 +13,18 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.errors import BadRequest, ConversionError, CrateError, SQLParseError, UnsupportedFeature
+from cratepy.errors import (
+    BadRequest,
+    ConversionError,
+    CrateError,
+    SQLParseError,
+    UnsupportedFeature,
+    ValueConversionError,
+)
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.types import lazy_compute as pc
-from cratepy.types.casts import format_for_message
-from cratepy.types.data_types import TypeKind
+from cratepy.types.casts import fit_text, format_for_message
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.memory_checks import check_result, reserve
 
 #: A character has at most four bytes.
@@ -75,9 +82,14 @@ def enforce_length(array: pa.Array, column: ColumnDefinition, errors: dict[int, 
     length = column.type.length
     match column.type.kind:
         case TypeKind.TEXT if length is not None:
-            array = _fit_varchar(array, length, errors)
+            if _true_indexes(pc.greater(pc.utf8_length(array), length)):
+                array = _fit_strings(array, column.type, errors)
         case TypeKind.CHARACTER:
-            array = _fit_character(array, length or 1, errors)
+            length = length or 1
+            if (size := length * (len(array) - array.null_count)) >= limits.LARGE_BATCH_BYTES:
+                check_result(f"padding to character({length})", length)
+                reserve(f"padding to character({length})", size)
+            array = _fit_strings(array, DataType(TypeKind.CHARACTER, length=length), errors)
         case TypeKind.BIT if length is not None:
             for row in _true_indexes(pc.not_equal(pc.utf8_length(array), length)):
                 found = len(array[row].as_py())
@@ -117,34 +129,15 @@ def _rows_with_null_elements(array: pa.ListArray) -> list[int]:
     return rows
 
 
-def _fit_varchar(array: pa.Array, length: int, errors: dict[int, CrateError]) -> pa.Array:
-    """Truncate strings to ``length`` characters. A row fails if anything other than spaces would be cut off."""
-    if not _true_indexes(pc.greater(pc.utf8_length(array), length)):
-        return array
+def _fit_strings(array: pa.Array, data_type: DataType, errors: dict[int, CrateError]) -> pa.Array:
+    """Cut or pad strings as an implicit cast does. A row fails if anything other than spaces would be cut off."""
     values = array.to_pylist()
     for row, value in enumerate(values):
-        if value is not None and len(value) > length:
-            values[row] = value[:length]
-            if value[length:].strip(" "):
-                errors.setdefault(row, SQLParseError(f"'{value}' is too long for the text type of length: {length}"))
-    return pa.array(values, type=pa.string())
-
-
-def _fit_character(array: pa.Array, length: int, errors: dict[int, CrateError]) -> pa.Array:
-    """Pad or truncate strings to exactly ``length`` characters.
-
-    A row fails if anything other than spaces would be cut off.
-    """
-    if (size := length * (len(array) - array.null_count)) >= limits.LARGE_BATCH_BYTES:
-        check_result(f"padding to character({length})", length)
-        reserve(f"padding to character({length})", size)
-    values = array.to_pylist()
-    for row, value in enumerate(values):
-        if value is None:
-            continue
-        if len(value) > length and value[length:].strip(" "):
-            errors.setdefault(row, SQLParseError(f"'{value}' is too long for the character type of length: {length}"))
-        values[row] = value[:length].ljust(length)
+        try:
+            values[row] = None if value is None else fit_text(value, data_type, is_implicit=True)
+        except ValueConversionError as error:
+            errors.setdefault(row, SQLParseError(error.message))
+            values[row] = value[: data_type.length]
     return pa.array(values, type=pa.string())
 
 

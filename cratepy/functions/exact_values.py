@@ -147,6 +147,23 @@ def read_string(text: str, data_type: DataType) -> Any:
     return value if written == text else text
 
 
+def respell(value: Any, data_type: DataType) -> Any:
+    """Turn numbers and booleans into their text for a text type, and such a text back for their types.
+
+    Only an exact spelling counts, so the step can be undone. Any other value is returned unchanged.
+    """
+    if type(value) is list and data_type.element is not None:
+        return [respell(item, data_type.element) for item in value]
+    if data_type.kind == TypeKind.TEXT and type(value) in (bool, int, float, Decimal):
+        return float_text(value) if type(value) is float else format_for_message(value)
+    return read_string(value, data_type) if type(value) is str and data_type.element is None else value
+
+
+def respelling_warning(column: str, keys: tuple[str, ...], data_type: DataType) -> str:
+    """Return the warning that `respell` has changed values of a column or key."""
+    return f"Values of another type were cast to {data_type.name}, the guessed type of {subcolumn_path(column, *keys)}"
+
+
 def has_raw_form(data_type: DataType) -> bool:
     """Return True if the SQL values of the type differ from their raw values."""
     return innermost(data_type).kind == TypeKind.NUMERIC or innermost(data_type).has_micros

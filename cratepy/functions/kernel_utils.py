@@ -13,7 +13,6 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.records import dataclass
-from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import is_fixed_width, view_numbers
 
 
@@ -78,14 +77,3 @@ def value_codes(array: pa.Array) -> pa.Array:
     if array.type != pa.string_view():
         return array
     return pa.Array.from_buffers(pa.binary(16), len(array), array.buffers()[:2], offset=array.offset)
-
-
-def keep_matching(texts: pa.Array, form: str) -> tuple[pa.Array, np.ndarray]:
-    """Replace the strings that do not fully match the RE2 pattern ``form`` by NULL.
-
-    Also return a mask of those rows.
-    """
-    plain = as_large_string(texts)
-    fits = pc.match_substring_regex(plain, rf"\A(?:{form})\z")
-    is_left = to_mask(pc.invert(fits))
-    return pc.if_else(fits, plain, None) if is_left.any() else plain, is_left

@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol
 import pyarrow as pa
 
 from cratepy.errors import NumericOverflow
-from cratepy.types.data_types import DataType, TypeKind, decimal_digits
+from cratepy.types.data_types import DataType, TypeKind, decimal_digits, innermost
 from cratepy.types.definition import JSON_STRING
 from cratepy.types.registry import DEFINITIONS
 from cratepy.types.sortable_numbers import decode_sortable, encode_sortable
@@ -101,14 +101,9 @@ def to_arrow(values: list[Any], data_type: DataType, *, for_storage: bool = Fals
     try:
         return pa.array(_encode_values(values, data_type), type=target)
     except pa.ArrowInvalid:
-        if not _holds_decimals(data_type):
+        if innermost(data_type).kind != TypeKind.NUMERIC:
             raise
         return pa.array(_round_decimals(values, data_type), type=target)
-
-
-def _holds_decimals(data_type: DataType) -> bool:
-    """Return True if the type is NUMERIC or has NUMERIC elements at any depth."""
-    return data_type.kind == TypeKind.NUMERIC or (data_type.element is not None and _holds_decimals(data_type.element))
 
 
 def _round_decimals(values: list[Any], data_type: DataType) -> list[Any]:

@@ -24,9 +24,12 @@ from cratepy.types.canonical_strings import (
     parse_jsonb,
 )
 from cratepy.types.data_types import (
+    BIGINT,
+    BOOLEAN,
     CATALOG_ID_KINDS,
     CHARACTER_KINDS,
     DATETIME_KINDS,
+    DOUBLE,
     INTEGER,
     INTEGER_KINDS,
     JSON,
@@ -36,6 +39,7 @@ from cratepy.types.data_types import (
     TEXT,
     DataType,
     TypeKind,
+    array_of,
     innermost,
 )
 from cratepy.types.float_format import float_text
@@ -46,15 +50,17 @@ from cratepy.types.pg_types import is_procedure, procedure_oid
 from cratepy.types.registry import DEFINITIONS, definition_of
 from cratepy.types.scalar_casts import to_integer, to_numeric
 from cratepy.types.system_relations import system_relation_name, system_relation_oid
-from cratepy.types.temporal import FLOAT_SECONDS_MAX, MICROS
-from cratepy.types.time_formatting import epoch_millis_text, interval_text, iso_8601_text
+from cratepy.types.temporal import FLOAT_SECONDS_MAX
+from cratepy.types.time_formatting import epoch_millis_text
 from cratepy.types.value_sizes import cast_bytes
 
 _OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
 #: A cast to one of these kinds can make a large value of a small one.
 _MAY_PAD: Final = frozenset({TypeKind.CHARACTER, TypeKind.BIT, TypeKind.ARRAY})
-#: Below this many milliseconds, which is in the year 2248, a double holds three more digits.
-_FRACTIONAL_MILLIS_END: Final = 2**43
+#: The SQL types of decoded JSON scalars.
+JSON_SCALAR_TYPES: Final[dict[type | None, DataType]] = {bool: BOOLEAN, int: BIGINT, float: DOUBLE, str: TEXT}
+_JSON_ARRAY: Final = array_of(JSON)
+_JSON_OBJECT: Final = DataType(TypeKind.OBJECT)
 
 
 def convert(value: Any, source: DataType, target: DataType, *, is_implicit: bool = False) -> Any:
@@ -230,31 +236,22 @@ def _to_array(value: Any, source: DataType, target: DataType, is_implicit: bool)
     """Cast an array, an oidvector, or a string in JSON or PostgreSQL array syntax to an array type."""
     assert target.element is not None
     element = target.element
-    if source.kind == TypeKind.ARRAY:
-        assert source.element is not None
-        inner = source.element
-        return [convert(item, inner, element, is_implicit=is_implicit) for item in value]
-    if source.kind == TypeKind.OIDVECTOR:
-        return [convert(item, DataType(TypeKind.INTEGER), element, is_implicit=is_implicit) for item in value]
+    if source.kind in (TypeKind.ARRAY, TypeKind.OIDVECTOR):
+        return [convert(item, source.element or INTEGER, element, is_implicit=is_implicit) for item in value]
     if not isinstance(value, str):
         raise Unparsable(str(value))
-    value = parsing.strip_array_bounds(value)
-    if value.lstrip().startswith("["):
-        items = _decode_json(value)
-        if not isinstance(items, list):
-            raise Unparsable(value)
-        return [cast_json_value(item, element, is_implicit=is_implicit) for item in items]
-    return [_cast_array_item(item, element, is_implicit) for item in parsing.parse_array(value)]
+    is_json = parsing.strip_array_bounds(value).startswith("[")
+    cast = cast_json_value if is_json else _cast_array_item
+    return [cast(item, element, is_implicit=is_implicit) for item in parsing.split_array(value)]
 
 
-def _cast_array_item(item: Any, element: DataType, is_implicit: bool) -> Any:
+def _cast_array_item(item: Any, element: DataType, *, is_implicit: bool) -> Any:
     """Cast one element of a parsed array literal, which may be a nested list, to the element type."""
-    if isinstance(item, list) and element.kind == TypeKind.ARRAY:
-        assert element.element is not None
-        return [_cast_array_item(inner, element.element, is_implicit) for inner in item]
-    if isinstance(item, list):
+    if not isinstance(item, list):
+        return convert(item, TEXT, element, is_implicit=is_implicit)
+    if element.element is None:
         raise Unparsable(str(item))
-    return convert(item, TEXT, element, is_implicit=is_implicit)
+    return [_cast_array_item(inner, element.element, is_implicit=is_implicit) for inner in item]
 
 
 def _decode_json(text: str) -> Any:
@@ -298,7 +295,7 @@ def _to_document(value: Any, source: DataType, target: DataType, *, is_implicit:
     converted = dict(document)
     for name, part in document.items():
         wanted = known.get(name)
-        if wanted is not None and (name in old or _JSON_SCALAR_TYPES.get(type(part)) != wanted):
+        if wanted is not None and (name in old or JSON_SCALAR_TYPES.get(type(part)) != wanted):
             converted[name] = _cast_object_field(part, old.get(name), wanted, is_implicit=is_implicit)
     return converted
 
@@ -343,10 +340,8 @@ def to_json_value(value: Any, data_type: DataType) -> Any:
         return value
     if data_type.element is not None:
         return [to_json_value(item, data_type.element) for item in value]
-    if data_type.kind == TypeKind.INTERVAL:
-        return interval_text(value)
-    if data_type.has_micros:
-        return _micros_in_object(value, data_type)
+    if (to_document := definition_of(data_type).to_document) is not None:
+        return to_document(value, data_type)
     try:
         return _decode_json(value)
     except Unparsable as error:
@@ -358,36 +353,9 @@ def to_document_value(value: Any, data_type: DataType) -> Any:
     return to_json_value(value, data_type) if has_time_form(data_type) else value
 
 
-def _micros_in_object(micros: int, data_type: DataType) -> int | float | str:
-    """Return a timestamp as epoch milliseconds with a fraction if there is one, or else as ISO 8601 text.
-
-    The text is for the years from 1962 to 1977, in which a float would be read back as seconds, and for those in which
-    a float has too few digits.
-    """
-    millis, fraction = divmod(micros, MICROS.per_millisecond)
-    if not fraction:
-        return millis
-    if FLOAT_SECONDS_MAX < abs(millis) < _FRACTIONAL_MILLIS_END:
-        return micros / MICROS.per_millisecond
-    return iso_8601_text(micros, data_type)
-
-
-def read_epoch_millis(value: Any) -> Any:
-    """Convert the epoch milliseconds of a client or a file to microseconds, also inside lists.
-
-    A small decimal becomes a float, which a cast reads as seconds. Other values are returned unchanged.
-    """
-    if type(value) is list:
-        return list(map(read_epoch_millis, value))
-    if type(value) is decimal.Decimal and abs(value) < FLOAT_SECONDS_MAX:
-        return float(value)
-    return round(value * MICROS.per_millisecond) if type(value) in (int, decimal.Decimal) else value
-
-
 def has_time_form(data_type: DataType) -> bool:
     """Return True for intervals, timestamps with microseconds and arrays of them, whose form in objects differs."""
-    leaf = innermost(data_type)
-    return leaf.has_micros or leaf.kind == TypeKind.INTERVAL
+    return definition_of(innermost(data_type)).to_document is not None
 
 
 @functools.cache
@@ -409,7 +377,7 @@ def cast_json_value(value: Any, target: DataType, *, is_implicit: bool = False) 
     if target.kind == TypeKind.UNDEFINED or (target.has_untyped_keys and not target.fields):
         # The type is unknown, so the value is kept as it is.
         return value
-    source = _json_type(value)
+    value, source = read_json_value(value, target)
     if target.kind == TypeKind.ARRAY:
         assert target.element is not None
         if not isinstance(value, list):
@@ -421,23 +389,14 @@ def cast_json_value(value: Any, target: DataType, *, is_implicit: bool = False) 
         raise conversion_error(value, source, target)
     if isinstance(value, bool) and target.kind not in CHARACTER_KINDS and target.kind != TypeKind.BOOLEAN:
         raise conversion_error(value, source, target)
-    if isinstance(value, int) and target.kind in DATETIME_KINDS:
-        return convert(value, DataType(TypeKind.BIGINT), target, is_implicit=is_implicit)
     return convert(value, source, target, is_implicit=is_implicit)
 
 
-_JSON_SCALAR_TYPES: Final[dict[type, DataType]] = {
-    bool: DataType(TypeKind.BOOLEAN),
-    int: DataType(TypeKind.BIGINT),
-    float: DataType(TypeKind.DOUBLE),
-    str: TEXT,
-}
-
-
-def _json_type(value: Any) -> DataType:
-    """Return the SQL type that corresponds to a decoded JSON value."""
-    if (scalar := _JSON_SCALAR_TYPES.get(type(value))) is not None:
-        return scalar
-    if isinstance(value, list):
-        return DataType(TypeKind.ARRAY, element=JSON)
-    return DataType(TypeKind.OBJECT)
+def read_json_value(value: Any, target: DataType) -> tuple[Any, DataType]:
+    """Return a decoded JSON value or a Decimal as a SQL value with its type, to be cast to ``target``."""
+    kind = type(value)
+    if kind is decimal.Decimal and target.kind in DATETIME_KINDS and abs(value) < FLOAT_SECONDS_MAX:
+        return float(value), DOUBLE  # A small fraction counts seconds, however many digits it has.
+    if kind is decimal.Decimal or (kind is int and not -(2**63) <= value < 2**63):
+        return str(value), TEXT if target.kind == TypeKind.NUMERIC else NUMERIC
+    return value, JSON_SCALAR_TYPES.get(kind) or (_JSON_ARRAY if kind is list else _JSON_OBJECT)

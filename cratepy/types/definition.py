@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import enum
 from collections.abc import Callable, Set
 from typing import Any, Final, NamedTuple
@@ -9,6 +10,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import pyarrow as pa
 
+from cratepy.types.array_casts import Kernel
 from cratepy.types.canonical_strings import json_text
 from cratepy.types.data_types import DataType, TypeKind
 
@@ -45,11 +47,14 @@ JSON_STRING: Final = ArrowForm(
 class Codec(NamedTuple):
     """Converts a non-NULL value to and from PostgreSQL's text and binary formats. Invalid input raises ValueError."""
 
-    parse: Callable[[str], Any]
     format: Callable[[Any], bytes]
     #: None for a vector, which arrives as an array.
     decode: Callable[[bytes], Any] | None
     encode: Callable[[Any], bytes]
+    #: Reads the text of a parameter, if that has spellings which a cast lacks. None if the cast reads it.
+    parse: Callable[[str], Any] | None = None
+    #: The array form of ``format``. It gives NULL for the values that it leaves to ``format``.
+    format_array: Kernel | None = None
 
 
 class CastRule(enum.Enum):
@@ -94,6 +99,12 @@ class TypeDefinition(msgspec.Struct, frozen=True, kw_only=True):
     #: Casts a non-NULL value to this type, given the source and the target type. None if :mod:`cratepy.types.casts`
     #: does it, because it needs other casts or the catalog.
     cast: Callable[[Any, DataType, DataType], Any] | None
+    #: Returns the array form of the cast for a source and a target type, or None (:mod:`cratepy.types.array_casts`).
+    find_array_cast: Callable[[DataType, DataType], Kernel | None] = lambda _source, _target: None
+    #: The Python types whose values an Arrow array of this type either takes as they are or refuses.
+    value_types: Set[builtins.type] = frozenset()
+    #: Returns the JSON value that stands for a value in objects and documents. None if that is the value itself.
+    to_document: Callable[[Any, DataType], Any] | None = None
     #: Formats a value for a cast to text. None for a string, a number, a boolean, a list and a dict as such.
     to_text: Callable[[Any], str] | None = None
     cast_from_text: CastRule

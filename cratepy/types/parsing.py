@@ -1,6 +1,6 @@
 """Parses strings into SQL values: numbers, booleans, timestamps, times, intervals, IP addresses, points and arrays.
 
-Casts, imports and the text parameters of PostgreSQL clients all use these parsers. They raise :class:`Unparsable`, and
+Casts, imports and the text parameters of PostgreSQL clients all use these parsers. They raise ValueError, and
 the caller turns that into the error message. They accept CrateDB's formats and PostgreSQL's output styles, but reject
 the malformed input that CrateDB accepts.
 """
@@ -18,7 +18,6 @@ import msgspec
 from cratepy import limits
 from cratepy.decoders import make_json_decoder
 from cratepy.types import intervals
-from cratepy.types.ip_addresses import normalize_address
 from cratepy.types.temporal import (
     DAYS_PER_MONTH,
     MICROS,
@@ -31,6 +30,7 @@ from cratepy.types.temporal import (
 from cratepy.types.time_zones import OFFSET_MAX_S, TimeZone, find_zone_or_abbreviation, offset_text
 
 _decode_point: Final = make_json_decoder(tuple[float, float]).decode
+_decode_list: Final = make_json_decoder(list[Any]).decode
 
 
 class Unparsable(ValueError):
@@ -38,7 +38,8 @@ class Unparsable(ValueError):
 
 
 _INTEGER: Final = re.compile(r"[+-]?[0-9]+")
-_FLOAT: Final = re.compile(r"[+-]?(?:[0-9]++\.?[0-9]*+|\.[0-9]+)(?:[eE][+-]?[0-9]+)?")
+_DECIMAL: Final = re.compile(r"\s*+[+-]?(?:\d++\.?\d*+|\.\d+)(?:[eE][+-]?\d+)?\s*+")
+_NAN: Final = re.compile(r"\s*+[+-]?nan\(\w*+\)\s*+", re.IGNORECASE)
 _BOOLEANS: Final = {
     **dict.fromkeys(("t", "tr", "tru", "true", "y", "ye", "yes", "on", "1"), True),
     **dict.fromkeys(("f", "fa", "fal", "fals", "false", "n", "no", "of", "off", "0"), False),
@@ -46,54 +47,46 @@ _BOOLEANS: Final = {
 
 
 def parse_integer(text: str) -> int:
-    if not _INTEGER.fullmatch(text):
+    """Parse a decimal integer. Raises ValueError for anything else, including Python's ``1_000``."""
+    if "_" in text:
         raise Unparsable(text)
     return int(text)
 
 
 def parse_float(text: str) -> float:
-    text = text.strip()
-    if _FLOAT.fullmatch(text):
-        return float(text)
-    match text.lower():
-        case "nan":
-            return math.nan
-        case "infinity" | "+infinity" | "inf":
-            return math.inf
-        case "-infinity" | "-inf":
-            return -math.inf
-    raise Unparsable(text)
+    """Parse a number, or C's spellings of NaN and infinity. Raises ValueError also if a number is too large."""
+    try:
+        number = math.nan if "(" in text and _NAN.fullmatch(text) else float(text)
+    except ValueError:
+        raise Unparsable(text) from None
+    if "_" in text or (math.isinf(number) and "inf" not in text.lower()):
+        raise Unparsable(text)
+    return number
 
 
 def parse_decimal(text: str) -> decimal.Decimal:
-    if not _FLOAT.fullmatch(text):
+    if not _DECIMAL.fullmatch(text):
         raise Unparsable(text)
     return decimal.Decimal(text)
 
 
 def parse_boolean(text: str) -> bool:
-    value = _BOOLEANS.get(text.lower())
+    value = _BOOLEANS.get(text.strip().lower())
     if value is None:
         raise Unparsable(text)
     return value
 
 
-def parse_ip(text: str) -> str:
-    """Parse an IP address into its normal form. An IPv4-mapped IPv6 address becomes IPv4."""
-    try:
-        return normalize_address(text)
-    except ValueError as error:
-        raise Unparsable(text) from error
-
-
-_UUID: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
+_UUID: Final = re.compile(
+    r"(?:urn:)?(?:uuid:)?\{?([0-9a-f]{8})([0-9a-f]{4})([0-9a-f]{4})([0-9a-f]{4})([0-9a-f]{12})\}?"
+)
 
 
 def parse_uuid(text: str) -> str:
-    """Validate a UUID and return it in lower case. Raises Unparsable if it is invalid."""
-    if not _UUID.fullmatch(text):
+    """Return the canonical form of a UUID, which may have braces, and hyphens anywhere or nowhere."""
+    if (match := _UUID.fullmatch(text.strip().lower().replace("-", ""))) is None:
         raise Unparsable(text)
-    return text.lower()
+    return "-".join(match.groups())
 
 
 # --- timestamps and times --------------------------------------------------------------------------------------------
@@ -383,6 +376,12 @@ _BOUNDS: Final = re.compile(r"\A(?:\[-?\d+:-?\d+\])+=")
 def strip_array_bounds(text: str) -> str:
     """Remove a prefix such as ``[0:2]=`` from an array literal. Arrays always start at 1 here."""
     return _BOUNDS.sub("", text.strip())
+
+
+def split_array(text: str, *, is_lenient: bool = False) -> list[Any]:
+    """Parse an array in JSON, or in PostgreSQL's syntax like :func:`parse_array`, into nested lists."""
+    text = strip_array_bounds(text)
+    return _decode_list(text) if text.startswith("[") else parse_array(text, is_lenient=is_lenient)
 
 
 def parse_array(text: str, *, is_lenient: bool = False) -> list[Any]:

@@ -18,8 +18,9 @@ import orjson
 import pyarrow as pa
 from msgspec.structs import replace
 
+from cratepy.types import array_casts, intervals, parsing, scalar_casts, time_formatting
 from cratepy.types import canonical_strings as strings
-from cratepy.types import intervals, parsing, scalar_casts, time_formatting
+from cratepy.types import lazy_compute as pc
 from cratepy.types import wire_formats as wire
 from cratepy.types.data_types import (
     ANY_JSON,
@@ -71,13 +72,12 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.definition import JSON_STRING, STRING, ArrowForm, CastRule, Codec, PostgresType, TypeDefinition
 from cratepy.types.float_format import double_text, real_text
-from cratepy.types.ip_addresses import address_sort_key, normalize_address
+from cratepy.types.ip_addresses import address_sort_key
 from cratepy.types.pg_types import procedure_text
 from cratepy.types.temporal import (
     MICROS,
     MILLIS,
     TICKS_PER_DAY,
-    TimeUnit,
 )
 from cratepy.types.values import float_sort_key, json_sort_key
 
@@ -89,7 +89,7 @@ _PG_INT2: Final = PostgresType("int2", 21, 1005, 2)
 _PG_VARCHAR: Final = PostgresType("varchar", 1043, 1015, -1)
 _PG_JSON: Final = PostgresType("json", 114, 199, -1)
 _PG_RECORD: Final = PostgresType("record", RECORD_OID, 2287, -1)
-_STRING_CODEC: Final = Codec(str, str.encode, bytes.decode, str.encode)
+_STRING_CODEC: Final = Codec(str.encode, bytes.decode, str.encode)
 _OID_OID: Final = 26
 _FLOAT4_OID: Final = 700
 _TEXT_OID: Final = 25
@@ -101,16 +101,25 @@ def _as_bytes(to_text: Callable[[Any], str]) -> Callable[[Any], bytes]:
     return lambda value: to_text(value).encode()
 
 
-def _number_codec(code: str, parse: Callable[[str], Any], to_bytes: Callable[[Any], bytes]) -> Codec:
+def _as_strings(array: pa.Array) -> pa.Array:
+    return array.cast(pa.string())
+
+
+def _number_codec(code: str, to_bytes: Callable[[Any], bytes], **others: Any) -> Codec:
     """Build the codec of a type whose binary format is one number with the struct format ``code``."""
     layout = struct.Struct(code)
     unpack = layout.unpack
-    return Codec(parse, to_bytes, lambda data: unpack(data)[0], layout.pack)
+    return Codec(to_bytes, lambda data: unpack(data)[0], layout.pack, **others)
 
 
-def _integer_codec(kind: TypeKind, code: str, to_bytes: Callable[[Any], bytes] = b"%d".__mod__) -> Codec:
-    """Return the wire codec of an integer type, whose binary form has the ``struct`` format ``code``."""
-    return _number_codec(code, lambda text: wire.check_range(int(text), kind), to_bytes)
+def _arithmetic_codec(data_type: DataType, code: str, to_text: Callable[[float], str] | None = None) -> Codec:
+    """Return the codec of an integer type or, with ``to_text``, of a floating-point type."""
+    cast = scalar_casts.to_integer if to_text is None else scalar_casts.to_float
+    codec = _number_codec(code, b"%d".__mod__ if to_text is None else _as_bytes(to_text))
+    return codec._replace(
+        parse=lambda text: cast(wire.without_underscores(text), TEXT, data_type),
+        format_array=_as_strings if to_text is None else array_casts.format_floats,
+    )
 
 
 def _timestamp_codec(data_type: DataType) -> Codec:
@@ -118,15 +127,11 @@ def _timestamp_codec(data_type: DataType) -> Codec:
     unit, keeps_zone = data_type.unit, data_type.kind == TypeKind.TIMESTAMPTZ
     to_text = time_formatting.timestamptz_text if keeps_zone else time_formatting.timestamp_text
     return Codec(
-        lambda text: parsing.parse_timestamp(text.strip(), keeps_zone=keeps_zone, is_lenient=True, unit=unit),
         lambda value: to_text(value, unit).encode(),
         partial(wire.decode_timestamp, unit=unit),
         partial(wire.encode_timestamp, unit=unit),
+        lambda text: parsing.parse_timestamp(text.strip(), keeps_zone=keeps_zone, is_lenient=True, unit=unit),
     )
-
-
-def _timestamp_form(unit: TimeUnit) -> ArrowForm:
-    return ArrowForm(unit.arrow, to_values=_to_ticks)
 
 
 def _to_ticks(timestamps: pa.Array | pa.ChunkedArray) -> list[int | None]:
@@ -143,7 +148,9 @@ def _interval_to_arrow(interval: list[int]) -> Any:
 
 def _json_codec(parse: Callable[[str], str], encode: Callable[[str], bytes]) -> Codec:
     """Build the codec of json or jsonb. Both accept the binary format of either."""
-    return Codec(parse, str.encode, lambda data: parse(data.removeprefix(wire.JSONB_VERSION).decode()), encode)
+    return Codec(
+        str.encode, lambda data: parse(data.removeprefix(wire.JSONB_VERSION).decode()), encode, parse, _as_strings
+    )
 
 
 def _floats_sort_key(numbers: list[float]) -> list[tuple[int, float]]:
@@ -164,7 +171,10 @@ _BOOLEAN: Final = TypeDefinition(
     http_id=3,
     postgres=PostgresType("bool", 16, 1000, 1),
     arrow=ArrowForm(pa.bool_()),
-    codec=_number_codec(">?", lambda text: parsing.parse_boolean(text.strip()), lambda value: b"t" if value else b"f"),
+    codec=_number_codec(
+        ">?", lambda truth: b"t" if truth else b"f", format_array=lambda array: pc.if_else(array, "t", "f")
+    ),
+    value_types={bool},
     binary_dtype="u1",
     cast=scalar_casts.to_boolean,
     cast_from_text=_IMPLICIT,
@@ -177,9 +187,11 @@ _INTEGER: Final = TypeDefinition(
     http_id=9,
     postgres=PostgresType("int4", 23, 1007, 4),
     arrow=ArrowForm(pa.int32()),
-    codec=_integer_codec(TypeKind.INTEGER, ">i"),
+    codec=_arithmetic_codec(INTEGER, ">i"),
     binary_dtype=">i4",
     cast=scalar_casts.to_integer,
+    find_array_cast=array_casts.find_integer_cast,
+    value_types={int},
     cast_from_text=_IMPLICIT,
     cast_to_text=_IMPLICIT,
     implicit_targets=_FROM_NUMBER | CATALOG_ID_KINDS,
@@ -192,7 +204,7 @@ _SMALLINT: Final = replace(
     http_id=8,
     postgres=_PG_INT2,
     arrow=ArrowForm(pa.int16()),
-    codec=_integer_codec(TypeKind.SMALLINT, ">h"),
+    codec=_arithmetic_codec(SMALLINT, ">h"),
     binary_dtype=">i2",
 )
 _BYTE: Final = replace(
@@ -203,7 +215,7 @@ _BYTE: Final = replace(
     http_id=2,
     owns_oid=False,
     arrow=ArrowForm(pa.int8()),
-    codec=_integer_codec(TypeKind.BYTE, ">h")._replace(decode=wire.decode_byte),
+    codec=_arithmetic_codec(BYTE, ">h")._replace(decode=wire.decode_byte),
 )
 _BIGINT: Final = replace(
     _INTEGER,
@@ -213,7 +225,7 @@ _BIGINT: Final = replace(
     http_id=10,
     postgres=PostgresType("int8", 20, 1016, 8),
     arrow=ArrowForm(pa.int64()),
-    codec=_integer_codec(TypeKind.BIGINT, ">q"),
+    codec=_arithmetic_codec(BIGINT, ">q"),
     binary_dtype=">i8",
 )
 _DOUBLE: Final = TypeDefinition(
@@ -223,11 +235,13 @@ _DOUBLE: Final = TypeDefinition(
     http_id=6,
     postgres=PostgresType("float8", 701, 1022, 8),
     arrow=ArrowForm(pa.float64()),
-    codec=_number_codec(">d", float, _as_bytes(double_text)),
+    codec=_arithmetic_codec(DOUBLE, ">d", double_text),
     binary_dtype=">f8",
     to_json=wire.double_to_json,
     sort_key=float_sort_key,
     cast=scalar_casts.to_float,
+    find_array_cast=array_casts.find_float_cast,
+    value_types={float, int},
     cast_from_text=_IMPLICIT,
     cast_to_text=_IMPLICIT,
     implicit_targets=_FROM_NUMBER,
@@ -240,7 +254,8 @@ _REAL: Final = replace(
     http_id=7,
     postgres=PostgresType("float4", _FLOAT4_OID, 1021, 4),
     arrow=ArrowForm(pa.float32()),
-    codec=_number_codec(">f", float, _as_bytes(real_text)),
+    codec=_arithmetic_codec(REAL, ">f", real_text),
+    value_types=frozenset(),  # Arrow would turn a large double into infinity.
     binary_dtype=">f4",
     to_json=wire.real_to_json,
 )
@@ -251,10 +266,11 @@ _NUMERIC: Final = TypeDefinition(
     http_id=22,
     postgres=PostgresType("numeric", 1700, 1231, -1),
     arrow=None,
-    codec=Codec(wire.parse_numeric, str.encode, wire.decode_numeric, wire.encode_numeric),
+    codec=Codec(str.encode, wire.decode_numeric, wire.encode_numeric, wire.parse_numeric),
     to_json=orjson.Fragment,
     sort_key=decimal.Decimal,
     cast=scalar_casts.to_numeric,
+    find_array_cast=array_casts.find_numeric_cast,
     cast_from_text=_IMPLICIT,
     cast_to_text=_IMPLICIT,
     implicit_targets=_FROM_NUMBER,
@@ -271,6 +287,8 @@ _TEXT: Final = TypeDefinition(
     arrow=STRING,
     codec=_STRING_CODEC,
     cast=None,
+    find_array_cast=array_casts.find_text_cast,
+    value_types={str},
     cast_from_text=_IMPLICIT,
     cast_to_text=_IMPLICIT,
     explicit_targets={TypeKind.FLOAT_VECTOR},
@@ -282,9 +300,10 @@ _CHARACTER: Final = replace(
     precedence=1,
     http_id=27,
     postgres=PostgresType("bpchar", 1042, 1014, -1),
+    value_types=frozenset(),
     explicit_targets=frozenset(),
 )
-_IP_CODEC: Final = Codec(lambda text: normalize_address(text.strip()), str.encode, wire.decode_address, str.encode)
+_IP_CODEC: Final = Codec(str.encode, wire.decode_address, str.encode, format_array=_as_strings)
 _IP: Final = TypeDefinition(
     type=IP,
     names=("ip",),
@@ -307,8 +326,8 @@ _UUID: Final = TypeDefinition(
     postgres=PostgresType("uuid", 2950, 2951, 16),
     arrow=STRING,
     codec=Codec(
-        parse=lambda text: str(uuid.UUID(text.strip())),
         format=str.encode,
+        format_array=_as_strings,
         decode=lambda data: str(uuid.UUID(bytes=data)),
         encode=lambda value: uuid.UUID(value).bytes,
     ),
@@ -324,7 +343,7 @@ _BYTEA: Final = TypeDefinition(
     http_id=4,
     postgres=PostgresType("bytea", 17, 1001, -1),
     arrow=STRING,
-    codec=Codec(strings.parse_bytea, str.encode, strings.bytea_text, strings.bytea_bytes),
+    codec=Codec(str.encode, strings.bytea_text, strings.bytea_bytes, format_array=_as_strings),
     is_ordered_as_text=True,
     cast=scalar_casts.cast_from_parser(strings.parse_bytea),
     cast_from_text=_IMPLICIT,
@@ -337,7 +356,13 @@ _BIT: Final = TypeDefinition(
     http_id=25,
     postgres=PostgresType("bit", 1560, 1561, -1),
     arrow=STRING,
-    codec=Codec(wire.parse_bit, str.encode, wire.decode_bit, wire.encode_bit),
+    codec=Codec(
+        str.encode,
+        wire.decode_bit,
+        wire.encode_bit,
+        lambda text: scalar_casts.to_bit(text.strip(), TEXT, DataType(TypeKind.BIT)),
+        _as_strings,
+    ),
     to_json=lambda value: f"B'{value}'",
     cast=scalar_casts.to_bit,
     cast_from_text=_IMPLICIT,
@@ -352,10 +377,12 @@ _TIMESTAMP: Final = TypeDefinition(
     precedence=15,
     http_id=15,
     postgres=PostgresType("timestamp", 1114, 1115, 8),
-    arrow=_timestamp_form(MILLIS),
+    arrow=ArrowForm(MILLIS.arrow, to_values=_to_ticks),
     codec=_timestamp_codec(TIMESTAMP),
     binary_dtype=">i8",
     cast=scalar_casts.to_timestamp,
+    find_array_cast=array_casts.find_time_cast,
+    value_types={int},
     to_text=time_formatting.iso_timestamp_text,
     cast_from_text=_IMPLICIT,
     cast_to_text=_IMPLICIT,
@@ -383,9 +410,11 @@ _DATE: Final = TypeDefinition(
         lambda values: [None if value is None else value // TICKS_PER_DAY for value in values],
         lambda array: [None if days is None else days * TICKS_PER_DAY for days in array.cast(pa.int32()).to_pylist()],
     ),
-    codec=Codec(wire.parse_date, _as_bytes(time_formatting.date_text), wire.decode_date, wire.encode_date),
+    codec=Codec(_as_bytes(time_formatting.date_text), wire.decode_date, wire.encode_date, wire.parse_date),
     binary_dtype=">i4",
     cast=scalar_casts.to_date,
+    find_array_cast=array_casts.find_time_cast,
+    value_types={int},
     to_text=time_formatting.iso_date_text,
     cast_from_text=_IMPLICIT,
     cast_to_text=_IMPLICIT,
@@ -399,8 +428,8 @@ _TIME: Final = TypeDefinition(
     postgres=PostgresType("time", 1083, 1183, 8),
     arrow=STRING,
     codec=Codec(
-        parse=strings.parse_time_of_day,
         format=str.encode,
+        format_array=_as_strings,
         decode=lambda data: strings.time_text(wire.unpack_one(">q", data)),
         encode=lambda value: wire.pack_int8(strings.time_micros(value)),
     ),
@@ -425,6 +454,7 @@ _TIMETZ: Final = TypeDefinition(
         encode=wire.encode_timetz,
     ),
     cast=scalar_casts.to_timetz,
+    value_types={list},
     to_text=time_formatting.timetz_text,
     cast_from_text=_IMPLICIT,
     cast_to_text=_EXPLICIT,
@@ -450,6 +480,8 @@ _INTERVAL: Final = TypeDefinition(
     to_json=time_formatting.interval_text,
     sort_key=intervals.length_micros,
     cast=scalar_casts.cast_from_parser(parsing.parse_interval),
+    value_types={list},
+    to_document=lambda value, _type: time_formatting.interval_text(value),
     to_text=time_formatting.interval_text,
     cast_from_text=_EXPLICIT,
     cast_to_text=_EXPLICIT,
@@ -464,7 +496,7 @@ _OBJECT: Final = TypeDefinition(
     http_id=12,
     postgres=_PG_JSON,
     arrow=JSON_STRING,
-    codec=Codec(msgspec.json.decode, wire.json_bytes, msgspec.json.decode, wire.json_bytes),
+    codec=Codec(wire.json_bytes, msgspec.json.decode, wire.json_bytes, msgspec.json.decode),
     to_json=wire.document_to_json,
     sort_key=json_sort_key,
     cast=None,
@@ -504,7 +536,7 @@ _GEO_SHAPE: Final = replace(
     precedence=27,
     http_id=14,
     owns_oid=False,
-    codec=Codec(wire.parse_shape, wire.json_bytes, lambda data: wire.parse_shape(data.decode()), wire.json_bytes),
+    codec=Codec(wire.json_bytes, lambda data: wire.parse_shape(data.decode()), wire.json_bytes, wire.parse_shape),
     cast_to_text=_NEVER,
     implicit_targets={TypeKind.OBJECT},
 )
@@ -558,7 +590,7 @@ _REGCLASS: Final = TypeDefinition(
     postgres=PostgresType("regclass", 2205, 2210, 4),
     is_storable=False,
     arrow=ArrowForm(pa.int32()),
-    codec=_integer_codec(TypeKind.REGCLASS, ">i", _as_bytes(str)),
+    codec=_number_codec(">i", _as_bytes(str), parse=wire.parse_oid, format_array=_as_strings),
     binary_dtype=">i4",
     cast=None,
     cast_from_text=_IMPLICIT,
@@ -572,7 +604,7 @@ _REGPROC: Final = replace(
     precedence=10,
     http_id=19,
     postgres=PostgresType("regproc", 24, 1008, 4),
-    codec=_integer_codec(TypeKind.REGPROC, ">i", _as_bytes(procedure_text)),
+    codec=_number_codec(">i", _as_bytes(procedure_text), parse=wire.parse_oid),
     to_json=procedure_text,
     to_text=procedure_text,
 )
@@ -583,7 +615,7 @@ _REGTYPE: Final = replace(
     precedence=9,
     http_id=30,
     postgres=PostgresType("regtype", 2206, 2211, 4),
-    codec=_integer_codec(TypeKind.REGTYPE, ">i", _as_bytes(_regtype_text)),
+    codec=_number_codec(">i", _as_bytes(_regtype_text), parse=wire.parse_oid),
     to_json=_regtype_text,
 )
 _OIDVECTOR: Final = TypeDefinition(
@@ -615,7 +647,7 @@ _UNDEFINED: Final = TypeDefinition(
     postgres=PostgresType("unknown", 705, 705, -2),
     owns_oid=False,
     arrow=ArrowForm(pa.null()),
-    codec=Codec(str, wire.json_bytes, bytes.decode, wire.json_bytes),
+    codec=Codec(wire.json_bytes, bytes.decode, wire.json_bytes, str),
     cast=scalar_casts.keep_value,
     cast_from_text=_IMPLICIT,
     cast_to_text=_IMPLICIT,
@@ -710,9 +742,10 @@ MICROSECOND_DEFINITIONS: Final[dict[TypeKind, TypeDefinition]] = {
         one,
         type=with_micros(one.type),
         names=(),
-        arrow=_timestamp_form(MICROS),
+        arrow=ArrowForm(MICROS.arrow, to_values=_to_ticks),
         codec=_timestamp_codec(with_micros(one.type)),
         to_json=wire.micros_to_json,
+        to_document=wire.micros_to_document,
         to_text=partial(time_formatting.iso_timestamp_text, unit=MICROS),
     )
     for one in (_TIMESTAMP, _TIMESTAMPTZ)

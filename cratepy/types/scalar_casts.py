@@ -6,12 +6,14 @@ Each takes the value, its type and the target type, and raises ValueError if the
 
 from __future__ import annotations
 
+import array
 import decimal
 import ipaddress
 import math
 from collections.abc import Callable
 from typing import Any
 
+from cratepy import limits
 from cratepy.errors import UnsupportedFeature, ValueConversionError
 from cratepy.types import parsing
 from cratepy.types.canonical_strings import parse_time_of_day, time_text
@@ -21,10 +23,13 @@ from cratepy.types.data_types import (
     DATETIME_KINDS,
     FLOAT_KINDS,
     NUMERIC_KINDS,
+    REAL,
+    TEXT,
     DataType,
     TypeKind,
 )
 from cratepy.types.float_format import float_text
+from cratepy.types.ip_addresses import normalize_address
 from cratepy.types.parsing import Unparsable
 from cratepy.types.temporal import (
     FLOAT_SECONDS_MAX,
@@ -55,8 +60,15 @@ def _truncate_to_integer(value: Any, source: DataType) -> int:
             raise Unparsable(str(value))
         return math.trunc(value)
     if source.kind == TypeKind.NUMERIC:
-        return int(decimal_of(value).to_integral_value(decimal.ROUND_DOWN))
+        return _truncate_decimal(decimal_of(value))
     return int(value) // source.unit.per_millisecond
+
+
+def _truncate_decimal(number: decimal.Decimal) -> int:
+    """Truncate a decimal. Raise Unparsable if it is far beyond 64 bits, where that would take long."""
+    if number and number.adjusted() > limits.NUMBER_CHARS_MAX:
+        raise Unparsable(str(number))
+    return int(number)
 
 
 def to_integer(value: Any, source: DataType, target: DataType) -> int:
@@ -78,8 +90,10 @@ def to_integer(value: Any, source: DataType, target: DataType) -> int:
 
 
 def to_float(value: Any, source: DataType, target: DataType) -> float:
-    """Cast a value to double precision or real. Raises Unparsable if it overflows a real."""
-    if source.kind in CHARACTER_KINDS:
+    """Cast a value to double precision or real. Raises Unparsable if it overflows the type."""
+    if type(value) is float:
+        number = value
+    elif type(value) is str and (source.kind in CHARACTER_KINDS or source.kind == TypeKind.NUMERIC):
         number = parsing.parse_float(value)
     elif source.kind in NUMERIC_KINDS or source.kind in DATETIME_KINDS:
         number = value / MICROS.per_millisecond if source.has_micros else float(value)
@@ -147,7 +161,7 @@ def to_timestamp(value: Any, source: DataType, target: DataType) -> int:
     elif source.kind in FLOAT_KINDS and math.isfinite(value):
         ticks = ticks_of_float(value, unit)
     elif source.kind == TypeKind.NUMERIC:
-        ticks = int(DECIMAL_CONTEXT.multiply(decimal_of(value), unit.per_millisecond))
+        ticks = _truncate_decimal(DECIMAL_CONTEXT.multiply(decimal_of(value), unit.per_millisecond))
     elif source.is_integer or source.kind in DATETIME_KINDS:
         ticks = unit.convert(value, source.unit)
     else:
@@ -200,19 +214,17 @@ def to_ip(value: Any, source: DataType, _target: DataType) -> str:
         if not 0 <= number < 2**32:
             raise Unparsable(str(value))
         return str(ipaddress.IPv4Address(number))
-    return parsing.parse_ip(value)
+    return normalize_address(str(value).strip())
 
 
 def to_bit(value: Any, source: DataType, target: DataType) -> str:
     """Cast a value to a bit string, truncated or padded with zeros on the right to the target's length."""
     text = str(value)
     if source.kind != TypeKind.BIT:
-        if not text or set(text) - {"0", "1"}:
+        text = text[2:-1] if text.startswith("B'") and text.endswith("'") else text  # as results in JSON have it
+        if text.strip("01") or (not text and target.length is not None):
             raise Unparsable(text)
-    length = target.length
-    if length is None:
-        return text
-    return text[:length].ljust(length, "0")
+    return text if target.length is None else text[: target.length].ljust(target.length, "0")
 
 
 def to_point(value: Any, source: DataType, _target: DataType) -> list[float]:
@@ -223,17 +235,20 @@ def to_point(value: Any, source: DataType, _target: DataType) -> list[float]:
 
 
 def to_vector(value: Any, source: DataType, target: DataType) -> list[float]:
-    """Cast a list to a vector of single-precision floats, refusing NULLs and a wrong length."""
+    """Cast a list, or its text, to a vector of single-precision floats, refusing NULLs and a wrong length."""
+    value = parsing.split_array(value) if isinstance(value, str) else value
     if not isinstance(value, list):
         raise Unparsable(str(value))
-    if any(item is None for item in value):
+    if None in value:
         raise UnsupportedFeature("null values are not allowed for float_vector")
     if target.length is not None and len(value) != target.length:
         raise ValueConversionError(
             f"The number of vector dimensions does not match the field type. Expected: {target.length} Got: "
             f"{len(value)}"
         )
-    return [float32(parsing.parse_float(str(item))) for item in value]
+    if set(map(type, value)) <= {float, int} and math.isfinite(sum(singles := array.array("f", value))):
+        return singles.tolist()
+    return [to_float(str(item), TEXT, REAL) for item in value]
 
 
 def cast_from_parser(parse: Callable[[str], Any]) -> Callable[[Any, DataType, DataType], Any]:

@@ -5,10 +5,10 @@ The representations are listed in :mod:`cratepy.types.data_types`.
 
 from __future__ import annotations
 
+import array
 import decimal
 import functools
 import math
-import struct
 from collections.abc import Iterable
 from typing import Any, Final
 
@@ -32,7 +32,6 @@ INTEGER_RANGES: Final[dict[TypeKind, tuple[int, int]]] = {
 }
 #: A date is a 32-bit number of days.
 DATE_DAYS_MAX: Final = 2**31 - 1
-FLOAT32_MAX: Final = 3.4028234663852886e38
 #: The context for results with a bounded number of digits, such as column values and means.
 DECIMAL_CONTEXT: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP, Emax=400_000, Emin=-400_000)
 #: The context for exact sums and products of numerics of any size.
@@ -94,13 +93,7 @@ def numeric_text(value: decimal.Decimal, data_type: DataType | None = None) -> s
 
 def float32(value: float) -> float:
     """Round a float to the nearest single-precision value, which is infinite beyond that type's range."""
-    if math.isnan(value) or math.isinf(value):
-        return value
-    if abs(value) > FLOAT32_MAX:
-        return (
-            math.copysign(math.inf, value) if abs(value) > 3.4028235677973366e38 else math.copysign(FLOAT32_MAX, value)
-        )
-    return float(struct.unpack("<f", struct.pack("<f", value))[0])
+    return array.array("f", (value,))[0]
 
 
 def float_sort_key(value: float) -> tuple[int, float]:

@@ -8,7 +8,7 @@ length.
 
 from __future__ import annotations
 
-import decimal
+import re
 import struct
 from collections.abc import Callable
 from ipaddress import ip_address
@@ -21,20 +21,26 @@ from cratepy.errors import ConversionError
 from cratepy.types import intervals
 from cratepy.types.canonical_strings import json_text
 from cratepy.types.data_types import (
-    CATALOG_ID_KINDS,
+    BYTE,
+    SMALLINT,
+    TEXT,
+    DataType,
     TypeKind,
 )
 from cratepy.types.float_format import double_text, real_text
 from cratepy.types.ip_addresses import normalize_address
-from cratepy.types.parsing import check_int64, parse_timestamp
+from cratepy.types.parsing import check_int64, parse_decimal, parse_timestamp
+from cratepy.types.scalar_casts import to_integer, to_vector
+from cratepy.types.sortable_numbers import WHOLE_DIGITS_MAX
 from cratepy.types.temporal import (
+    FLOAT_SECONDS_MAX,
     MICROS,
     MILLIS,
     POSTGRES_EPOCH,
     TICKS_PER_DAY,
     TimeUnit,
 )
-from cratepy.types.time_formatting import epoch_millis_text
+from cratepy.types.time_formatting import epoch_millis_text, iso_8601_text
 
 pack_int4: Final = struct.Struct(">i").pack
 pack_int8: Final = struct.Struct(">q").pack
@@ -43,46 +49,28 @@ _TIMETZ: Final = struct.Struct(">qi").pack
 NULL_LENGTH: Final = b"\xff\xff\xff\xff"
 JSONB_VERSION: Final = b"\x01"
 NUMERIC_NAN: Final = 0xC000
-#: The values that a parameter of each integer kind may have. Oids may be sent signed or unsigned.
-PARAMETER_RANGES: Final = {
-    TypeKind.BYTE: (-128, 127),
-    TypeKind.SMALLINT: (-(2**15), 2**15 - 1),
-    TypeKind.INTEGER: (-(2**31), 2**31 - 1),
-    TypeKind.BIGINT: (-(2**63), 2**63 - 1),
-    TypeKind.REGCLASS: (-(2**31), 2**32 - 1),
-    TypeKind.REGPROC: (-(2**31), 2**32 - 1),
-    TypeKind.REGTYPE: (-(2**31), 2**32 - 1),
-}
 
 
 # --- text format -----------------------------------------------------------------------------------------------------
 
 
-def check_range(value: int, kind: TypeKind) -> int:
-    """Return an integer, or raise ConversionError if it does not fit the type. Unsigned oids become signed."""
-    low, high = PARAMETER_RANGES[kind]
-    if not low <= value <= high:
-        raise ConversionError(f"Cannot cast value `{value}` to type `{kind}`")
-    return value if value < 2**31 or kind not in CATALOG_ID_KINDS else value - 2**32
+def parse_oid(text: str) -> int:
+    """Parse an oid, which may be signed or unsigned, and return it signed."""
+    if not -(2**31) <= (oid := int(text)) < 2**32:
+        raise ValueError(text)
+    return oid - 2**32 if oid >= 2**31 else oid
+
+
+def without_underscores(text: str) -> str:
+    """Remove the underscores between the digits of a number."""
+    return re.sub(r"(?<=\d)_(?=\d)", "", text) if "_" in text else text
 
 
 def parse_numeric(text: str) -> str:
-    """Parse a numeric into decimal text without an exponent. Raise ValueError if it is invalid or not finite."""
-    try:
-        value = decimal.Decimal(text.strip())
-    except decimal.InvalidOperation as error:
-        raise ValueError(text) from error
-    if not value.is_finite() or abs(value.adjusted()) > 131_072:
+    """Parse a numeric into decimal text without an exponent. Unlike a cast, this keeps trailing zeros."""
+    if abs((value := parse_decimal(without_underscores(text))).adjusted()) > WHOLE_DIGITS_MAX:
         raise ValueError(text)
     return format(value, "f")
-
-
-def parse_bit(text: str) -> str:
-    """Return the bits of ``101`` or ``B'101'``. Raises ValueError for other characters."""
-    bits = text.strip().removeprefix("B'").removesuffix("'")
-    if bits.strip("01"):
-        raise ValueError(text)
-    return bits
 
 
 def parse_shape(text: str) -> Any:
@@ -91,8 +79,8 @@ def parse_shape(text: str) -> Any:
 
 
 def parse_vector(text: str) -> list[float]:
-    """Parse comma-separated floats in braces or brackets."""
-    return [float(item.strip(' "')) for item in text.strip().strip("{}[]").split(",") if item.strip(' "')]
+    """Parse comma-separated floats, with or without braces or brackets."""
+    return to_vector("{" + text.strip().strip("{}[]") + "}", TEXT, DataType(TypeKind.FLOAT_VECTOR))
 
 
 def parse_date(text: str) -> int:
@@ -144,7 +132,7 @@ def unpack_one(code: str, data: bytes) -> Any:
 
 def decode_byte(data: bytes) -> int:
     """Decode a byte parameter, which is a smallint (the advertised type) or a single byte."""
-    return check_range(unpack_one(">h" if len(data) == 2 else ">b", data), TypeKind.BYTE)
+    return to_integer(unpack_one(">h" if len(data) == 2 else ">b", data), SMALLINT, BYTE)
 
 
 def decode_date(data: bytes) -> int:
@@ -307,6 +295,8 @@ def encode_array(values: list[Any], encode: Callable[[Any], bytes], element_oid:
 #: Java writes a double in this range without an exponent.
 _PLAIN_DOUBLE_MIN: Final = 1e-3
 _PLAIN_DOUBLE_END: Final = 1e7
+#: Below this many milliseconds, which is in the year 2248, a double holds three more digits.
+_FRACTIONAL_MILLIS_END: Final = 2**43
 
 
 def double_to_json(value: float) -> Any:
@@ -333,6 +323,20 @@ def real_to_json(value: float) -> Any:
 def micros_to_json(value: int) -> Any:
     """Prepare a timestamp in microseconds for orjson, as epoch milliseconds with a fraction if there is one."""
     return orjson.Fragment(epoch_millis_text(value)) if value % 1000 else value // 1000
+
+
+def micros_to_document(micros: int, data_type: DataType) -> int | float | str:
+    """Return a timestamp as epoch milliseconds with a fraction if there is one, or else as ISO 8601 text.
+
+    The text is for the years from 1962 to 1977, in which a float would be read back as seconds, and for those in which
+    a float has too few digits.
+    """
+    millis, fraction = divmod(micros, MICROS.per_millisecond)
+    if not fraction:
+        return millis
+    if FLOAT_SECONDS_MAX < abs(millis) < _FRACTIONAL_MILLIS_END:
+        return micros / MICROS.per_millisecond
+    return iso_8601_text(micros, data_type)
 
 
 def document_to_json(value: Any) -> Any:

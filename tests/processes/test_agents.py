@@ -88,13 +88,14 @@ def test_points_without_a_time_do_not_overwrite_those_of_other_requests(node: No
 def test_refused_lines_are_named_and_the_others_are_written(node: Node) -> None:
     assert write(node, f'mixed v=1i,s="a" {T0}')[0] == 204
     lines = (
-        f'mixed v="x" {T0 + 1}\nmixed v=2.5 {T0 + 2}\nmixed\nmixed s=1 {T0 + 4}\nmixed v=3i {T0 + 5}\nmixed s=t {T0}'
+        f'mixed v="x" {T0 + 1}\nmixed v=2.5 {T0 + 2}\nmixed\nmixed v=t {T0 + 4}\nmixed v=3i,s=1 {T0 + 5}\n'
+        f'mixed v="007" {T0}'
     )
     status, body = write(node, lines)
     message = json.loads(body)["error"]
     assert (status, message.partition(", ")[0]) == (400, "partial write: 4 of 6 lines were refused")
     assert [number for number in range(1, 7) if f"line {number}:" in message] == [1, 3, 4, 6]
-    assert query(node, "SELECT v, s FROM agents.mixed ORDER BY time") == [[1.0, "a"], [2.5, None], [3.0, None]]
+    assert query(node, "SELECT v, s FROM agents.mixed ORDER BY time") == [[1.0, "a"], [2.5, None], [3.0, "1"]]
     status, body = write(node, f"mixed v=9 {T0}\nmixed", "/api/v3/write_lp?db=agents&accept_partial=false")
     assert (status, [line["line_number"] for line in json.loads(body)["data"]]) == (400, [2])
     assert query(node, "SELECT max(v) FROM agents.mixed") == [[3.0]]

@@ -77,7 +77,7 @@ def test_writers_on_all_nodes_agree_on_the_columns(cluster: Cluster, node: Node,
         assert all(found[number] == [number, [number]] for number in written)
     else:
         assert kind == [["text"]]
-        assert written == set(range(0, 60, 4))
+        assert found == {number: [str(number) if number % 4 else "words", [number]] for number in range(60)}
     assert rows(node, f"SELECT sum(o['k1']) FROM {dynamic}") == [[float(sum(n for n in written if n % 5 == 1))]]
 
 

@@ -9,6 +9,7 @@ import random
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from decimal import Decimal
 from pathlib import Path
 from typing import Any, Final
 
@@ -207,6 +208,17 @@ def parse_strings(value: Any) -> Any:
     return readings_of(value)[-1] if isinstance(value, str) else value
 
 
+def unquote(value: Any) -> Any:
+    """Return the JSON value with the strings that spell a number or a boolean exactly replaced by that value."""
+    if isinstance(value, dict):
+        return {key: unquote(part) for key, part in value.items()}
+    if isinstance(value, list):
+        return [unquote(item) for item in value]
+    if isinstance(value, float) and value > 2**63:
+        return int(Decimal(repr(value)))  # A bulk request sends it as a numeric if it is among longer numbers.
+    return json.loads(value) if value in ("17", "true") else value
+
+
 @pytest.fixture
 def connection(cluster: Cluster) -> Iterator[psycopg.Connection[Any]]:
     with psycopg.connect(cluster.nodes[1].dsn, autocommit=True) as opened:
@@ -230,17 +242,15 @@ def test_each_value_comes_back_equal_or_is_refused(
             rows = [(next(keys), shape(chance.choice(pool))) for _ in range(chance.randint(1, 3))]
             way(to, rows)
             for key, value in rows:
-                # In SQL a column's value may be quoted.
-                is_text = way in TEXT_WRITERS or (isinstance(value, str) and value in ("17", "true"))
-                sent[key] = way, readings_of(cell(value)) if is_text else [value]
+                sent[key] = way, readings_of(cell(value)) if way in TEXT_WRITERS else [value, unquote(value)]
             if chance.random() < 0.3:
                 node.sql(f"REFRESH TABLE {table}")
         node.sql(f"REFRESH TABLE {table}")
         stored = dict(node.sql(f"SELECT id, {to.column} FROM {table} WHERE {to.column} IS NOT NULL")["rows"])
         for key, value in stored.items():
             way, allowed = sent[key]
-            # A column that is read from a file as text holds numbers and booleans in their JSON spelling.
-            forms = (value, parse_strings(value)) if way is by_json_upload else (value,)
+            # A guessed text holds numbers and booleans in their JSON spelling.
+            forms = value, parse_strings(value)
             assert any(is_same(one, form) for one in allowed for form in forms), (way.__name__, allowed, value, first)
             stored_by.add(way)
         if shape is SHAPES[2]:

@@ -61,17 +61,23 @@ def many(prefix, count):
         ("tags", f",{many('t', 1100)} v=1i"),
         ("both", f",{many('t', 600)} {many('f', 600)}"),
         ("typed", ',room=x v="text",extra=1'),
-        ("widened", "v=1.5,s=1"),
+        ("widened", "v=1.5,b=1"),
         ("named", f",room=x extra=1,{'n' * 300}=1"),
     ],
     ids=lambda value: value[:10],
 )
 def test_a_refused_line_leaves_no_column_key_or_wider_type(node, table, wrong):
-    assert write(node, f'{table} v=1i,s="a" {T0}')[0] == 204
+    assert write(node, f'{table} v=1i,s="a",b=t {T0}')[0] == 204
     lines = f'{table}{"" if wrong[0] == "," else " "}{wrong} {T0 + 1}\n{table},host=a v=2i,s="b",good=t {T0 + 2}'
     status, body = write(node, lines)
     assert (status, "1 of 2 lines were refused" in body, "line 1:" in body) == (400, True, True), body
-    assert columns(node, table) == {"v": "bigint", "s": "text", "good": "boolean", "tags['host']": "text"}
+    assert columns(node, table) == {
+        "v": "bigint",
+        "s": "text",
+        "b": "boolean",
+        "good": "boolean",
+        "tags['host']": "text",
+    }
     assert write(node, f'{table} extra="text" {T0 + 3}')[0] == 204
     assert query(node, f'SELECT v FROM agents."{table}" ORDER BY time') == [[1], [2], [None]]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import pytest
@@ -12,13 +13,16 @@ from cratepy.types.casts import convert
 from cratepy.types.data_types import (
     BOOLEAN,
     DATE,
+    DOUBLE,
     GEO_POINT,
     INTEGER,
     INTERVAL,
+    REAL,
     TEXT,
     TIMESTAMP,
     TIMESTAMPTZ,
     TIMETZ,
+    UUID,
     DataType,
     array_of,
 )
@@ -74,7 +78,10 @@ VALID: dict[DataType, dict[str, Any]] = {
         "P1Y2M1W3DT4H0.25S": [14, 10, 4 * HOUR + 250],
         "-P1DT": [0, -1, 0],
     },
-    BOOLEAN: {"TRUE": True, "ye": True, "on": True, "fal": False, "of": False, "0": False},
+    INTEGER: {" 7 ": 7, "+007": 7},
+    DOUBLE: {"+Inf": math.inf, "INFINITY": math.inf, "-inf": -math.inf, " .5 ": 0.5},
+    UUID: dict.fromkeys(("0" * 31 + "A", "{" + "0000-" * 7 + "000a}"), "00000000-0000-0000-0000-00000000000a"),
+    BOOLEAN: {" no ": False, "TRUE": True, "ye": True, "on": True, "fal": False, "of": False, "0": False},
     GEO_POINT: {text: [1.0, 2.5] for text in ("POINT (1 2.5)", "point(1 2.5)", "(1, 2.5)", "[1, 2.5]", "1 2.5")},
     array_of(TEXT): {'{a b, "c,\\"" ,NULL,"NULL",\\ }': ["a b", 'c,"', None, "NULL", " "], "[0:0]={a}": ["a"]},
     array_of(array_of(INTEGER)): {"{{1,2},NULL,{}}": [[1, 2], None, []], "[[1]]": [[1]]},
@@ -83,6 +90,10 @@ INVALID: dict[DataType, list[str]] = {
     TIMESTAMPTZ: ["", "2023-02-29", "2024-13-01", "2024-01-02 25:00", "2024-01-02 03:60", "2024-01-02 x", "9" * 20],
     TIMETZ: ["", "25:00", "10:61"],
     INTERVAL: ["", "P", "PT", "ago", "2024-01-02", "1 2", "1 fortnight", "1:234", "1e999999999 s", "1e" + "9" * 30],
+    INTEGER: ["", "0x1F", "1.0", str(2**31)],
+    DOUBLE: ["", "1e400", "infinit", "+-inf"],
+    REAL: ["1e39"],
+    UUID: ["0" * 31, "0" * 33, "g" * 32],
     BOOLEAN: ["", "o", "maybe"],
     GEO_POINT: ["", "(1)", "POINT (1 2 3)", "POINT (1 2", "[1]", "[true, 1]"],
     array_of(INTEGER): ["{1,2", "{1,,2}", "{1}}", "{{1}}"],
@@ -98,7 +109,7 @@ def test_a_spelling_gives_the_same_value_as_a_cast_and_as_a_parameter(data_type:
     value = VALID[data_type][text]
     assert convert(text, TEXT, data_type) == value
     assert read_parameter(text, data_type) == value
-    assert column_decoder(data_type, 0, is_binary=False)([text.encode()] * 40) == [value] * 40
+    assert column_decoder(data_type, 0, is_binary=False)([text.encode()] * 60) == [value] * 60
 
 
 @pytest.mark.parametrize(("data_type", "text"), [(one, text) for one, texts in INVALID.items() for text in texts])

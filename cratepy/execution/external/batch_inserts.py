@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Sequence
-from decimal import Decimal
 from functools import partial
 from typing import Any, Final
 
@@ -30,7 +29,6 @@ from cratepy.execution.external.files.formats.parquet_rows import column_type, p
 from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats
 from cratepy.execution.external.files.options import parse_copy_options
 from cratepy.execution.external.files.values.cells import convert_strings
-from cratepy.execution.external.files.values.guessed_columns import undo_parquet_casts
 from cratepy.execution.results import BatchResult
 from cratepy.execution.writes.block_writer import BlockWriter, ReadColumns, SchemaChangeNeeded
 from cratepy.execution.writes.rows.known_objects import KnownObjects
@@ -105,7 +103,7 @@ class BatchInserter:
             program, read, batch.num_rows, context, is_raw=True, may_inline=False
         )
         outcome = await self.blocks.write(program, block, context, started=started)
-        return BatchResult(outcome.written, outcome.errors, outcome.skipped, tuple(warnings.values()))
+        return BatchResult(outcome.written, outcome.errors, outcome.skipped, (*warnings.values(), *context.warnings))
 
     def _infer_types(self, plan: InsertPlan, batch: pa.RecordBatch) -> dict[str, DataType]:
         """Return the types of the columns that the table still lacks, without those that can only be NULL."""
@@ -192,7 +190,6 @@ class _ColumnReader:
     def _convert(self, batch: pa.RecordBatch, errors: dict[int, CrateError]) -> dict[str, TargetValues]:
         """Convert columns as COPY FROM converts those of a Parquet file."""
         parsed = parse_parquet(batch, batch.schema.names, self.layout, 1, unknown="ignored")
-        undo_parquet_casts(parsed, batch, self.layout)
         convert_strings(parsed, self.layout, _OPTIONS, is_csv=False, may_widen=True)
         errors.update(parsed.errors)
         self.warnings.update(parsed.warnings)
@@ -291,13 +288,8 @@ def _fill_nulls(values: TargetValues, expression: Expression, context: Statement
     if isinstance(values, list):
         values = values.decode() if isinstance(values, EncodedObjects) else values
         given = iter(evaluate_constants((expression,) * values.count(None), context))
-        return [_as_raw(next(given)) if value is None else value for value in values]
+        return [next(given) if value is None else value for value in values]
     fills = column_of_values(evaluate_constants((expression,) * values.null_count, context), expression.type)
     is_null = values.is_null().to_numpy(zero_copy_only=False)
     order = np.where(is_null, len(values) + np.cumsum(is_null) - 1, np.arange(len(values)))
     return pa.concat_arrays([values, fills.cast(values.type)]).take(order)
-
-
-def _as_raw(value: Any) -> Any:
-    """Return a SQL value in a form that the writer can cast, which a Decimal is not."""
-    return format(value, "f") if isinstance(value, Decimal) else value

@@ -219,6 +219,7 @@ class BlockWriter:
             )
             block.recognizes_objects = is_open(AccessPath.KNOWN_OBJECTS, context.settings)
             fill = partial(self._fill, block, program, read, numbers, context, is_raw=is_raw)
+            block.warnings = context.warnings
             started: StartedWrite | None = None
             try:
                 if is_small and may_inline and not context.calls_user_functions:

@@ -7,7 +7,7 @@ Parameters stay in columnar form, so each expression is evaluated for all rows a
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -39,7 +39,10 @@ from cratepy.model.plan.walk import subexpressions
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import UNDEFINED, DataType, TypeKind
+from cratepy.types.casts import has_time_form
+from cratepy.types.data_types import FLOAT_KINDS, INTEGER_KINDS, TIMESTAMP_KINDS, UNDEFINED, DataType, TypeKind
+
+_NUMBER_KINDS: Final = INTEGER_KINDS | FLOAT_KINDS | TIMESTAMP_KINDS
 
 
 def bulk_columns(
@@ -232,9 +235,8 @@ class _BulkEvaluator:
         """
         if parameter.type.kind == TypeKind.TEXT and data_type.is_timestamp:
             return all_exact(values_of_column(self.given[parameter.index]), TypeKind.TEXT)
-        if parameter.type.has_micros or data_type.has_micros:
-            return False
-        return _is_number_or_timestamp(parameter.type) and _is_number_or_timestamp(data_type)
+        # The integers of a type with another form in JSON are not milliseconds.
+        return all(one.kind in _NUMBER_KINDS and not has_time_form(one) for one in (parameter.type, data_type))
 
     def _evaluate(self, expression: Expression) -> pa.Array:
         """Evaluate an expression for all parameter rows with the engine, and return an array."""
@@ -252,10 +254,6 @@ class _BulkEvaluator:
         }
         item = Item(1, "value", with_columns_for_parameters(expression))
         return evaluate(self.engine, (item,), arrays, self.count, self.context, self.errors)[0]
-
-
-def _is_number_or_timestamp(data_type: DataType) -> bool:
-    return data_type.is_integer or data_type.is_timestamp or data_type.kind in (TypeKind.REAL, TypeKind.DOUBLE)
 
 
 def _check_parameters(expressions: Sequence[Expression], given: int) -> None:

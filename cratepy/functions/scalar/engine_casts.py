@@ -12,13 +12,9 @@ import pyarrow as pa
 
 from cratepy.types.arrow import TEXT_KINDS, arrow_type, decimal_name
 from cratepy.types.cast_rules import common_type, keeps_ticks
-from cratepy.types.data_types import DataType, TypeKind, decimal_digits
-from cratepy.types.temporal import (
-    MICROS,
-    MILLIS,
-)
+from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind, decimal_digits
+from cratepy.types.temporal import MICROS, MILLIS
 
-_INTEGER_RANK: Final = {TypeKind.BYTE: 0, TypeKind.SMALLINT: 1, TypeKind.INTEGER: 2, TypeKind.BIGINT: 3}
 _NAMES: Final[dict[Any, str]] = {
     pa.null(): "Null",
     pa.bool_(): "Boolean",
@@ -33,7 +29,6 @@ _NAMES: Final[dict[Any, str]] = {
     **{unit.arrow: unit.engine_name for unit in (MILLIS, MICROS)},
     pa.month_day_nano_interval(): "Interval(MonthDayNano)",
 }
-_INTEGER_DIGITS: Final = 20
 
 
 def arrow_name(data_type: DataType) -> str:
@@ -64,9 +59,9 @@ def native_cast(sql: str, source: DataType, target: DataType) -> str | None:
         return sql
     if source.kind == TypeKind.UNDEFINED:
         return arrow_cast(sql, target)
-    if source.kind in _INTEGER_RANK:
+    if source.is_integer:
         return _from_integer(sql, source, target)
-    if source.kind in (TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE):
+    if source.kind in DATETIME_KINDS:
         return _from_time(sql, source, target)
     if source.kind == TypeKind.REAL and target.kind == TypeKind.DOUBLE:
         return arrow_cast(sql, target)
@@ -76,9 +71,7 @@ def native_cast(sql: str, source: DataType, target: DataType) -> str | None:
         return arrow_cast(sql, target) if _holds_all_values(target, source) else None
     if source.kind == TypeKind.NUMERIC and target.kind == TypeKind.DOUBLE:
         return arrow_cast(sql, target) if decimal_digits(source) is not None else None
-    if source.kind == target.kind == TypeKind.BIT and target.length is None:
-        return sql
-    if source.kind == target.kind == TypeKind.IP:
+    if source.kind == target.kind and target.kind in (TypeKind.BIT, TypeKind.IP) and target.length is None:
         return sql
     if source.kind in TEXT_KINDS and target.kind in (TypeKind.TEXT, TypeKind.JSON) and target.length is None:
         if source.kind == TypeKind.CHARACTER:
@@ -91,8 +84,8 @@ def native_cast(sql: str, source: DataType, target: DataType) -> str | None:
 def _from_integer(sql: str, source: DataType, target: DataType) -> str | None:
     """Return engine SQL that casts an integer expression, or None if the cast needs a kernel."""
     kind = target.kind
-    if kind in _INTEGER_RANK:
-        return arrow_cast(sql, target) if _INTEGER_RANK[kind] > _INTEGER_RANK[source.kind] else None
+    if target.is_integer:
+        return arrow_cast(sql, target) if common_type(source, target).kind != source.kind else None
     if kind in (TypeKind.REAL, TypeKind.DOUBLE):
         return arrow_cast(sql, target)
     if kind == TypeKind.NUMERIC:

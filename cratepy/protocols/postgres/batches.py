@@ -24,9 +24,9 @@ from cratepy.protocols.postgres.styles import Styles
 from cratepy.protocols.postgres.text import text_encoder
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, is_text
-from cratepy.types.data_types import ANY_JSON, FLOAT_KINDS, INET, DataType, TypeKind
+from cratepy.types.data_types import ANY_JSON, DATETIME_KINDS, FLOAT_KINDS, INET, DataType, TypeKind
 from cratepy.types.float_format import postgres_float_texts
-from cratepy.types.registry import ORDERED_AS_TEXT, definition_of
+from cratepy.types.registry import definition_of
 from cratepy.types.temporal import (
     POSTGRES_EPOCH_DAYS,
     TICKS_PER_DAY,
@@ -39,7 +39,6 @@ from cratepy.types.wire_formats import encode_timestamp
 _PLAIN_TEXT: Final = frozenset(
     {TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.IP, TypeKind.JSON, TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.ENUM}
 )
-_INTEGERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REGCLASS})
 
 
 def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"D") -> bytes | memoryview:
@@ -170,36 +169,13 @@ def _encode_each_value(array: pa.Array, data_type: DataType, encode: Callable[[A
 
 def _text_column(array: pa.Array, data_type: DataType) -> pa.Array | None:
     """Format a column as text with an Arrow kernel, or return None if it must be encoded value by value."""
-    kind = data_type.kind
-    if kind in _INTEGERS:
-        return array.cast(pa.string())
-    if kind == TypeKind.BOOLEAN:
-        return pc.if_else(array, "t", "f")
-    if kind in ORDERED_AS_TEXT or kind in (TypeKind.BIT, TypeKind.JSONB, TypeKind.IP):
-        return array.cast(pa.string())
-    if kind in (TypeKind.REAL, TypeKind.DOUBLE):
-        return _float_text(array)
-    if data_type.is_timestamp or kind == TypeKind.DATE:
+    codec = definition_of(data_type).codec
+    if codec is not None and codec.format_array is not None:
+        texts = codec.format_array(array)
+        return texts if texts.null_count == array.null_count else None
+    if data_type.kind in DATETIME_KINDS:
         return _temporal_text(array, data_type)
-    if kind == TypeKind.NUMERIC:
-        return _numeric_text(array, data_type)
-    return None
-
-
-def _float_text(array: pa.Array) -> pa.Array | None:
-    """Format a float column as text, or return None if it has NaN, an infinity or a value that needs an exponent."""
-    values = np.abs(pc.fill_null(array, 1.0).to_numpy(zero_copy_only=False))
-    if not (((values >= 1e-3) & (values < 1e7)) | (values == 0)).all():
-        return None
-    text = array.cast(pa.string())
-    if text.null_count == len(text):
-        return text
-    has_point = pc.fill_null(pc.match_substring(text, "."), True)
-    if pc.any(pc.match_substring(text, "e")).as_py():
-        return None
-    if pc.all(has_point).as_py():
-        return text
-    return pc.if_else(has_point, text, pc.binary_join_element_wise(text, "0", "."))
+    return _numeric_text(array, data_type) if data_type.kind == TypeKind.NUMERIC else None
 
 
 def _temporal_text(

@@ -7,19 +7,21 @@ An invalid value raises ConversionError. A binary value of the wrong length rais
 
 from __future__ import annotations
 
+import array
 import contextlib
 import math
 import re
 import struct
 from collections.abc import Callable, Sequence
 from functools import partial
+from types import NoneType
 from typing import Any, Final
 
 import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.decoders import make_json_decoder
+from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, ProtocolViolation, UnsupportedFeature
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn
 from cratepy.protocols.postgres.binary import (
@@ -31,21 +33,17 @@ from cratepy.protocols.postgres.binary import (
 )
 from cratepy.protocols.postgres.oids import BYTEA_OID, JSONB_OID, PARAMETER_TYPES
 from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
-from cratepy.protocols.postgres.text_columns import text_column_reader
-from cratepy.types import parsing
-from cratepy.types.data_types import JSON_TEXT_KINDS, TEXT, DataType, TypeKind
+from cratepy.types.arrow import JSON_KINDS, from_arrow
+from cratepy.types.data_types import CATALOG_ID_KINDS, JSON_TEXT_KINDS, TEXT, DataType, TypeKind, array_of, with_micros
+from cratepy.types.input_casts import make_text_reader, read_argument, refusal, try_cast_column
 from cratepy.types.memory_checks import reserve_for_parsing
-from cratepy.types.parsing import strip_array_bounds
-from cratepy.types.registry import codec_of, definition_of, type_oid
+from cratepy.types.registry import DEFINITIONS, definition_of, type_oid
 from cratepy.types.temporal import (
     MICROS,
 )
 from cratepy.types.time_zones import TimeZone
 from cratepy.types.user_type_values import EMPTY, Bounds, cast_to_user_type, format_composite, format_range
-from cratepy.types.wire_formats import (
-    PARAMETER_RANGES,
-    check_range,
-)
+from cratepy.types.values import INTEGER_RANGES
 from cratepy.types.zoned_casts import attach_offsets, holds_moments, resolve_local_times
 
 Decoder = Callable[[bytes], Any]
@@ -58,19 +56,20 @@ _BARE_ITEM: Final = rb"[!#-+\--\[\]-z|~]++(?> ++[!#-+\--\[\]-z|~]++)*+"
 _BARE_ITEMS: Final = re.compile(rb"\{%s(?>,%s)*+\}" % (_BARE_ITEM, _BARE_ITEM))
 _QUOTED_ITEMS: Final = re.compile(rb'\{"[^"\\]*+"(?>,"[^"\\]*+")*+\}')
 _SIZE_AT: Final = struct.Struct(">i").unpack_from
-_decode_json_list: Final = make_json_decoder(list[Any]).decode
+#: The kinds whose binary format is read by column. A byte and a date have other forms too.
+_COLUMN_DTYPES: Final[dict[TypeKind, str]] = {
+    kind: one.binary_dtype
+    for kind, one in DEFINITIONS.items()
+    if one.binary_dtype is not None and one.is_storable and kind not in (TypeKind.BYTE, TypeKind.DATE)
+}
+#: The kinds whose values are themselves objects or lists.
+_JSON_LIKE: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR})
 
 
 def parameter_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -> Decoder:
     """Return the function that decodes the bytes of one non-NULL parameter into a SQL value."""
     decode = _binary_decoder(data_type, declared_oid) if is_binary else _text_decoder(data_type, declared_oid)
-
-    is_nested = data_type.element is not None or data_type.kind in (
-        TypeKind.OBJECT,
-        TypeKind.GEO_SHAPE,
-        TypeKind.JSON,
-        TypeKind.JSONB,
-    )
+    is_nested = data_type.element is not None or data_type.kind in JSON_TEXT_KINDS | JSON_KINDS
 
     def checked(data: bytes) -> Any:
         if is_nested:
@@ -81,9 +80,8 @@ def parameter_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool
             raise
         except (struct.error, IndexError) as error:
             raise ProtocolViolation(f"insufficient data left in message for type {data_type.name}") from error
-        except (ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
-            shown = "…" if is_binary else data[:200].decode("utf-8", "replace")
-            raise ConversionError(f"Cannot cast value `{shown}` to type `{data_type.name}`") from error
+        except (ValueError, ArithmeticError, RecursionError, msgspec.MsgspecError) as error:
+            raise refusal("…" if is_binary else data[:200].decode("utf-8", "replace"), data_type) from error
 
     return checked
 
@@ -172,40 +170,37 @@ def _items_decoder(
 ) -> Callable[[Sequence[bytes | None]], list[Any]]:
     """Return the function that decodes a list of byte strings and Nones into a list of SQL values."""
     one = parameter_decoder(data_type, declared_oid, is_binary=is_binary)
-    code = _COLUMN_CODES.get(data_type.kind) if is_binary else None
-    if code is None:
-        quick = None if is_binary or declared_oid in (BYTEA_OID, JSONB_OID) else text_column_reader(data_type)
-        if quick is not None:
-            read = quick
-            return lambda column: read(column) or [None if item is None else one(item) for item in column]
-        if data_type.kind == TypeKind.TEXT and declared_oid not in (BYTEA_OID, JSONB_OID):
-            return lambda column: _text_column(column, one)
-        return lambda column: [None if item is None else one(item) for item in column]
-    width = struct.calcsize(f">{code}")
+    is_plain = declared_oid not in (BYTEA_OID, JSONB_OID)
+    dtype = _COLUMN_DTYPES.get(data_type.kind)
+    exact = with_micros(data_type) if data_type.has_micros else data_type  # A later cast rounds a parameter.
+
+    def decode_all(column: Sequence[Any]) -> Any:
+        """Decode all values in one step. Return None or raise if they have to be decoded one by one."""
+        if data_type.kind == TypeKind.TEXT:
+            return [None if item is None else item.decode() for item in column]
+        if dtype is None:
+            return None
+        if is_binary:
+            fits = set(map(len, column)) == {np.dtype(dtype).itemsize}
+            wire = _sql_numbers(np.frombuffer(b"".join(column), dtype), data_type) if fits else None
+            return None if wire is None else wire.tolist()
+        if data_type.is_numeric and None not in column:
+            # Python reads the spellings of parameters, and an array of the type's width checks their range.
+            numbers = array.array(np.dtype(dtype).char, map(int if data_type.is_integer else float, column)).tolist()
+            return numbers if math.isfinite(sum(numbers)) else None
+        if len(column) < limits.CAST_COLUMN_VALUES_MIN:
+            return None
+        found = try_cast_column(pa.array(column, pa.binary()).cast(pa.string()), TEXT, exact)
+        return None if found is None else from_arrow(found, exact)
 
     def decode(column: Sequence[bytes | None]) -> list[Any]:
-        if None not in column:
-            joined = b"".join(column)  # type: ignore[arg-type]
-            if len(joined) == width * len(column) and all(len(item) == width for item in column):  # type: ignore[arg-type]
-                return list(struct.unpack(f">{len(column)}{code}", joined))
-        return [None if item is None else one(item) for item in column]
+        try:
+            values = decode_all(column) if is_plain else None
+        except (ValueError, TypeError, OverflowError):
+            values = None
+        return [None if item is None else one(item) for item in column] if values is None else values
 
     return decode
-
-
-_COLUMN_CODES: Final = {
-    TypeKind.SMALLINT: "h",
-    TypeKind.INTEGER: "i",
-    TypeKind.BIGINT: "q",
-    TypeKind.REAL: "f",
-    TypeKind.DOUBLE: "d",
-}
-_COLUMN_DTYPES: Final = {
-    **{kind: f">{code}" for kind, code in _COLUMN_CODES.items()},
-    TypeKind.BOOLEAN: ">u1",
-    TypeKind.TIMESTAMPTZ: ">i8",
-    TypeKind.TIMESTAMP: ">i8",
-}
 
 
 def _decode_objects(column: Sequence[bytes | None], one: Decoder) -> ObjectTexts:
@@ -217,20 +212,12 @@ def _decode_objects(column: Sequence[bytes | None], one: Decoder) -> ObjectTexts
     return ObjectTexts.with_values([b"null" if item is None else item for item in column], values | {b"null": None})
 
 
-def _text_column(column: Sequence[bytes | None], one: Decoder) -> list[Any]:
-    """Decode a column of UTF-8 parameters, falling back to the decoder ``one`` if any is invalid. NULLs stay None."""
-    try:
-        return [None if item is None else item.decode() for item in column]
-    except UnicodeDecodeError:
-        return [None if item is None else one(item) for item in column]
-
-
 # --- text format -----------------------------------------------------------------------------------------------------
 
 
 def _text_decoder(data_type: DataType, declared_oid: int) -> Decoder:
     """Return the decoder for a text-format parameter of this type that was declared as ``declared_oid``."""
-    decode = _text_parser(data_type)
+    decode = make_text_reader(data_type)
     if declared_oid == BYTEA_OID and data_type.kind == TypeKind.TEXT:
         return lambda data: bytes.fromhex(data[2:].decode()).decode() if data[:2] == b"\\x" else data.decode()
     element = data_type.element
@@ -238,7 +225,7 @@ def _text_decoder(data_type: DataType, declared_oid: int) -> Decoder:
         read_items = _items_decoder(element, 0, is_binary=False)
         return lambda data: _plain_array(data, read_items) or decode(data.decode())
     if data_type.is_integer:
-        return partial(_text_integer, *PARAMETER_RANGES[data_type.kind], decode)
+        return partial(_text_integer, *INTEGER_RANGES[data_type.kind], decode)
     return lambda data: decode(data.decode())
 
 
@@ -252,7 +239,7 @@ def _text_integer(low: int, high: int, decode: Callable[[str], Any], data: bytes
 def _plain_array(data: bytes, read_items: Callable[[Sequence[bytes | None]], list[Any]]) -> list[Any] | None:
     """Decode a simple array literal such as ``{a,b}`` or ``{"a","b"}`` in one step, or return None.
 
-    :func:`_text_array` then handles the other forms and reports errors.
+    The general reader then handles the other forms and reports errors.
     """
     items: Sequence[bytes | None]
     if _BARE_ITEMS.fullmatch(data):
@@ -269,65 +256,6 @@ def _plain_array(data: bytes, read_items: Callable[[Sequence[bytes | None]], lis
         return None
 
 
-def _text_parser(data_type: DataType) -> Callable[[str], Any]:
-    """Return the function that parses a string into a SQL value of the type."""
-    kind = data_type.kind
-    if kind == TypeKind.ARRAY:
-        leaf, depth = _leaf_and_depth(data_type)
-        decode = _text_parser(leaf)
-        return lambda text: _text_array(text, decode, depth, leaf.kind)
-    if data_type.named is not None:
-        return partial(cast_to_user_type, source=TEXT, target=data_type, is_implicit=True)
-    return str if kind == TypeKind.RECORD else codec_of(data_type).parse
-
-
-def _leaf_and_depth(data_type: DataType) -> tuple[DataType, int]:
-    """Return the innermost element type of an array type and its number of dimensions."""
-    depth = 0
-    while data_type.kind == TypeKind.ARRAY:
-        assert data_type.element is not None
-        data_type, depth = data_type.element, depth + 1
-    return data_type, depth
-
-
-def _text_array(text: str, decode: Callable[[str], Any], depth: int, leaf_kind: TypeKind) -> list[Any]:
-    """Parse an array literal such as ``{a,"b c",NULL,{…}}``, or the JSON ``[…]`` in which nested arrays are printed."""
-    stripped = strip_array_bounds(text)
-    if stripped[:1] == "[":
-        return _json_items(_decode_json_list(stripped), decode, depth, leaf_kind)
-    if depth > ARRAY_DIMENSIONS_MAX:
-        raise ValueError(text)
-    return _literal_items(parsing.parse_array(stripped, is_lenient=True), decode, depth)
-
-
-def _literal_items(items: list[Any], decode: Callable[[str], Any], depth: int) -> list[Any]:
-    """Parse the strings of a parsed array literal, which must have exactly ``depth`` dimensions."""
-    if any(isinstance(item, str if depth > 1 else list) for item in items):
-        raise ValueError("dimensions")
-    if depth > 1:
-        return [None if item is None else _literal_items(item, decode, depth - 1) for item in items]
-    return [None if item is None else decode(item) for item in items]
-
-
-def _json_items(values: list[Any], decode: Callable[[str], Any], depth: int, leaf_kind: TypeKind) -> list[Any]:
-    """Convert the items of a JSON array to the element type. Scalars are parsed from their text."""
-    items: list[Any] = []
-    for value in values:
-        if value is None or (depth == 1 and isinstance(value, dict | list) and leaf_kind in _JSON_LIKE):
-            items.append(value)
-        elif isinstance(value, list) and depth > 1:
-            items.append(_json_items(value, decode, depth - 1, leaf_kind))
-        elif depth > 1 or isinstance(value, dict | list):
-            raise ValueError(value)
-        else:
-            items.append(decode(value if isinstance(value, str) else msgspec.json.encode(value).decode()))
-    return items
-
-
-#: The kinds whose values are themselves objects or lists.
-_JSON_LIKE: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR})
-
-
 # --- binary format ---------------------------------------------------------------------------------------------------
 
 
@@ -339,7 +267,9 @@ def _binary_decoder(data_type: DataType, declared_oid: int) -> Decoder:
     if kind == TypeKind.ARRAY:
         if type_oid(data_type) == 114 and declared_oid in (0, 114):
             return msgspec.json.decode
-        leaf, depth = _leaf_and_depth(data_type)
+        leaf, depth = data_type, 0
+        while leaf.element is not None:
+            leaf, depth = leaf.element, depth + 1
         return lambda data: _binary_array(data, leaf, depth)
     if kind in (TypeKind.OIDVECTOR, TypeKind.FLOAT_VECTOR):
         return lambda data: _binary_array(data, None, 1)
@@ -377,18 +307,6 @@ def _binary_range(data_type: DataType, data: bytes) -> str:
     return cast_to_user_type(text, TEXT, data_type, is_implicit=True)
 
 
-def _with_integer_check(decode: Decoder, kind: TypeKind) -> Decoder:
-    """Wrap an element decoder so that it accepts only integers in the range of the type ``kind``."""
-
-    def checked(data: bytes) -> int:
-        value = decode(data)
-        if type(value) is not int:
-            raise ValueError(value)
-        return check_range(value, kind)
-
-    return checked
-
-
 def _binary_array(data: bytes, leaf: DataType | None, depth: int) -> list[Any]:
     """Decode a binary array, whose header gives the element's OID and the size of each dimension.
 
@@ -416,17 +334,16 @@ def _binary_array(data: bytes, leaf: DataType | None, depth: int) -> list[Any]:
             raise ValueError("element type")
         element = leaf
     decode = _binary_decoder(element, element_oid)
-    if leaf is not None and leaf.kind in PARAMETER_RANGES and leaf.kind != element.kind:
-        decode = _with_integer_check(decode, leaf.kind)
     position = 12 + 8 * dimensions
     count = math.prod(sizes)
     # Each element takes at least four bytes, so a huge count cannot allocate a huge list.
     if min(sizes) < 0 or count * 4 > len(data) - position:
         raise struct.error("array")
-    is_same_kind = leaf is None or leaf.kind == element.kind or leaf.kind not in PARAMETER_RANGES
-    values = _fixed_items(data, position, count, element) if is_same_kind else None
-    if values is None:
-        values = _decode_items(data, position, count, decode)
+    values = _fixed_items(data, position, count, element) or _decode_items(data, position, count, decode)
+    if leaf is not None and (leaf.is_integer or leaf.kind in CATALOG_ID_KINDS) and leaf.kind != element.kind:
+        if not set(map(type, values)) <= {int, NoneType}:
+            raise ValueError("element type")
+        values = read_argument(values, array_of(leaf))
     for size in reversed(sizes[1:]):
         values = [values[i : i + size] for i in range(0, len(values), size)] if size else []
     return values

@@ -8,7 +8,6 @@ converted here, once for all rows.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from decimal import Decimal
 from functools import partial
 from typing import Any, Final
 
@@ -16,15 +15,12 @@ import msgspec
 import numpy as np
 
 from cratepy import limits
-from cratepy.errors import ConversionError, SQLParseError
+from cratepy.errors import SQLParseError
 from cratepy.model.catalog.cut_keys import cut_key_warning, has_finer_digits
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn, ParameterColumns, values_of_column
 from cratepy.model.plan.plans import CompiledStatement, InsertPlan
 from cratepy.protocols.http.statements import column_type, decode_texts, value_type
-from cratepy.protocols.postgres.parameters import parameter_decoder
 from cratepy.server.session.session import check_parameter_count
-from cratepy.types.canonical_strings import document_text
-from cratepy.types.casts import convert, format_for_message
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -37,13 +33,10 @@ from cratepy.types.data_types import (
     TypeKind,
     innermost,
 )
-from cratepy.types.float_format import double_text
+from cratepy.types.input_casts import read_argument
 from cratepy.types.time_zones import TimeZone
 from cratepy.types.zoned_casts import holds_moments, resolve_local_times
 
-#: The non-array kinds whose values may be JSON arrays, and the kinds whose values are JSON objects.
-_KINDS_OF_LISTS: Final = frozenset({TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR, TypeKind.OIDVECTOR})
-_KINDS_OF_OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
 #: Shorter bulk columns stay tuples, because making an array takes microseconds.
 _ARRAY_ROWS_MIN: Final = 4
 _DOUBLE_MARKER: Final = b"\xcb"
@@ -90,7 +83,9 @@ def convert_arguments(
     """
     check_parameter_count(len(arguments), len(inferred))
     return tuple(
-        coerce(value, data_type) if _needs_conversion(value, suggestion) or data_type.kind in JSON_TEXT_KINDS else value
+        read_argument(value, data_type)
+        if _needs_conversion(value, suggestion) or data_type.kind in JSON_TEXT_KINDS
+        else value
         for value, suggestion, data_type in zip(arguments, suggested, inferred, strict=False)
     )
 
@@ -161,7 +156,7 @@ class BulkArguments:
         if self.types != inferred:
             for index, data_type in enumerate(inferred):
                 if not _matches_type(self.types[index], data_type):
-                    columns[index] = [coerce(value, data_type) for value in values_of_column(columns[index])]
+                    columns[index] = [read_argument(value, data_type) for value in values_of_column(columns[index])]
         return ParameterColumns(columns, self._count, source_bytes=self._body_bytes)
 
 
@@ -222,7 +217,7 @@ def _build_generic_column(values: Sequence[Any]) -> tuple[ParameterColumn, DataT
     """
     suggested = value_type(values[0]) if len(values) == 1 else column_type(values)
     if suggested is not None and suggested.kind == TypeKind.NUMERIC:
-        return [coerce(value, suggested) for value in values], suggested
+        return [read_argument(value, suggested) for value in values], suggested
     return values, suggested
 
 
@@ -231,61 +226,3 @@ def _matches_type(suggested: DataType | None, data_type: DataType) -> bool:
     if data_type is UNDEFINED:
         return True
     return suggested is not None and (suggested == data_type or suggested.kind == data_type.kind == TypeKind.OBJECT)
-
-
-def coerce(value: Any, data_type: DataType) -> Any:
-    """Convert a JSON value to a SQL value of the given type. Raises ConversionError."""
-    kind = data_type.kind
-    if value is None or kind == TypeKind.UNDEFINED:
-        return value
-    if kind in JSON_TEXT_KINDS and not isinstance(value, str):
-        value = document_text(value)
-    if isinstance(value, str):
-        if kind in (TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.IP):
-            return value
-        return parameter_decoder(data_type, 0, is_binary=False)(value.encode())
-    if kind == TypeKind.ARRAY and isinstance(value, list):
-        assert data_type.element is not None
-        return (
-            value if _all_match_type(value, data_type.element) else [coerce(item, data_type.element) for item in value]
-        )
-    if (
-        kind == TypeKind.ARRAY
-        or (isinstance(value, list) and kind not in _KINDS_OF_LISTS)
-        or (isinstance(value, dict) and kind not in _KINDS_OF_OBJECTS)
-    ):
-        raise ConversionError(f"Cannot cast value `{format_for_message(value)}` to type `{data_type.name}`")
-    if kind in (TypeKind.REAL, TypeKind.DOUBLE) and isinstance(value, int):
-        return float(value)
-    if isinstance(value, bool):
-        text = "true" if value else "false"
-        return value if kind == TypeKind.BOOLEAN else coerce(text, data_type)
-    if isinstance(value, Decimal):
-        return coerce(format(value, "f"), data_type)
-    if isinstance(value, int | float) and kind not in (TypeKind.REAL, TypeKind.DOUBLE):
-        if data_type.has_micros:
-            return convert(value, BIGINT if isinstance(value, int) else DOUBLE, data_type)
-        if isinstance(value, int) and data_type.is_timestamp:
-            return value
-        is_whole = isinstance(value, float) and value.is_integer() and data_type.is_integer
-        text = str(int(value)) if is_whole else double_text(value) if isinstance(value, float) else str(value)
-        return coerce(text, data_type)
-    return value
-
-
-def _all_match_type(values: list[Any], data_type: DataType) -> bool:
-    """Return True if all values already have the type.
-
-    This is a shortcut for long lists, since converting takes 3 µs per value.
-    """
-    types = set(map(type, values))
-    if types == {str}:
-        return data_type.kind == TypeKind.TEXT
-    if types == {int}:
-        # Out-of-range integers are left for the decoder to reject.
-        bits = _INTEGER_BITS.get(data_type.kind)
-        return bits is not None and -(1 << bits) <= min(values) and max(values) < 1 << bits
-    return types == {float} and data_type.kind == TypeKind.DOUBLE
-
-
-_INTEGER_BITS: Final = {TypeKind.BYTE: 7, TypeKind.SMALLINT: 15, TypeKind.INTEGER: 31, TypeKind.BIGINT: 63}

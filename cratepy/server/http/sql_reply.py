@@ -115,10 +115,10 @@ class SqlReply:
             values = arguments.convert(inferred)
         else:
             values = await trio.to_thread.run_sync(arguments.convert, inferred)
-        cut_keys = find_cut_keys(compiled, arguments.columns)
-        items: list[BulkItem] = await session.execute_bulk(compiled, values)
+        warnings = list(find_cut_keys(compiled, arguments.columns))
+        items: list[BulkItem] = await session.execute_bulk(compiled, values, warnings=warnings)
         runs = ((item.rowcount, item.error, times) for item, times in run_length_encode(items))
-        self._reply(replies.bulk_body(runs, self._duration_ms(), compiled.notices + cut_keys))
+        self._reply(replies.bulk_body(runs, self._duration_ms(), (*compiled.notices, *warnings)))
 
     def _duration_ms(self) -> float:
         """Return the milliseconds since the request started."""

@@ -166,7 +166,9 @@ class ExecuteBatch:
         elif values:
             if self.compiled.notices:
                 write_notices(client, Result(notices=self.compiled.notices), session.settings)
-            items = await session.execute_bulk(self.compiled, values, stops_at_error=True)
+            items = await session.execute_bulk(
+                self.compiled, values, stops_at_error=True, warnings=self.statement.warnings
+            )
             assert len(items) == len(values) or items[-1].error is not None, "a bulk write answered too few items"
         else:
             items = []

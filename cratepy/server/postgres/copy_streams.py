@@ -181,7 +181,9 @@ class _CopyWriter:
             values = values[: min(refused)]
         items: list[BulkItem] = []
         if indexes:
-            items = await self._session.execute_bulk(compiled, values, stops_at_error=stops)
+            items = await self._session.execute_bulk(
+                compiled, values, stops_at_error=stops, warnings=self._insert.warnings
+            )
         for index, item in zip(indexes, items, strict=False):
             if item.error is None:
                 self._written += item.rowcount

@@ -42,6 +42,7 @@ from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.results import BatchResult, BulkItem, Result
 from cratepy.execution.sequences import Sequences
 from cratepy.functions.catalog.pg_functions import visible_catalog
+from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.dump_escapes import unescape_dumped
 from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import SUPERUSER, RelationName
@@ -543,6 +544,8 @@ class Session:
                     self._record_write(compiled.plan)  # Some of its rows may have been written.
                 raise
             self._apply_effects(context, compiled.plan)
+            if context.warnings:
+                result.notices += tuple(map(WarningText, context.warnings))
         if compiled.notices:
             result.notices = tuple(dict.fromkeys((*compiled.notices, *result.notices)))
         if is_restoring:
@@ -629,11 +632,16 @@ class Session:
                 self._record_write(step)
 
     async def execute_bulk(
-        self, compiled: CompiledStatement, parameter_rows: Sequence[Sequence[Any]], *, stops_at_error: bool = False
+        self,
+        compiled: CompiledStatement,
+        parameter_rows: Sequence[Sequence[Any]],
+        *,
+        stops_at_error: bool = False,
+        warnings: list[str] | None = None,
     ) -> list[BulkItem]:
         """Run one INSERT, UPDATE or DELETE for many rows of parameters.
 
-        With ``stops_at_error``, stop at the first row that fails.
+        With ``stops_at_error``, stop at the first row that fails. The statement's warnings are added to ``warnings``.
         """
         assert isinstance(compiled.plan, BULK_PLANS)
         self.check_temporary_relations()
@@ -652,6 +660,8 @@ class Session:
         finally:
             self.finish()
             self._record_write(compiled.plan)  # Even after an error, some of the rows may have been written.
+            if warnings is not None:
+                warnings += [one for one in context.warnings if one not in warnings]
 
     async def insert_batch(self, compiled: CompiledStatement, batch: pa.RecordBatch) -> BatchResult:
         """Run an INSERT whose targets are the columns of an Arrow batch, for the rows of that batch."""

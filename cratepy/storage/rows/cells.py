@@ -8,32 +8,17 @@ A cell reader accesses the array's buffers directly (0.15 µs for a number, 0.3 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 import pyarrow as pa
 
 from cratepy.types.arrow import JSON_KINDS, TEXT_KINDS, from_arrow, stored_type
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.fixed_width import is_fixed_width, view_numbers
 from cratepy.types.temporal import TICKS_PER_DAY
 
 CellReader = Callable[[int], Any]
-
-#: The :meth:`memoryview.cast` format and the byte width of each fixed-width type kind.
-_FIXED: Final[dict[TypeKind, tuple[str, int]]] = {
-    TypeKind.BYTE: ("b", 1),
-    TypeKind.SMALLINT: ("h", 2),
-    TypeKind.INTEGER: ("i", 4),
-    TypeKind.BIGINT: ("q", 8),
-    TypeKind.REAL: ("f", 4),
-    TypeKind.DOUBLE: ("d", 8),
-    TypeKind.TIMESTAMPTZ: ("q", 8),
-    TypeKind.TIMESTAMP: ("q", 8),
-    TypeKind.DATE: ("i", 4),
-    TypeKind.REGCLASS: ("i", 4),
-    TypeKind.REGPROC: ("i", 4),
-    TypeKind.REGTYPE: ("i", 4),
-}
 
 
 def cast_stored_column(column: pa.Array, wanted: pa.DataType) -> pa.Array:
@@ -51,9 +36,8 @@ def cell_reader(array: pa.Array, data_type: DataType) -> CellReader:
         array = cast_stored_column(array, stored_type(data_type))
     if array.type != stored_type(data_type):
         return lambda row: from_arrow(array.slice(row, 1), data_type)[0]
-    fixed = _FIXED.get(kind)
-    if fixed is not None:
-        reader = _fixed_reader(array, fixed[0], fixed[1])
+    if is_fixed_width(array.type):
+        reader: CellReader = view_numbers(array).data.__getitem__
         if kind == TypeKind.DATE:
             days = reader
             reader = lambda row: days(row) * TICKS_PER_DAY  # noqa: E731
@@ -67,16 +51,6 @@ def cell_reader(array: pa.Array, data_type: DataType) -> CellReader:
         return reader
     is_valid = bit_reader(array.buffers()[0], array.offset)
     return lambda row: reader(row) if is_valid(row) else None
-
-
-def _fixed_reader(array: pa.Array, format: Any, width: int) -> CellReader:
-    """Return a function from row position to fixed-width value. ``format`` is a memoryview format code.
-
-    It does not check for NULL, so a NULL row gives an arbitrary value.
-    """
-    offset = array.offset * width
-    view = memoryview(array.buffers()[1]).cast("B")[offset : offset + len(array) * width].cast(format)
-    return view.__getitem__
 
 
 def _text_reader(array: pa.Array, *, is_json: bool) -> CellReader:

@@ -11,7 +11,7 @@ import pytest
 from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, SQLParseError
 from cratepy.protocols.http.statements import column_type, has_query_flag, parse_body, value_type
-from cratepy.server.http.arguments import BulkArguments, coerce, convert_arguments
+from cratepy.server.http.arguments import BulkArguments, convert_arguments
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -26,6 +26,7 @@ from cratepy.types.data_types import (
     array_of,
     bounded_numeric,
 )
+from cratepy.types.input_casts import read_argument
 
 
 def test_args_and_bulk_args_are_parsed_and_validated() -> None:
@@ -70,7 +71,7 @@ def test_types_are_inferred_from_json_values(value: Any, data_type: DataType | N
 )
 def test_arrays_and_objects_do_not_become_other_types(value: Any, data_type: DataType) -> None:
     with pytest.raises(ConversionError, match="Cannot cast value"):
-        coerce(value, data_type)
+        read_argument(value, data_type)
 
 
 def test_numbers_beyond_64_bits_are_numerics() -> None:
@@ -107,7 +108,7 @@ def test_query_flags_are_read_as_in_cratedb() -> None:
     ],
 )  # fmt: skip
 def test_values_are_coerced_to_the_parameter_type(value: Any, data_type: DataType, expected: Any) -> None:
-    assert coerce(value, data_type) == expected
+    assert read_argument(value, data_type) == expected
 
 
 def test_mismatched_arguments_raise_descriptive_errors() -> None:

@@ -35,7 +35,6 @@ from cratepy.execution.external.files.path_columns import add_path_columns, read
 from cratepy.execution.external.files.progress import CopyProgress, FileSummary
 from cratepy.execution.external.files.sources import SourceFile, find_files
 from cratepy.execution.external.files.values.cells import convert_strings
-from cratepy.execution.external.files.values.guessed_columns import undo_parquet_casts
 from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
 from cratepy.execution.writes.rows.layout import TableLayout, make_layout
@@ -269,7 +268,6 @@ class _CopyFromState:
         """
         if not isinstance(chunk.data, bytes):
             parsed = parse_parquet(chunk.data, wanted, layout, chunk.first_line, unknown=self._unknown)
-            undo_parquet_casts(parsed, chunk.data, layout)
         elif chunk.header is not None:
             names = match_table_columns(chunk.header.names, layout.position_by_name) or [
                 name for name in self._positional if name not in self._path_values or not self._has_path_options

@@ -17,7 +17,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import ColumnUnknown, CrateError
 from cratepy.execution.batches import batch_of
-from cratepy.execution.column_values import column_of_raw_values, column_of_values, convert_raw
+from cratepy.execution.column_values import column_of_raw_values, column_of_values
 from cratepy.execution.engine.inputs import FileChunks, ParquetFiles
 from cratepy.execution.engine.parquet import decoded_type
 from cratepy.execution.external.files.chunks import open_parquet, open_source_file, read_chunks
@@ -32,7 +32,7 @@ from cratepy.execution.external.files.options import CopyOptions, parse_copy_opt
 from cratepy.execution.external.files.path_columns import display_path, may_have_matches, read_folder_values
 from cratepy.execution.external.files.sources import SourceFile, find_files
 from cratepy.execution.external.files.values.cells import convert_strings
-from cratepy.execution.external.files.values.guessed_columns import fit_to_inferred_type, undo_parquet_casts
+from cratepy.execution.external.files.values.guessed_columns import fit_to_inferred_type
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.writes.rows.layout import TableLayout, make_layout
@@ -46,6 +46,7 @@ from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema, arrow_type, stored_type
 from cratepy.types.data_types import TEXT, DataType, TypeKind
+from cratepy.types.input_casts import convert_raw
 
 #: A deliberately low estimate of the size of a row, so that large files are assumed to have many rows.
 _ROW_BYTES: Final = 8
@@ -215,9 +216,7 @@ class FileScan:
         """Parse a chunk with the Parquet, JSON or CSV parser of COPY FROM."""
         layout = self._layout
         if not isinstance(chunk.data, bytes):
-            parsed = parse_parquet(chunk.data, self._wanted, layout, chunk.first_line, unknown="ignored")
-            undo_parquet_casts(parsed, chunk.data, layout)
-            return parsed
+            return parse_parquet(chunk.data, self._wanted, layout, chunk.first_line, unknown="ignored")
         if chunk.header is None:
             memory = make_json_parse_state(self._all, layout, needs_absent=False)
             memory.keeps_digits = not all(c.is_verified for c in self._table.columns if c.origin == "content")

@@ -92,6 +92,7 @@ def apply_changes(
     block.recognizes_objects = is_open(AccessPath.KNOWN_OBJECTS, context.settings)
     columns = {**image, **(others or {})}
     values: Sequence[pa.Array | list[Any]] | None = assigned
+    block.warnings = context.warnings
     are_raw = [is_raw_target(item.name, layout) for item in changes.assignments]
     if values is None:
         computed = [item for item in changes.assignments if not isinstance(item.expression, Column)]

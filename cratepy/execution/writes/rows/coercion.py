@@ -7,7 +7,6 @@ then changes the schema and retries with the new layout.
 
 from __future__ import annotations
 
-from decimal import Decimal
 from typing import Any
 
 import pyarrow as pa
@@ -22,8 +21,8 @@ from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, enco
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, too_many_columns
 from cratepy.types.arrow import from_arrow
-from cratepy.types.casts import read_epoch_millis
 from cratepy.types.data_types import UNDEFINED, DataType, TypeKind, innermost, is_undetermined
+from cratepy.types.input_casts import convert_values
 
 
 def coerce_column(
@@ -99,16 +98,10 @@ def _cast_column(
     """Cast values to a column's declared type, and return them as an array in the storage representation."""
     if source_type is not None:
         # The column was declared after the statement had been planned.
-        values = [
-            str(value) if type(value) is Decimal else value for value in raw_values(values, source_type, data_type)
-        ]
-        if innermost(data_type).has_micros:
-            values = [read_epoch_millis(value) for value in values]
-    elif not isinstance(values, list):
+        return convert_values(raw_values(values, source_type, data_type), data_type, block.errors, are_raw=True)
+    if not isinstance(values, list):
         return to_storage_array(values, data_type)
-    elif not is_raw:
-        return column_of_values(values, data_type)
-    return column_of_raw_values(values, data_type, block.errors)
+    return column_of_raw_values(values, data_type, block.errors) if is_raw else column_of_values(values, data_type)
 
 
 def _infer_new_column_type(block: RowBlock, name: str, values: list[Any], source_type: DataType) -> DataType:

@@ -9,10 +9,12 @@ accepts whichever comes first, so no race between writers can round an integer.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from types import NoneType
 from typing import Any, Final
 
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, Obstacle
 from cratepy.execution.column_values import (
     ValueConverter,
@@ -34,6 +36,8 @@ from cratepy.functions.exact_values import (
     keep_value,
     raw_value,
     read_string,
+    respell,
+    respelling_warning,
 )
 from cratepy.model.catalog.guessed_types import (
     find_widening_obstacle,
@@ -42,13 +46,15 @@ from cratepy.model.catalog.guessed_types import (
     types_by_keys,
     widen,
 )
+from cratepy.model.catalog.kept_conflicts import keeps_conflicts
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.types.arrow import arrow_type, from_arrow, stored_type, to_arrow
+from cratepy.types.casts import JSON_SCALAR_TYPES, has_time_form
 from cratepy.types.data_types import DataType, TypeKind, innermost, is_undetermined
+from cratepy.types.input_casts import ARROW_ERRORS
 
-_ARROW_ERRORS: Final = (pa.ArrowException, OverflowError, ValueError)
 #: A checked cast between these Arrow types either preserves every value or fails.
 _CHECKED_NUMBERS: Final = frozenset({pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.float64()})
 
@@ -58,8 +64,11 @@ _OLDER_NODES = "the cluster still has nodes of an older version"
 class InferredTypeTracker:
     """Tracks the inferred types of one column, possibly a new one, while a block's rows are fitted to it."""
 
-    def __init__(self, name: str, block: RowBlock | None = None) -> None:
+    def __init__(self, name: str, block: RowBlock | None = None, *, is_new: bool = False) -> None:
         self._name = name
+        #: Where to report values that were respelled. None if they are refused, or kept as conflicts.
+        self._warnings = None if block is None or keeps_conflicts(block.layout.definition) else block.warnings
+        block = None if is_new else block
         self._block = block
         self._column = None if block is None else block.layout.find(name)
         self._guessed = frozenset(() if self._column is None else self._column.guessed_keys)
@@ -72,6 +81,18 @@ class InferredTypeTracker:
     def may_be_large(self, keys: Keys) -> bool:
         """Return True if integers beyond 2**53 have been registered for the column or key."""
         return keys in self._large
+
+    def convert(self, value: Any, data_type: DataType, keys: Keys = ()) -> tuple[Any, DataType]:
+        """Do the same as `convert_or_widen`, but also take ``5`` for ``'5'`` and the reverse, with a warning."""
+        try:
+            return self.convert_or_widen(value, data_type, keys)
+        except ConversionError:
+            if self._warnings is None or (other := respell(value, data_type)) is value or other == value:
+                raise
+        found = self.convert_or_widen(other, data_type, keys)
+        if len(self._warnings) < limits.WRITE_WARNINGS_MAX:
+            self._warnings[respelling_warning(self._name, keys, found[1])] = None
+        return found
 
     def convert_or_widen(self, value: Any, data_type: DataType, keys: Keys = ()) -> tuple[Any, DataType]:
         """Convert a raw value losslessly, and return it with the type that holds it: ``data_type`` itself or a
@@ -172,7 +193,7 @@ def convert_inferred_column(
         if type(value) is str:
             value = read_string(value, data_type)
         try:
-            value, wider = guesses.convert_or_widen(value, data_type)
+            value, wider = guesses.convert(value, data_type)
         except CrateError as error:
             block.errors[row] = error.without_frames()
             value, wider = None, data_type
@@ -206,20 +227,18 @@ def _convert_whole_column(values: TargetValues, data_type: DataType, source_type
     wanted = stored_type(data_type)
     try:
         if isinstance(values, list):
-            if innermost(data_type).has_micros:
-                return None  # A raw integer is milliseconds.
-            is_exact = data_type.kind != TypeKind.DATE and all_exact(values, data_type.kind)
-            if data_type.element is not None and set(map(type, values)) <= {list, type(None)}:
-                elements = [element for value in values if value is not None for element in value]
-                is_exact = data_type.element.kind != TypeKind.DATE and all_exact(elements, data_type.element.kind)
             # Arrow rejects an integer that is out of range, or that a double may not hold exactly.
+            leaf, items = data_type, values
+            if data_type.element is not None and set(map(type, values)) <= {list, NoneType}:
+                leaf, items = data_type.element, [item for value in values if value is not None for item in value]
+            is_exact = leaf.kind != TypeKind.DATE and not has_time_form(leaf) and all_exact(items, leaf.kind)
             return to_arrow(values, data_type, for_storage=True) if is_exact else None
         if values.type in (wanted, arrow_type(data_type)) and source_type in (None, data_type):
             return values if values.type == wanted else values.cast(wanted)
         if values.type in _CHECKED_NUMBERS and wanted in _CHECKED_NUMBERS:
             array = values.cast(wanted)
             return None if values.type == pa.float64() and holds_large_integers(array) else array
-    except (*_ARROW_ERRORS, ConversionError):
+    except (*ARROW_ERRORS, ConversionError):
         return None
     return None
 
@@ -235,9 +254,7 @@ def column_value_converter(column: ColumnDefinition) -> ValueConverter | None:
     if fit is None or not column.is_guessed:
         return fit
     announces_large = innermost(data_type).is_integer and () not in column.large_integers
-    usual = {TypeKind.BIGINT: int, TypeKind.DOUBLE: float, TypeKind.TEXT: str, TypeKind.BOOLEAN: bool}.get(
-        data_type.kind
-    )
+    usual = next((kind for kind, one in JSON_SCALAR_TYPES.items() if one == data_type), None)
 
     def keep(value: Any) -> Any:
         kind = type(value)

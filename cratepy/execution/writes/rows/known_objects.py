@@ -19,13 +19,14 @@ import msgspec
 from cratepy import limits
 from cratepy.decoders import make_converter
 from cratepy.errors import CrateError
-from cratepy.execution.column_values import ValueConverter, convert_raw
+from cratepy.execution.column_values import ValueConverter, convert_list
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
 from cratepy.model.catalog.guessed_types import declared_type, types_by_keys
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.model.plan.expressions import Cast, Expression, Parameter
 from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.input_casts import convert_raw
 from cratepy.types.values import INTEGER_RANGES
 
 #: msgspec's cost per object grows with the number of possible keys, so wider objects are checked in Python.
@@ -41,10 +42,7 @@ _PARSED_KINDS: Final = frozenset({TypeKind.TIMESTAMP, TypeKind.TIMESTAMPTZ, Type
 
 def holds_objects(data_type: DataType) -> bool:
     """Return True if the type is an object or a (nested) array of objects."""
-    while data_type.kind == TypeKind.ARRAY:
-        assert data_type.element is not None
-        data_type = data_type.element
-    return data_type.kind == TypeKind.OBJECT
+    return innermost(data_type).kind == TypeKind.OBJECT
 
 
 def distinct_objects(values: Sequence[Any]) -> dict[int, Any]:
@@ -127,7 +125,7 @@ class KnownObjects:
             return self._make_object_converter(data_type, keys)
         if kind == TypeKind.ARRAY:
             assert data_type.element is not None
-            return functools.partial(_convert_list, self._make_converter(data_type.element, keys, may_change=False))
+            return functools.partial(convert_list, self._make_converter(data_type.element, keys, may_change=False))
         otherwise: ValueConverter = _refuse
         if may_change and kind == TypeKind.DOUBLE:
             otherwise = _integer_to_double
@@ -208,13 +206,6 @@ class KnownObjects:
 def _refuse(_value: Any) -> Any:
     """Raise ValueError, as the converter for a value that does not fit."""
     raise ValueError
-
-
-def _convert_list(each: ValueConverter, value: Any) -> list[Any]:
-    """Convert each non-NULL element with ``each``. Raise ValueError if the value is not a list."""
-    if type(value) is not list:
-        raise ValueError
-    return [None if item is None else each(item) for item in value]
 
 
 def _integer_to_double(value: Any) -> float:

@@ -13,6 +13,8 @@ CrateDB's ``ObjectIndexer`` and ``DynamicIndexer``, and its docs, "Data types / 
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Final
 
@@ -20,7 +22,6 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import BadRequest, ConversionError, CrateError, InvalidColumnName, SQLParseError
-from cratepy.execution.column_values import convert_raw
 from cratepy.execution.writes.rows.inferred_types import InferredTypeTracker
 from cratepy.execution.writes.rows.known_objects import KnownObjects, holds_objects
 from cratepy.execution.writes.rows.row_block import RowBlock
@@ -33,13 +34,11 @@ from cratepy.model.catalog.schema import Keys, too_many_columns
 from cratepy.records import dataclass
 from cratepy.types.canonical_strings import spell_non_finite
 from cratepy.types.cast_rules import stored_common_type
-from cratepy.types.casts import cast_json_value, format_for_message, has_time_form, to_json_value
+from cratepy.types.casts import JSON_SCALAR_TYPES, cast_json_value, format_for_message, to_document_value
 from cratepy.types.data_types import (
     BIGINT,
-    BOOLEAN,
     DOUBLE,
     LONG_INTEGER,
-    TEXT,
     UNDEFINED,
     DataType,
     Field,
@@ -49,12 +48,13 @@ from cratepy.types.data_types import (
     is_undetermined,
     numeric,
 )
+from cratepy.types.input_casts import convert_raw, refusal
+from cratepy.types.parsing import split_array
 
-_NEW_TYPES: Final[dict[type, DataType]] = {int: BIGINT, float: DOUBLE, Decimal: DOUBLE, str: TEXT, bool: BOOLEAN}
+_NEW_TYPES: Final = JSON_SCALAR_TYPES | {Decimal: DOUBLE}
 #: The precision of an inferred numeric, and its scale unless a value needs more.
 _NUMERIC_DIGITS: Final = 38
 _NUMERIC_SCALE: Final = 18
-_BIGINT_LIMIT: Final = 2**63
 #: Segments read strings or numbers of these kinds without validation, so an invalid value cannot be kept as a conflict.
 _UNCHECKED_KINDS: Final = frozenset({TypeKind.IP, TypeKind.UUID, TypeKind.REAL})
 
@@ -117,7 +117,7 @@ def fit_objects(
         fitted[row] = None
     if not others:
         return fitted, data_type
-    guesses = guesses or InferredTypeTracker(name)
+    guesses = guesses or InferredTypeTracker(name, block, is_new=True)
     shape = _type_to_shape(data_type, (), guesses)
     fitter = _Fitter(name, guesses, block)
     for row in others:
@@ -126,12 +126,7 @@ def fit_objects(
         try:
             fitted[row] = fitter.fit_column(value, shape)
         except (CrateError, _Mismatch) as error:
-            if isinstance(error, _Mismatch):
-                errors[row] = ConversionError(
-                    f"Cannot cast value `{format_for_message(value)}` to type `{data_type.name}`"
-                )
-            else:
-                errors[row] = error.without_frames()
+            errors[row] = refusal(value, data_type) if isinstance(error, _Mismatch) else error.without_frames()
             fitted[row] = None
             fitter.undo()
         if fitter.new_keys or fitter.conflicts:
@@ -249,11 +244,10 @@ class _Fitter:
         """Fit one whole, non-null value of the column to its shape and return it. Raises CrateError or _Mismatch."""
         match shape:
             case _Object():
-                return self._fit_object(_as_object(value), shape, self._name, depth=1)
+                return self._fit_object(_parse_as(dict, value), shape, self._name, depth=1)
             case _Array(element):
-                if not isinstance(value, list):
-                    raise _Mismatch
-                return [None if item is None else self.fit_column(item, element) for item in value]
+                items = _parse_as(list, value, split_array)
+                return [None if item is None else self.fit_column(item, element) for item in items]
             case _:
                 return self._fit(value, shape, self._name, depth=0)
 
@@ -351,13 +345,13 @@ class _Fitter:
 
     def _fit_inferred(self, value: Any, guessed: _InferredKey) -> Any:
         """Convert the value of a key with an inferred type to its JSON form, widening the type if necessary."""
-        kept, data_type = self._guesses.convert_or_widen(value, guessed.type, guessed.keys)
+        kept, data_type = self._guesses.convert(value, guessed.type, guessed.keys)
         if data_type is not guessed.type:
             guessed.type = data_type
             self.has_new_parts = True
         if innermost(data_type) == LONG_INTEGER:
             return _as_integers(kept)  # JSON has integers of any size.
-        return spell_non_finite(to_json_value(kept, data_type) if innermost(data_type).has_micros else kept)
+        return spell_non_finite(to_document_value(kept, data_type))
 
     def _fit_inferred_objects(self, value: Any, shape: _Shape, keys: Keys, path: str, *, depth: int) -> Any:
         """Fit the value of a key that was inferred to be an object or an array of objects.
@@ -394,7 +388,7 @@ class _Fitter:
         """Cast a non-null nested value to its declared shape. Raises _Mismatch if it does not fit."""
         match shape:
             case _Object():
-                return self._fit_object(_as_object(value), shape, path, depth=depth + 1)
+                return self._fit_object(_parse_as(dict, value), shape, path, depth=depth + 1)
             case _Array(element):
                 if not isinstance(value, list):
                     raise _Mismatch
@@ -402,15 +396,7 @@ class _Fitter:
             case _InferredKey():
                 raise AssertionError("a guessed key is fitted by its object")
             case DataType():
-                if _NEW_TYPES.get(type(value)) == shape:
-                    if type(value) is int and not -_BIGINT_LIMIT <= value < _BIGINT_LIMIT:
-                        raise _Mismatch
-                    return value if type(value) is not float else spell_non_finite(value)
                 try:
-                    if has_time_form(shape):
-                        return to_json_value(
-                            cast_json_value(float(value) if type(value) is Decimal else value, shape), shape
-                        )
                     fitted = convert_raw(value, shape)
                     if self._keeps_conflicts and innermost(shape).length is not None:
                         cast_json_value(fitted, shape, is_implicit=True)  # No cast of the plan has checked the length.
@@ -418,7 +404,7 @@ class _Fitter:
                         return value  # JSON has integers of any size.
                     if shape == LONG_INTEGER:
                         return int(fitted)  # It was an integer, which a cast of the whole object turned into a numeric.
-                    return spell_non_finite(fitted)
+                    return spell_non_finite(to_document_value(fitted, shape))
                 except CrateError:
                     raise _Mismatch from None
 
@@ -463,7 +449,7 @@ def _as_integers(value: Any) -> Any:
 
 def _exceeds_bigint(value: int) -> bool:
     """Return True if an integer is outside the range of bigint."""
-    return not -_BIGINT_LIMIT <= value < _BIGINT_LIMIT
+    return not -(2**63) <= value < 2**63
 
 
 def _merge_element_shapes(left: _Shape, right: _Shape) -> _Shape:
@@ -479,14 +465,12 @@ def _merge_element_shapes(left: _Shape, right: _Shape) -> _Shape:
     raise _Mismatch
 
 
-def _as_object(value: Any) -> dict[str, Any]:
-    """Return the value as a dict, parsing a string as JSON. Raise _Mismatch if it is not an object."""
+def _parse_as(kind: type, value: Any, parse: Callable[[str], Any] = msgspec.json.decode) -> Any:
+    """Return the value as a dict or a list, parsing it if it is a string. Raise _Mismatch if it is something else."""
     if isinstance(value, str):
-        try:
-            value = msgspec.json.decode(value)
-        except (msgspec.DecodeError, RecursionError):
-            raise _Mismatch from None
-    if not isinstance(value, dict):
+        with contextlib.suppress(ValueError, RecursionError):
+            value = parse(value)
+    if not isinstance(value, kind):
         raise _Mismatch
     return value
 

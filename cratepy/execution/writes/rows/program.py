@@ -18,7 +18,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import CrateError, VersionConflict
-from cratepy.execution.column_values import ValueConverter, convert_raw, exact_types
+from cratepy.execution.column_values import ValueConverter
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.rows.column_changes import find_column_conflict, has_widened, reject_truncated_fractions
@@ -60,7 +60,9 @@ from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind
+from cratepy.types.input_casts import convert_parameter
 from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop
+from cratepy.types.registry import definition_of
 
 #: The Python types of raw values, which a column of inferred type accepts without a cast.
 _RAW_TYPES: Final = frozenset[type]({bool, int, float, decimal.Decimal, str, list, dict})
@@ -286,7 +288,7 @@ class RowInsert:
             for position, number, data_type, exact, fit in self.parameters:
                 value = given[number]
                 if value is not None:
-                    row[position] = fit(value if type(value) in exact else convert_raw(value, data_type))
+                    row[position] = fit(value if type(value) in exact else convert_parameter(value, data_type))
             if self.computed:
                 values = call_on_event_loop(compute_constants, [one for _, one, _ in self.computed], context)
                 for (position, _, fit), value in zip(self.computed, values, strict=True):
@@ -308,8 +310,7 @@ class RowInsert:
 
 def _convert_parameter(value: Any, data_type: DataType) -> Any:
     """Convert a parameter's value to its SQL type, unless it already has that type or the type is undefined."""
-    is_exact = value is None or type(value) in exact_types(data_type.kind) or data_type is UNDEFINED
-    return value if is_exact else convert_raw(value, data_type)
+    return value if data_type is UNDEFINED else convert_parameter(value, data_type)
 
 
 def _on_raw_value(keep: ValueConverter, data_type: DataType) -> ValueConverter:
@@ -361,7 +362,7 @@ def compile_row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | Non
                 except _FALLBACK_ERRORS:
                     return None
             case Parameter(index, data_type):
-                exact = _RAW_TYPES if is_raw else exact_types(data_type.kind)
+                exact = _RAW_TYPES if is_raw else definition_of(data_type).value_types
                 parameters.append((position, index, data_type, exact, fit))
             case _:
                 computed.append((position, expression, fit))

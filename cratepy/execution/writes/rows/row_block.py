@@ -68,6 +68,8 @@ class RowBlock:
     large_integers: set[tuple[str, Keys]] = field(default_factory=set)
     #: The rows with a value that was kept without a sub-column, by column name, keys and reason.
     conflicts: dict[tuple[str, Keys, str], list[int]] = field(default_factory=dict)
+    #: The statement's warnings for its client, to which the conversion of these rows adds.
+    warnings: dict[str, None] = field(default_factory=dict)
     #: How many more columns and keys the table may get; None until a row brings a new one.
     _free_columns: int | None = None
 

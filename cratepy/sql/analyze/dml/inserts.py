@@ -28,6 +28,7 @@ from cratepy.sql.analyze.dml.targets import (
     dynamic_type,
     has_fraction,
     highest_oid,
+    is_time_for_text,
     keep_raw_value,
     needs_zone,
     returned_columns,
@@ -417,6 +418,8 @@ def _source_cast_type(target: ColumnDefinition | None, kind: DataType, source: D
         return source
     if target is not None and not takes_raw_values(target):
         return declared_type(target, kind)
+    if is_time_for_text(source, kind):
+        return kind
     if _is_unconstrained_numeric(source):
         return source
     if kind.kind == TypeKind.UNDEFINED:

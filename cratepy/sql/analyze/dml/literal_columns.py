@@ -1,7 +1,7 @@
 """Converts columns of literals to the types of the target columns, on the fast path of INSERT … VALUES.
 
-The common cases (integers into integer columns, strings into text columns) need no work per value. Other values are
-converted one by one, with the same casts as a literal in an expression.
+The common cases (integers into integer columns, strings into text columns) need no work per value. Other values get the
+same casts as a literal in an expression, in their array form for long columns of strings.
 """
 
 from __future__ import annotations
@@ -9,6 +9,9 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Any, Final
 
+import pyarrow as pa
+
+from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, NotNullViolation, SQLParseError
 from cratepy.model.catalog.cut_keys import cut_key_warning, cuts_digits, has_finer_digits
 from cratepy.model.catalog.guessed_types import declared_type, takes_raw_values
@@ -19,7 +22,8 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.session_zone import prepare_cast_operand, zone_of_cast
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.statement_tree import LiteralRows
-from cratepy.types.casts import convert
+from cratepy.types.arrow import from_arrow
+from cratepy.types.casts import convert, read_json_value
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -32,12 +36,10 @@ from cratepy.types.data_types import (
     DataType,
     TypeKind,
 )
-from cratepy.types.parsing import parse_iso_timestamp
-from cratepy.types.temporal import MICROS
+from cratepy.types.input_casts import try_cast_column
 from cratepy.types.values import INTEGER_RANGES
 from cratepy.types.zoned_casts import convert_in_zone, holds_moments, resolve_local_times
 
-_LONG_MAX: Final = 2**63 - 1
 #: The length of ``yesterday``. An ordinary date is longer.
 _SPECIAL_TIME_CHARS_MAX: Final = 9
 
@@ -127,9 +129,7 @@ def _convert_column(values: list[Any], kinds: frozenset[str], target: DataType) 
     ``kinds`` says which literals occur: "s" for strings, "b" for booleans, "i" for integers and "n" for decimals.
     """
     kind = target.kind
-    if kinds <= {"s"} and kind == TypeKind.TEXT and target.length is None:
-        return values
-    if kinds <= {"b"} and kind == TypeKind.BOOLEAN:
+    if not kinds or (kinds == {"s"} and target == TEXT) or (kinds == {"b"} and target == BOOLEAN):
         return values
     if kinds <= {"i"} and kind in INTEGER_RANGES and not target.has_micros:
         low, high = INTEGER_RANGES[kind]
@@ -138,22 +138,20 @@ def _convert_column(values: list[Any], kinds: frozenset[str], target: DataType) 
             return values
     if kinds <= {"i", "n"} and kind == TypeKind.DOUBLE:
         return [None if value is None else float(value) for value in values]
-    if not kinds:
-        return values
-    if kinds <= {"s"} and target.is_timestamp and target.precision in (None, MICROS.digits):
-        return [None if value is None else _parse_timestamp(value, target) for value in values]
+    if kinds == {"s"} and len(values) >= limits.CAST_COLUMN_VALUES_MIN:
+        if (found := try_cast_column(pa.array(values, pa.string()), TEXT, target)) is not None:
+            return from_arrow(found, target)
     return [None if value is None else _convert_value(value, kinds, target) for value in values]
 
 
 def _convert_value(value: Any, kinds: frozenset[str], target: DataType) -> Any:
     """Implicitly cast one literal to the target type. ``kinds`` are the kinds of literal in its column."""
-    source = _literal_type(value, kinds)
-    if source == DOUBLE and target.kind == TypeKind.NUMERIC:
-        source = NUMERIC
-    elif source == DOUBLE:
-        value = float(value)
-    elif source == NUMERIC:
-        value = str(value)
+    # A number with a decimal point is still a string. The scanner does not take columns that mix them with strings.
+    if type(value) is str and "n" in kinds:
+        value, source = (value, NUMERIC) if target.kind == TypeKind.NUMERIC else (float(value), DOUBLE)
+    else:
+        value, source = read_json_value(value, TEXT)
+        source = INTEGER if source == BIGINT and -(2**31) <= value < 2**31 else source
     try:
         return convert(value, source, target, is_implicit=True)
     except CrateError as error:
@@ -161,24 +159,3 @@ def _convert_value(value: Any, kinds: frozenset[str], target: DataType) -> Any:
             raise SQLParseError(error.message) from error
         shown = f"'{value}'" if isinstance(value, str) and source == TEXT else str(value)
         raise ConversionError(f"Cannot cast `{shown}` of type `{source.name}` to type `{target.name}`") from error
-
-
-def _parse_timestamp(text: str, target: DataType) -> int:
-    """Parse a timestamp to ticks since the epoch. The common format is parsed in C, others by the cast."""
-    plain = parse_iso_timestamp(text, keeps_zone=target.kind == TypeKind.TIMESTAMPTZ, unit=target.unit)
-    if plain is not None:
-        return plain
-    result: int = _convert_value(text, frozenset("s"), target)
-    return result
-
-
-def _literal_type(value: Any, kinds: frozenset[str]) -> DataType:
-    """Return the SQL type of a scanned literal. A number with a decimal point is still a string at this stage."""
-    if isinstance(value, bool):
-        return BOOLEAN
-    if isinstance(value, int):
-        if -(2**31) <= value < 2**31:
-            return INTEGER
-        return BIGINT if -_LONG_MAX - 1 <= value <= _LONG_MAX else NUMERIC
-    # The scanner does not take columns that mix decimals with strings.
-    return DOUBLE if "n" in kinds else TEXT

@@ -40,6 +40,7 @@ from cratepy.sql.parse import tree
 from cratepy.types.cast_rules import common_type
 from cratepy.types.data_types import (
     BIGINT,
+    DATETIME_KINDS,
     DOUBLE,
     LONG_INTEGER,
     OBJECT,
@@ -52,6 +53,7 @@ from cratepy.types.data_types import (
     decimal_digits,
     innermost,
     is_undetermined,
+    with_element,
     with_micros,
 )
 from cratepy.types.zoned_casts import depends_on_zone
@@ -144,6 +146,8 @@ def keep_raw_value(context: Context, expression: Expression, guessed: DataType) 
         expression = keep_micros(context, expression)
     if needs_zone(context, expression.type, guessed):
         expression = cast_to(context, expression, with_micros(guessed))
+    if is_time_for_text(expression.type, guessed):
+        return cast_to(context, keep_micros(context, expression), guessed)
     if isinstance(expression, Parameter):
         if not (innermost(guessed).has_micros or innermost(expression.type).has_micros):
             context.guessed_parameters.add(expression.index)  # A raw integer would be milliseconds.
@@ -151,6 +155,11 @@ def keep_raw_value(context: Context, expression: Expression, guessed: DataType) 
     if isinstance(expression, Literal) and expression.written is not None and guessed.kind == TypeKind.NUMERIC:
         return to_exact_numeric(expression)
     return _convert_undeclared_numerics(decimals_as_doubles(context, default_to_any_json(expression)), UNDEFINED)
+
+
+def is_time_for_text(source: DataType, guessed: DataType) -> bool:
+    """Return True if times go to a guessed text. The plan casts them, because the writer would only see numbers."""
+    return innermost(source).kind in DATETIME_KINDS and with_element(source, TEXT) == guessed
 
 
 def cast_declared(

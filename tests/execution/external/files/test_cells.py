@@ -10,10 +10,12 @@ from typing import Any
 import pytest
 
 from cratepy.errors import CrateError
+from cratepy.execution.column_values import column_of_raw_values
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.execution.external.files.values.cells import convert_strings
 from cratepy.execution.writes.rows.layout import make_layout
+from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import BIGINT, BOOLEAN, DATE, DOUBLE, INTEGER, TIMESTAMPTZ, DataType
 from tests.execution.writes.fakes import ID, column, table
 
@@ -29,7 +31,7 @@ def read(texts: list[Any], data_type: DataType, **options: Any) -> tuple[list[An
     parsed = block(texts, data_type, **options)
     values = parsed.columns[0]
     if not isinstance(values, list):
-        values = [v if v is None or not isinstance(v, datetime) else ms(v.isoformat()) for v in values.to_pylist()]
+        values = from_arrow(values, data_type)
     return values, parsed.errors
 
 
@@ -144,4 +146,7 @@ def test_numbers_that_look_like_days_seconds_or_years_cause_a_warning(values: li
 
 def test_vectors_are_read_from_json_arrays() -> None:
     vector = DataType("float_vector", length=2)
-    assert read(["[1.5, 2]", None, "x"], vector)[0] == [[1.5, 2.0], None, "x"]
+    errors: dict[int, CrateError] = {}
+    stored = column_of_raw_values(read(["[1.5, 2]", None, "x", "{3,4}"], vector)[0], vector, errors)
+    assert stored.to_pylist() == [[1.5, 2.0], None, None, [3.0, 4.0]]
+    assert list(errors) == [2]

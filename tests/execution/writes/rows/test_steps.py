@@ -10,7 +10,7 @@ import pyarrow as pa
 import pytest
 
 from cratepy.errors import CrateError
-from cratepy.execution.column_values import column_of_raw_values, convert_raw, exact_types, value_converter
+from cratepy.execution.column_values import column_of_raw_values, value_converter
 from cratepy.execution.value_lengths import enforce_length, has_length_limit
 from cratepy.execution.writes.rows.identity import make_row_id_function, set_ids
 from cratepy.execution.writes.rows.layout import make_layout
@@ -35,6 +35,7 @@ from cratepy.types.data_types import (
     object_of,
     varchar,
 )
+from cratepy.types.input_casts import convert_parameter
 from tests.execution.writes.fakes import column, table
 
 #: Each type, with the minimum number of the edge values below that the single-row path must accept. A step that
@@ -100,7 +101,7 @@ def _by_row(value: Any, data_type: DataType) -> Any:
     fit = value_converter(data_type)
     assert fit is not None
     try:
-        return fit(value if type(value) in exact_types(data_type.kind) else convert_raw(value, data_type))
+        return fit(convert_parameter(value, data_type))
     except (CrateError, ValueError, TypeError, OverflowError):
         return None
 

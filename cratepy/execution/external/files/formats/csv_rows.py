@@ -27,23 +27,23 @@ from cratepy.execution.external.files.formats.parsed_block import (
     Chunk,
     ParsedBlock,
     UnknownNames,
-    to_stored_array,
+    may_be_misread,
 )
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
-from cratepy.types.data_types import TEXT, DataType, TypeKind
+from cratepy.types.data_types import TEXT, TypeKind
 from cratepy.types.temporal import (
     MICROS,
 )
 
 _TRUE: Final = ["true", "t", "TRUE", "True"]
 _FALSE: Final = ["false", "f", "FALSE", "False"]
-#: The modes tried with Arrow's reader, best first: typed columns; timestamps with a UTC offset; timestamps as strings
-#: (mainly for milliseconds, which CrateDB writes); all columns as strings.
-_MODES: Final = ("plain", "zoned", "stamps", "texts")
+#: The modes tried with Arrow's reader, best first: typed columns; timestamps as strings, for those with an offset and
+#: for milliseconds, which CrateDB writes; all columns as strings.
+_MODES: Final = ("plain", "stamps", "texts")
 
 
 @dataclass(slots=True)
@@ -101,14 +101,8 @@ def parse_csv(
     if table is None or _has_blank_or_misaligned_rows(table, columns, chunk):
         return _parse_by_record(chunk, columns, chunk.header, new, layout, options)
     targets = tuple(names[index] for index in columns.targets)
-    parsed = [to_stored_array(table.column(str(index)), _type_of(names[index], layout)) for index in columns.targets]
+    parsed = [table.column(str(index)).combine_chunks() for index in columns.targets]
     return ParsedBlock(table.num_rows, targets, parsed, _LazyLines(chunk, chunk.header.delimiter))
-
-
-def _type_of(name: str, layout: TableLayout) -> DataType:
-    """Return the type of a table column, or text for a new column, since CSV values are untyped."""
-    column = layout.find(name)
-    return TEXT if column is None else column.type
 
 
 def _parse_with_arrow(
@@ -122,7 +116,7 @@ def _parse_with_arrow(
     types = {str(index): pa.string() for index in columns.unnamed}
     for index in columns.targets:
         name = columns.names[index]
-        data_type = _type_of(name, layout)
+        data_type = TEXT if (column := layout.find(name)) is None else column.type
         if (
             data_type.kind not in PARSED_KINDS
             or mode == "texts"
@@ -136,12 +130,10 @@ def _parse_with_arrow(
             or (data_type.is_numeric and layout.column(name).is_guessed)
         ):
             types[str(index)] = pa.string()
-        elif data_type.kind == TypeKind.TIMESTAMPTZ and mode == "zoned":
-            types[str(index)] = data_type.unit.arrow_utc
         else:
             types[str(index)] = stored_type(data_type)
     try:
-        return pacsv.read_csv(
+        table = pacsv.read_csv(
             pa.BufferReader(data),
             read_options=pacsv.ReadOptions(
                 column_names=[str(index) for index in range(len(columns.names))], use_threads=False
@@ -159,6 +151,7 @@ def _parse_with_arrow(
         )
     except pa.ArrowInvalid:
         return None
+    return None if may_be_misread(table, data) else table
 
 
 def _has_blank_or_misaligned_rows(table: pa.Table, columns: _Columns, chunk: Chunk) -> bool:

@@ -34,7 +34,7 @@ from cratepy.execution.external.files.formats.parsed_block import (
     ParsedBlock,
     UnknownNames,
     check_new_columns,
-    to_stored_array,
+    may_be_misread,
 )
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
@@ -98,13 +98,14 @@ def _keeps_digits(column: ColumnDefinition) -> bool:
 def _parse_with_arrow(data: bytes, schema: pa.Schema) -> pa.Table | None:
     """Parse all rows with Arrow's JSON reader, which releases the GIL. Return None if a row does not fit the schema."""
     try:
-        return pajson.read_json(
+        table = pajson.read_json(
             pa.BufferReader(data),
             read_options=pajson.ReadOptions(use_threads=False, block_size=len(data) + 1),
             parse_options=pajson.ParseOptions(explicit_schema=schema, unexpected_field_behavior="error"),
         )
     except pa.ArrowInvalid:
         return None
+    return None if may_be_misread(table, b"") else table  # JSON has no hexadecimal numbers.
 
 
 def parse_json(
@@ -125,7 +126,7 @@ def parse_json(
         table = _parse_with_arrow(data, schema)
         if table is not None and table.num_rows == lines and not _may_have_rounded(table, layout):
             state.schemas = [schema]
-            columns = [to_stored_array(table.column(name), layout.column(name).type) for name in wanted]
+            columns = [table.column(name).combine_chunks() for name in wanted]
             return ParsedBlock(lines, tuple(wanted), columns, chunk.line_of)
     return _parse_objects(data, lines, wanted, layout, chunk, state.decoder, unknown=unknown)
 
@@ -216,7 +217,7 @@ def _parse_line_by_line(
 
 
 def _cast_decimals(value: Any, column: ColumnDefinition, data_type: DataType | None, keys: Keys) -> Any:
-    """Replace the Decimals in a JSON value with the strings or floats that casts to the declared types accept.
+    """Replace the Decimals in a JSON value with floats, unless a number or a text of a declared type gets them.
 
     Decimals under inferred or new keys are kept. ``keys`` is the value's path in the column, and ``data_type`` its
     type, or None under a key that has no type and cannot be added.
@@ -226,7 +227,7 @@ def _cast_decimals(value: Any, column: ColumnDefinition, data_type: DataType | N
             return value if column.is_guessed else float(value)
         if is_guessed_at(column, keys) or data_type.kind == TypeKind.UNDEFINED:
             return value
-        return str(value) if data_type.kind in (TypeKind.NUMERIC, TypeKind.TEXT) else float(value)
+        return value if data_type.is_numeric or data_type.kind == TypeKind.TEXT else float(value)
     if type(value) is list:
         return [_cast_decimals(item, column, data_type and innermost(data_type), keys) for item in value]
     if type(value) is not dict:

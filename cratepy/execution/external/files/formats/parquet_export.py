@@ -16,13 +16,13 @@ from uuid import UUID
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, UnsupportedFeature
-from cratepy.execution.column_values import convert_raw
 from cratepy.functions.stored_keys import read_stored_value
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.types.arrow import JSON_KINDS, from_arrow, is_text, stored_type
 from cratepy.types.canonical_strings import bytea_bytes, document_text, time_micros
-from cratepy.types.casts import to_json_value
+from cratepy.types.casts import has_time_form, to_json_value
 from cratepy.types.data_types import JSON_TEXT_KINDS, DataType, TypeKind, innermost
+from cratepy.types.input_casts import convert_raw
 from cratepy.types.temporal import (
     TICKS_PER_DAY,
 )
@@ -137,7 +137,7 @@ def _native_value(value: Any, data_type: DataType) -> Any:
         return document_text(value)
     if data_type.element is not None or data_type.kind in (TypeKind.OBJECT, TypeKind.UNDEFINED):
         raise ConversionError(f"`{document_text(value)}` is not of type `{data_type.name}`")
-    if data_type.has_micros or data_type.kind == TypeKind.INTERVAL:
+    if has_time_form(data_type):
         return _native_time(value, data_type)
     converted = convert_raw(value, data_type)
     # A value that conflicts with its key's type is stored unchanged in the object. JSON writes NaN as a string.

@@ -1,12 +1,13 @@
 """Converts batches of a Parquet file into table columns.
 
-Where Arrow's cast agrees with CrateDB's, a whole column is cast at once. Other columns are converted value by value,
-like JSON. New columns of a dynamic table get the file's types, except that types without an equivalent (times of day,
+Numbers, booleans and times are cast as SQL values of their own types. Other columns are converted value by value, like
+JSON. New columns of a dynamic table get the file's types, except that types without an equivalent (times of day,
 durations) become text. Timestamps in microseconds or nanoseconds become ``timestamp(6)``.
 """
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import re
 import uuid
@@ -14,7 +15,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError, InvalidColumnName
@@ -27,8 +27,9 @@ from cratepy.model.catalog.guessed_types import is_guessed_at
 from cratepy.model.catalog.names import check_key_name
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.storage.operations import ColumnRange
-from cratepy.types.arrow import TEXT_KINDS
+from cratepy.types.arrow import DECIMAL128_DIGITS_MAX
 from cratepy.types.canonical_strings import bytea_text
+from cratepy.types.cast_rules import can_cast
 from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import (
     BIGINT,
@@ -36,8 +37,10 @@ from cratepy.types.data_types import (
     BYTE,
     BYTEA,
     DATE,
+    DATETIME_KINDS,
     DOUBLE,
     INTEGER,
+    NUMERIC_KINDS,
     OBJECT,
     REAL,
     SMALLINT,
@@ -54,9 +57,10 @@ from cratepy.types.data_types import (
     is_undetermined,
     numeric,
     object_of,
+    with_element,
     with_micros,
-    with_millis,
 )
+from cratepy.types.input_casts import convert_column
 from cratepy.types.temporal import (
     MICROS,
     MILLIS,
@@ -70,6 +74,7 @@ _TYPES: Final[dict[pa.DataType, DataType]] = {
     pa.int64(): BIGINT, pa.uint8(): SMALLINT, pa.uint16(): INTEGER, pa.uint32(): BIGINT, pa.uint64(): numeric(20),
     pa.float16(): REAL, pa.float32(): REAL, pa.float64(): DOUBLE, pa.date32(): DATE, pa.date64(): DATE, pa.uuid(): UUID,
 }  # fmt: skip
+_SCALAR_KINDS: Final = NUMERIC_KINDS | DATETIME_KINDS | {TypeKind.BOOLEAN}
 
 
 def column_type(arrow_type: pa.DataType, seen: ParquetValueStats | None = None) -> DataType:
@@ -120,7 +125,7 @@ def may_match(group: Any, schema: pa.Schema, ranges: Sequence[ColumnRange]) -> b
             )
         elif pa.types.is_date32(of):
             least, most = known.min_raw * TICKS_PER_DAY, known.max_raw * TICKS_PER_DAY
-        elif pa.types.is_signed_integer(of) or pa.types.is_string(_canonical_type(of)):
+        elif pa.types.is_signed_integer(of) or pa.types.is_string(_map_types(of, _canonical_type)):
             least, most = known.min_raw, known.max_raw
         else:
             continue
@@ -175,23 +180,22 @@ def _convert_column(
     type.
     """
     data_type = UNDEFINED if column is None else column.type
-    array = _drop_overflowing_seconds(array, errors)
-    try:
-        keeps_micros = with_millis(data_type) != data_type
-        array = array.cast(_canonical_type(array.type, keeps_micros=keeps_micros), safe=False)
+    source, is_guessed = column_type(array.type), column is not None and column.is_guessed
+    # After an error here, the values are read one by one.
+    with contextlib.suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
+        array = array.cast(_map_types(array.type, _canonical_type), safe=False)
         if pa.types.is_binary(array.type) and data_type.kind not in (TypeKind.BYTEA, TypeKind.UUID):
             array = array.cast(pa.string())
         # Arrow's reader does not validate UTF-8.
         if is_utf8(array):
             if pa.types.is_string(array.type) or (pa.types.is_int64(array.type) and data_type.is_timestamp):
                 return array
-            if _is_cast_by_arrow(array.type, data_type):
-                return to_storage_array(array, data_type)
-    except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
-        pass  # Some value does not fit, so convert them one by one.
+            if (cast := (_keep_values if is_guessed else _cast_values)(array, source, data_type, errors)) is not None:
+                return cast
     convert = _make_converter(array.type, data_type, column, ())
     if (as_integers := _map_types(array.type, _time_as_integer)) != array.type:
-        array = array.cast(_map_types(array.type, _time_as_timestamp)).cast(as_integers)
+        array = array.cast(_map_types(array.type, lambda of: MILLIS.arrow if pa.types.is_date(of) else of))
+        array = array.cast(as_integers)
     values = _python_values(array)
     for row, value in enumerate(values):
         try:
@@ -204,38 +208,37 @@ def _convert_column(
     return values
 
 
-def _drop_overflowing_seconds(array: pa.Array, errors: dict[int, CrateError]) -> pa.Array:
-    """Replace by NULL the values with more seconds than milliseconds can count, and record their rows in ``errors``.
-
-    The cast that cuts off nanoseconds is unchecked, and would turn such a value into another time.
-    """
-    wanted = _map_types(array.type, _seconds_as_millis)
-    if wanted == _map_types(array.type, _unchanged):
-        return array
-    is_dropped: np.ndarray = np.zeros(len(array), bool)
-    pending = [np.arange(len(array))]
-    while pending:
-        rows = pending.pop()
-        try:
-            array.take(rows).cast(wanted)
-        except pa.ArrowNotImplementedError:
-            return array
-        except pa.ArrowInvalid:
-            if len(rows) > 1:
-                pending += np.array_split(rows, 2)
-            else:
-                is_dropped[rows] = True
-    error = ConversionError(f"Cannot read a value of type {array.type}: it is out of range")
-    for row in np.flatnonzero(is_dropped).tolist():
-        errors.setdefault(row, error)
-    return array.take(pa.array(np.arange(len(array)), mask=is_dropped)) if is_dropped.any() else array
+def _cast_values(array: pa.Array, source: DataType, target: DataType, errors: dict[int, CrateError]) -> pa.Array | None:
+    """Cast numbers, booleans, times or lists of them to a declared type. Return None for any other pair of types."""
+    leaf = innermost(source)
+    if leaf == BOOLEAN and innermost(target).is_numeric:
+        source = with_element(source, BYTE)  # A file's booleans count as 1 and 0.
+    elif source == INTEGER and target == DATE:
+        source = DATE  # Days, from a writer that does not mark its dates.
+    elif leaf.kind not in _SCALAR_KINDS and not (source == target and array.type == pa.list_(pa.string())):
+        return None
+    if is_undetermined(target) or not can_cast(source, target, explicit=True):
+        return None
+    return convert_column(to_storage_array(array, source), source, target, errors)
 
 
-def _seconds_as_millis(arrow_type: pa.DataType) -> pa.DataType:
-    """Return the type in milliseconds for a timestamp or a duration in seconds, and any other type unchanged."""
-    if pa.types.is_timestamp(arrow_type) and arrow_type.unit == "s":
-        return pa.timestamp("ms", arrow_type.tz)
-    return pa.duration("ms") if arrow_type == pa.duration("s") else arrow_type
+def _keep_values(
+    array: pa.Array, source: DataType, target: DataType, errors: dict[int, CrateError]
+) -> pa.Array | list[Any] | None:
+    """Cast a column like `_cast_values` if that changes no value of a guessed type. Otherwise return raw values."""
+    leaf, wanted = innermost(source), innermost(target)
+    holds_times = leaf.kind in DATETIME_KINDS and (wanted.is_timestamp or wanted == TEXT)
+    if source == target or holds_times or (leaf, wanted) == (REAL, DOUBLE) or leaf.kind not in _SCALAR_KINDS:
+        return _cast_values(array, source, target, errors)
+    if (leaf.is_integer or leaf.kind == wanted.kind) and wanted.is_numeric:
+        found = _cast_values(array, source, target, {})
+        if found is not None and convert_column(found, target, source, {}).equals(to_storage_array(array, source)):
+            return found
+    if source.kind in DATETIME_KINDS:
+        return (array.cast(source.unit.arrow_utc) if source.kind == TypeKind.TIMESTAMPTZ else array).cast(pa.string())
+    # Text keeps the digits of a decimal that is too wide for a table.
+    is_text = wanted == TEXT and (leaf.precision or 0) > DECIMAL128_DIGITS_MAX
+    return None if is_text or leaf.kind in DATETIME_KINDS else list(array.to_pylist())
 
 
 def _python_values(array: pa.Array) -> list[Any]:
@@ -302,8 +305,14 @@ def _make_converter(
         convert = "{:f}".format
     elif pa.types.is_time(arrow_type):
         convert = _format_time
+    elif arrow_type == pa.timestamp("s"):
+        convert = _seconds_to_millis
     elif arrow_type == MICROS.arrow:
-        convert = partial(to_json_value, data_type=data_type) if data_type.has_micros else _to_milliseconds
+        convert = (
+            partial(to_json_value, data_type=data_type)
+            if data_type.has_micros
+            else partial(MILLIS.convert, source=MICROS)
+        )
     elif pa.types.is_duration(arrow_type) and data_type.kind == TypeKind.INTERVAL:
         convert = _format_duration
     elif pa.types.is_interval(arrow_type):
@@ -319,8 +328,10 @@ def _unchanged(value: Any) -> Any:
     return value
 
 
-def _to_milliseconds(micros: int) -> int:
-    return MILLIS.convert(micros, MICROS)
+def _seconds_to_millis(seconds: int) -> int:
+    if not -(2**63) <= (millis := seconds * MILLIS.per_second) < 2**63:
+        raise ConversionError("Cannot read a value of type timestamp[s]: it is out of range")
+    return millis
 
 
 def _format_duration(duration: datetime.timedelta) -> str:
@@ -358,22 +369,17 @@ def _convert_bytes(data_type: DataType, value: bytes) -> str:
     return bytea_text(value) if data_type == UNDEFINED and re.search(CONTROL_CHARACTER, text) else text
 
 
-def _canonical_type(arrow_type: pa.DataType, *, keeps_micros: bool = False) -> pa.DataType:
-    """Return the canonical form of an Arrow type: no dictionaries, views or large variants.
+def _canonical_type(arrow_type: pa.DataType) -> pa.DataType:
+    """Map the variants of Arrow's timestamp, time, duration, string and binary types to few types.
 
-    Times are in milliseconds. Finer durations are in microseconds, and so are finer timestamps with ``keeps_micros``.
+    The cast to them cuts off nanoseconds, and so is unchecked. Seconds stay as they are, because they could overflow.
     """
-    return _map_types(arrow_type, partial(_canonical_scalar_type, keeps_micros=keeps_micros))
-
-
-def _canonical_scalar_type(arrow_type: pa.DataType, *, keeps_micros: bool) -> pa.DataType:
-    """Map the variants of Arrow's timestamp, time, duration, string and binary types to one type each."""
     if pa.types.is_timestamp(arrow_type):
-        return (unit_of_arrow(arrow_type) if keeps_micros else MILLIS).arrow
+        return pa.timestamp(arrow_type.unit.replace("n", "u"))
     if pa.types.is_time(arrow_type):
         return pa.time64("us")
-    if pa.types.is_duration(arrow_type):
-        return pa.duration("us" if arrow_type.unit in ("us", "ns") else "ms")
+    if arrow_type == pa.duration("ns"):
+        return pa.duration("us")
     if (
         pa.types.is_large_string(arrow_type)
         or pa.types.is_string_view(arrow_type)
@@ -381,11 +387,6 @@ def _canonical_scalar_type(arrow_type: pa.DataType, *, keeps_micros: bool) -> pa
     ):
         return pa.string()
     return pa.binary() if is_binary(arrow_type) else arrow_type
-
-
-def _time_as_timestamp(arrow_type: pa.DataType) -> pa.DataType:
-    """Return the timestamp type for an Arrow date type, and any other type unchanged."""
-    return MILLIS.arrow if pa.types.is_date(arrow_type) else arrow_type
 
 
 def _time_as_integer(arrow_type: pa.DataType) -> pa.DataType:
@@ -408,23 +409,6 @@ def _map_types(arrow_type: pa.DataType, change: Callable[[pa.DataType], pa.DataT
     if pa.types.is_map(arrow_type):
         return pa.map_(_map_types(arrow_type.key_type, change), _map_types(arrow_type.item_type, change))
     return change(arrow_type)
-
-
-def _is_cast_by_arrow(arrow_type: pa.DataType, data_type: DataType) -> bool:
-    """Return True if the column may be cast from this Arrow type to the SQL type as a whole array.
-
-    That is assumed to match CrateDB's cast unless only one of the two is text, or the SQL type is undefined. Lists are
-    judged by their elements. The cast itself may still fail.
-    """
-    if data_type.element is not None and _is_list(arrow_type):
-        return _is_cast_by_arrow(arrow_type.value_type, data_type.element)
-    if pa.types.is_string(arrow_type):
-        return data_type.kind == TypeKind.TEXT
-    if data_type.has_micros:
-        return (pa.types.is_timestamp(arrow_type) or pa.types.is_date(arrow_type)) and data_type == with_micros(
-            data_type
-        )
-    return data_type.kind not in TEXT_KINDS and data_type.kind not in (TypeKind.UNDEFINED, TypeKind.INTERVAL)
 
 
 def _is_list(arrow_type: pa.DataType) -> bool:

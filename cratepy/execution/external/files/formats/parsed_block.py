@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import field
 from typing import Any, Final, Literal
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
@@ -22,22 +23,11 @@ from cratepy.execution.external.files.formats.csv_header import Header
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS
 from cratepy.records import dataclass
-from cratepy.types.arrow import stored_type
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import INTEGER_KINDS, TIMESTAMP_KINDS, TypeKind
+from cratepy.types.fixed_width import view_numbers
 
-#: The type kinds that Arrow parses from strings exactly as CrateDB does. Others are converted value by value.
-PARSED_KINDS: Final = frozenset(
-    {
-        TypeKind.BOOLEAN,
-        TypeKind.BYTE,
-        TypeKind.SMALLINT,
-        TypeKind.INTEGER,
-        TypeKind.BIGINT,
-        TypeKind.DOUBLE,
-        TypeKind.TEXT,
-    }
-    | {TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP}
-)
+#: The type kinds that Arrow's readers parse as a cast does, apart from what `may_be_misread` finds.
+PARSED_KINDS: Final = INTEGER_KINDS | TIMESTAMP_KINDS | {TypeKind.BOOLEAN, TypeKind.DOUBLE, TypeKind.TEXT}
 #: The treatment of column names that the table does not have: added if the table is dynamic, ignored if the statement
 #: lists the columns to import, and otherwise refused.
 UnknownNames = Literal["added", "ignored", "refused"]
@@ -97,17 +87,13 @@ class ParsedBlock:
             yield uri, self.line_of(row), f"{self.error_location(row)}: {errors[row].message}"
 
 
-def to_stored_array(column: pa.ChunkedArray, data_type: DataType) -> pa.Array:
-    """Combine a parsed column into one array, casting timestamps to the storage type.
-
-    Strings are left for `convert_strings`.
-    """
-    array = column.combine_chunks()
-    if isinstance(array, pa.ChunkedArray):
-        array = pa.concat_arrays(array.chunks) if array.num_chunks else pa.array([], type=array.type)
-    if pa.types.is_timestamp(array.type):
-        return array.cast(stored_type(data_type))
-    return array
+def may_be_misread(table: pa.Table, data: bytes) -> bool:
+    """Return True if an Arrow reader may have turned a number of ``data`` into infinity, or wrapped one around."""
+    chunks = [chunk for column in table.columns for chunk in column.chunks]
+    if any(np.isinf(view_numbers(chunk)).any() for chunk in chunks if chunk.type == pa.float64()):
+        return True
+    has_negatives = any(view_numbers(chunk).min(initial=0) < 0 for chunk in chunks if pa.types.is_integer(chunk.type))
+    return has_negatives and any(letter in data and b"0" + letter in data for letter in (b"x", b"X"))
 
 
 def check_new_columns(names: Sequence[str], *, unknown: UnknownNames) -> None:

@@ -17,13 +17,9 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import ConversionError
-from cratepy.execution.column_values import cast_string_array, convert_raw
 from cratepy.execution.external.files.formats.long_numbers import EXACT_JSON, loses_digits, text_buffers
-from cratepy.execution.external.files.formats.parquet_rows import column_type
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock
-from cratepy.execution.external.files.values.dates import first_is_integer
 from cratepy.execution.external.files.values.json_types import group_by_key
-from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.functions.exact_values import (
     EXACT_INTEGER_MAX,
     NeedsDouble,
@@ -34,37 +30,30 @@ from cratepy.functions.exact_values import (
 )
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.types import lazy_compute as pc
-from cratepy.types.arrow import DECIMAL128_DIGITS_MAX
+from cratepy.types.array_casts import parse_exact_timestamps
 from cratepy.types.canonical_strings import spell_non_finite
-from cratepy.types.casts import to_json_value
-from cratepy.types.data_types import DOUBLE, REAL, DataType, TypeKind, innermost
+from cratepy.types.casts import JSON_SCALAR_TYPES, to_document_value
+from cratepy.types.data_types import DATETIME_KINDS, DOUBLE, TEXT, DataType, TypeKind
+from cratepy.types.input_casts import convert_raw, try_cast_column
+from cratepy.types.temporal import MICROS
 
 #: Identifiers and telephone numbers that Arrow would parse as numbers: ``007``, ``0x1F``, ``+4930123``.
 _CODE: Final = r"^\+[^.]*$|^[+-]?0[^.eE]"
 _NON_FINITE: Final = frozenset({"nan", "inf", "-inf", "infinity", "-infinity"})
 _ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
-_USUAL_VALUES: Final[dict[TypeKind, type]] = {
-    TypeKind.TEXT: str,
-    TypeKind.BOOLEAN: bool,
-    TypeKind.BIGINT: int,
-    TypeKind.DOUBLE: float,
-}
 
 
 # --- strings ---------------------------------------------------------------------------------------------------------
 
 
 def cast_losslessly(texts: pa.Array, data_type: DataType) -> pa.Array | None:
-    """Cast a string array with Arrow. Return None if the cast fails or may have changed a value."""
-    stored = cast_string_array(texts, data_type)
-    if stored is None or data_type == REAL:
-        return None
+    """Cast a string array in one step. Return None if that fails or may have changed a value."""
     if data_type.is_timestamp:
-        # Arrow itself rejects an offset that the type would drop, and precision finer than the type's.
-        return None if first_is_integer(texts) else stored
-    return (
-        None if _has_identifier_like_numbers(texts) or (data_type == DOUBLE and loses_digits(texts, stored)) else stored
-    )
+        return parse_exact_timestamps(texts, data_type) if data_type.precision in (None, MICROS.digits) else None
+    stored = try_cast_column(texts, TEXT, data_type) if data_type.is_integer or data_type == DOUBLE else None
+    if stored is None or _has_identifier_like_numbers(texts):
+        return None
+    return None if data_type == DOUBLE and loses_digits(texts, stored) else stored
 
 
 def _has_identifier_like_numbers(numbers: pa.Array) -> bool:
@@ -106,36 +95,6 @@ def convert_cell_losslessly(text: str, data_type: DataType, *, may_widen: bool) 
 # --- values of JSON and Parquet --------------------------------------------------------------------------------------
 
 
-def undo_parquet_casts(parsed: ParsedBlock, batch: pa.RecordBatch, layout: TableLayout) -> None:
-    """Restore the Parquet file's original values in inferred columns where Arrow's cast may have changed one.
-
-    ``parsed`` is changed in place. Dates and timestamps are restored as strings, and numbers and booleans as Python
-    values.
-    """
-    for index, name in enumerate(parsed.targets):
-        column = layout.find(name)
-        if column is None or not column.is_guessed or name not in batch.schema.names:
-            continue
-        array = batch.column(batch.schema.names.index(name))
-        source = column_type(array.type)
-        if _is_checked_cast(innermost(source), innermost(column.type)):
-            continue
-        if innermost(column.type).kind == TypeKind.TEXT and (innermost(source).precision or 0) > DECIMAL128_DIGITS_MAX:
-            continue  # Text keeps the digits of a decimal that is too wide for a table.
-        if source.is_timestamp or source.kind == TypeKind.DATE:
-            utc = array.cast(pa.timestamp(array.type.unit, "UTC")) if getattr(array.type, "tz", None) else array
-            parsed.columns[index] = utc.cast(pa.string())
-        elif innermost(source).is_numeric or innermost(source).kind == TypeKind.BOOLEAN:
-            parsed.columns[index] = array.to_pylist()
-
-
-def _is_checked_cast(source: DataType, target: DataType) -> bool:
-    """Return True if Arrow's cast between the types either preserves a value or raises an error."""
-    if source.kind == target.kind or (target.is_timestamp and (source.is_timestamp or source.kind == TypeKind.DATE)):
-        return True
-    return (source.is_integer and target.is_numeric) or (source == REAL and target == DOUBLE)
-
-
 def fit_to_inferred_type(
     parsed: ParsedBlock, index: int, column: ColumnDefinition, *, is_csv: bool, stringifies: bool
 ) -> None:
@@ -146,7 +105,7 @@ def fit_to_inferred_type(
     JSON form.
     """
     values, data_type = parsed.columns[index], column.type
-    is_time = data_type.is_timestamp or data_type.kind == TypeKind.DATE
+    is_time = data_type.kind in DATETIME_KINDS
     is_nested = data_type.kind in (TypeKind.ARRAY, TypeKind.OBJECT)
     if is_csv and not is_nested:
         return
@@ -189,7 +148,7 @@ def _holds_all(values: list[Any], data_type: DataType) -> bool:
     later.
     """
     kinds = set(map(type, values)) - {type(None)}
-    if kinds <= {_USUAL_VALUES.get(data_type.kind)}:
+    if all(JSON_SCALAR_TYPES.get(kind) == data_type for kind in kinds):
         return True
     if data_type == DOUBLE and kinds <= {int, float}:
         return all(abs(value) <= EXACT_INTEGER_MAX for value in values if type(value) is int)
@@ -198,7 +157,7 @@ def _holds_all(values: list[Any], data_type: DataType) -> bool:
     if data_type.kind == TypeKind.OBJECT and kinds == {dict}:
         parts = group_by_key(list(filter(None, values))) if data_type.fields else {}
         return all(_holds_all(parts.get(field.name, []), field.type) for field in data_type.fields)
-    return kinds == {str} and (data_type.is_timestamp or data_type.kind == TypeKind.DATE)
+    return kinds == {str} and data_type.kind in DATETIME_KINDS
 
 
 def _convert_losslessly(value: Any, data_type: DataType, name: str, keys: Keys, *, stringifies: bool) -> Any:
@@ -226,6 +185,6 @@ def _convert_losslessly(value: Any, data_type: DataType, name: str, keys: Keys, 
         if data_type.kind == TypeKind.OBJECT:
             raise ValueChanged("the value is no object")
         kept = keep_value(value, data_type)
-        return to_json_value(kept, data_type) if keys and data_type.has_micros else kept
+        return to_document_value(kept, data_type) if keys else kept
     except ValueChanged as changed:
         raise changed_value_error(name, keys, value, data_type, changed.reason) from None

@@ -9,7 +9,6 @@ from decimal import Decimal
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.execution.column_values import raw_type
 from cratepy.execution.external.files.formats.long_numbers import UNBOUNDED, Digits
 from cratepy.execution.external.files.formats.parquet_rows import is_valid_key_name
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
@@ -91,8 +90,9 @@ def infer_type(values: Sequence[Any], path: Keys, digits: dict[Keys, Digits] | N
 
 def _integer_type(value: int) -> DataType:
     """Infer the type of a JSON integer, marking a BIGINT that a double cannot hold exactly."""
-    found = raw_type(value)
-    return _LARGE_BIGINT if found == BIGINT and abs(value) > EXACT_INTEGER_MAX else found
+    if -(2**63) <= value < 2**63:
+        return _LARGE_BIGINT if abs(value) > EXACT_INTEGER_MAX else BIGINT
+    return LONG_INTEGER if abs(value) < 10**38 else NUMERIC
 
 
 def _count_digits(value: int | float | Decimal) -> Digits:

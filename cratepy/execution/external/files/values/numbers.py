@@ -19,6 +19,7 @@ _COMMAS: Final = re.compile(r"[+-]?\d{1,3}(?:,\d{3})+(?:\.\d*)?")
 _DECIMAL_COMMA: Final = re.compile(rf"[+-]?(?:\d+|\d{{1,3}}(?:(?:{_SPACE}|\.)\d{{3}})+)?,\d+")
 #: Negative numbers in accounting notation and in SAP's notation.
 _NEGATIVE: Final = re.compile(r"\(([\d.,].*)\)|([\d.,].*)-")
+_HEXADECIMAL: Final = re.compile(r"0[xX][0-9a-fA-F]{1,16}")
 _WHOLE: Final = re.compile(r"([+-]?\d+)\.0*")
 
 
@@ -50,6 +51,11 @@ def make_number_normalizer(texts: Collection[str], separator: str | None, *, is_
         return number if whole is None else whole[1]
 
     return normalize
+
+
+def from_hexadecimal(text: str) -> str:
+    """Rewrite an integer such as ``0x1F`` in decimal digits, and return any other string unchanged."""
+    return str(int(text, 16)) if _HEXADECIMAL.fullmatch(text) else text
 
 
 def number_hint(text: str) -> str:
