@@ -1,0 +1,124 @@
+"""A value means the same on every route: it is stored as the same value, or refused, as when it is a literal.
+
+Edge values and random values of every type go into declared and guessed columns. Most fast paths give up a whole batch
+for one odd value, so the edge values are also sent alone. The long form sends more than a million values.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+import trio
+
+from cratepy import limits
+from cratepy.server.session.session import Session
+from cratepy.types.registry import DEFINITIONS
+from tests import effort
+from tests.conversions.differences import DIFFERENCES, Difference
+from tests.conversions.routes import ROUTES, Sending, open_session, run
+from tests.conversions.samples import DECLARED, GUESSED, USER_TYPES, Values
+
+REFUSED = "refused"
+#: The short form sends edge values alone only to these columns, which are the ones that Arrow's readers parse.
+PARSED = ("integer", "bigint", "real", "double precision", "timestamptz")
+NOT_IN_OBJECTS = ("json", "jsonb", "mood", "pair", "int4range")
+
+
+def make_batches(column: str, values: Values, chance: Random) -> Iterator[list[Any]]:
+    is_parsed = column in PARSED and isinstance(values.edges[0], str)
+    if effort.is_long or is_parsed:
+        yield from ([edge] for edge in values.edges)
+    # A file decides for a whole column whether its digits are dates.
+    yield [edge for edge in values.edges if edge != "20240131"]
+    for _ in range(effort.choose(short=1, long=4)):
+        yield [
+            values.draw(chance)
+            for _ in range(effort.choose(short=limits.CAST_COLUMN_VALUES_MIN if is_parsed else 3, long=275))
+        ]
+
+
+async def create_table(session: Session, table: str, column: str) -> None:
+    """Create a table with the column ``v``, and the object ``o`` with the same key."""
+    if column in DECLARED:
+        key = "TEXT" if column in NOT_IN_OBJECTS else column
+        columns = f"k BIGINT PRIMARY KEY, v {column}, o OBJECT(STRICT) AS (v {key})"
+        await run(session, f"CREATE TABLE {table} ({columns}) CLUSTERED INTO 1 SHARDS")
+        return
+    options = "CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')"
+    await run(session, f"CREATE TABLE {table} (k BIGINT PRIMARY KEY, o OBJECT(DYNAMIC)) {options}")
+    literal = GUESSED[column][0]
+    await run(session, f"INSERT INTO {table} (k, v, o) VALUES (-1, {literal}, {{v = {literal}}})")
+
+
+async def compare_routes(
+    session: Session, folder: Path, column: str, keys: Iterator[int], used: set[Difference]
+) -> list[str]:
+    """Send values to one type of column by all routes, and describe the outcomes that differ without a reason."""
+    table, chance, sent = f"t{next(keys)}", Random(column), []
+    await create_table(session, table, column)
+    for values in DECLARED.get(column) or GUESSED[column][1]:
+        for batch in make_batches(column, values, chance):
+            keys_by_route: list[dict[str, int]] = [{} for _ in batch]
+            for name, route in ROUTES.items():
+                if name == "object keys" and column in NOT_IN_OBJECTS:
+                    continue
+                rows = [
+                    (known.setdefault(name, next(keys)), value)
+                    for known, value in zip(keys_by_route, batch, strict=True)
+                    if route.carries(values.source, value)
+                ]
+                if rows:
+                    await route.send(Sending(session, folder, table, values.source, rows))
+            sent += [(values.source, *pair) for pair in zip(batch, keys_by_route, strict=True)]
+    await run(session, f"REFRESH TABLE {table}")
+    found = await run(session, f"SELECT k, v, o['v'] FROM {table}")
+    stored = {key: repr(value if value is not None else inner) for key, value, inner in found}
+    faults = []
+    for source, value, by_route in sent:
+        expected = stored.get(by_route["literals"], REFUSED)
+        for name, key in by_route.items():
+            if (outcome := stored.get(key, REFUSED)) != expected:
+                reasons = {one for one in DIFFERENCES if one.covers(name, column, source, value)}
+                used |= reasons
+                if not reasons:
+                    faults.append(f"{source.name} {value!r} into {column}: {outcome} by {name}, not {expected}")
+    accepted = sum(by_route["literals"] in stored for _, _, by_route in sent)
+    assert accepted > len(sent) / 5, f"{column} takes only {accepted} of {len(sent)} values"
+    await run(session, f"DROP TABLE {table}")
+    return faults
+
+
+@pytest.mark.slow
+def test_a_value_has_the_same_outcome_on_every_route(tmp_path: Path) -> None:
+    keys, used, faults = itertools.count(), set[Difference](), list[str]()
+
+    async def main() -> None:
+        async with open_session(tmp_path) as session:
+            # Literals are cast by the interpreter, so the query is left to the engine.
+            for statement in (*USER_TYPES, "SET closed_access_paths = 'few_rows'"):
+                await run(session, statement)
+            for column in (*DECLARED, *GUESSED):
+                faults.extend(await compare_routes(session, tmp_path, column, keys, used))
+
+    trio.run(main)
+    assert not faults, "\n".join(list(dict.fromkeys(faults))[:100])
+    assert [one.what for one in DIFFERENCES if one not in used] == []
+    assert next(keys) > effort.choose(short=10_000, long=1_000_000)
+
+
+def test_every_type_of_column_is_sampled() -> None:
+    sampled = {column.partition("(")[0] for column in DECLARED}
+    unsampled = [one.type.name for one in DEFINITIONS.values() if one.is_storable and sampled.isdisjoint(one.names)]
+    # These have no name of their own. The samples have mood, int4range, pair and array(integer) for them.
+    assert unsampled == ["undefined", "undefined_array", "enum", "range", "record"]
+
+
+def test_the_manual_prints_the_table_of_differences() -> None:
+    page = (Path(__file__).parents[2] / "docs" / "converting-values.md").read_text()
+    printed = page.partition("| Route | Difference |\n|---|---|\n")[2].partition("\n\n")[0]
+    assert printed.splitlines() == [f"| {one.where} | {one.what} |" for one in DIFFERENCES]
