@@ -88,7 +88,7 @@ def test_points_without_a_time_do_not_overwrite_those_of_other_requests(node: No
 def test_refused_lines_are_named_and_the_others_are_written(node: Node) -> None:
     assert write(node, f'mixed v=1i,s="a" {T0}')[0] == 204
     lines = (
-        f'mixed v="x" {T0 + 1}\nmixed v=2.5 {T0 + 2}\nmixed\nmixed v=t {T0 + 4}\nmixed v=3i,s=1 {T0 + 5}\n'
+        f'mixed v="x" {T0 + 1}\nmixed v=2.5 {T0 + 2}\nmixed\nmixed v=t {T0 + 4}\nmixed v=3i,s=1i {T0 + 5}\n'
         f'mixed v="007" {T0}'
     )
     status, body = write(node, lines)
