@@ -10,7 +10,7 @@ import contextlib
 import csv
 import json
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
@@ -77,15 +77,14 @@ async def run(session: Session, text: str) -> list[tuple[Any, ...]]:
 
 
 async def _isolate(send: Callable[[Rows], Awaitable[Any]], rows: Rows) -> None:
-    """Send rows by a route on which one bad value fails them all, halving them until the bad ones are alone."""
+    """Send rows by a route on which one bad value fails them all, and then each alone if that happens."""
     try:
         await send(rows)
     except InternalError:
         raise
     except CrateError:
-        if len(rows) > 1:
-            await _isolate(send, rows[: len(rows) // 2])
-            await _isolate(send, rows[len(rows) // 2 :])
+        for row in rows if len(rows) > 1 else ():
+            await _isolate(send, [row])
 
 
 def _type_sql(data_type: DataType) -> str:
@@ -201,10 +200,10 @@ async def by_parquet(to: Sending) -> None:
     await _copy(to, path)
 
 
-async def by_arrow(to: Sending) -> None:
-    """Insert a batch, as the endpoints for Arrow streams and for all agents do."""
+async def by_arrow(to: Sending) -> Collection[int]:
+    """Insert a batch, as the endpoints for Arrow streams and for all agents do. Return the refused positions."""
     compiled = await to.session.compile(f"INSERT INTO {to.table} (k, v) VALUES (?, ?)", is_ingest=True)
-    await to.session.insert_batch(compiled, _build_batch(to))
+    return (await to.session.insert_batch(compiled, _build_batch(to))).errors
 
 
 async def by_object_key(to: Sending) -> None:
@@ -220,7 +219,7 @@ def _is_json(source: DataType, value: Any) -> bool:
 
 
 class Route(NamedTuple):
-    send: Callable[[Sending], Awaitable[None]]
+    send: Callable[[Sending], Awaitable[Any]]
     #: Says whether the route has a way to write a value of a type.
     carries: Callable[[DataType, Any], bool] = lambda _source, _value: True
 

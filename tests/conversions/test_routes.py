@@ -17,10 +17,11 @@ import trio
 
 from cratepy import limits
 from cratepy.server.session.session import Session
+from cratepy.types.data_types import TEXT
 from cratepy.types.registry import DEFINITIONS
 from tests import effort
 from tests.conversions.differences import DIFFERENCES, Difference
-from tests.conversions.routes import ROUTES, Sending, open_session, run
+from tests.conversions.routes import ROUTES, Sending, by_arrow, open_session, run
 from tests.conversions.samples import DECLARED, GUESSED, USER_TYPES, Values
 
 REFUSED = "refused"
@@ -29,17 +30,24 @@ PARSED = ("integer", "bigint", "real", "double precision", "timestamptz")
 NOT_IN_OBJECTS = ("json", "jsonb", "mood", "pair", "int4range")
 
 
-def make_batches(column: str, values: Values, chance: Random) -> Iterator[list[Any]]:
-    is_parsed = column in PARSED and isinstance(values.edges[0], str)
-    if effort.is_long or is_parsed:
-        yield from ([edge] for edge in values.edges)
+async def make_batches(to: Sending, column: str, values: Values, chance: Random) -> list[list[Any]]:
+    """Return the batches of values for a column.
+
+    On most routes each refused value takes a statement, so a trial separates them, and few random ones are kept.
+    """
+    is_parsed = column in PARSED and values.source == TEXT
+    batches = [[edge] for edge in values.edges] if effort.is_long or is_parsed else []
+    count = effort.choose(short=limits.CAST_COLUMN_VALUES_MIN + 2 if is_parsed else 4, long=1700)
     # A file decides for a whole column whether its digits are dates.
-    yield [edge for edge in values.edges if edge != "20240131"]
-    for _ in range(effort.choose(short=1, long=4)):
-        yield [
-            values.draw(chance)
-            for _ in range(effort.choose(short=limits.CAST_COLUMN_VALUES_MIN if is_parsed else 3, long=275))
-        ]
+    edges = [edge for edge in values.edges if edge != "20240131"]
+    given = edges + [values.draw(chance) for _ in range(count)]
+    errors = await by_arrow(to._replace(rows=[(-2 - chance.getrandbits(60), value) for value in given]))
+    refused = [given[row] for row in sorted(errors)][: len(edges) + effort.choose(short=0, long=20)]
+    batches += [
+        [value for row, value in enumerate(given) if row not in errors and (row < len(edges)) == is_edge]
+        for is_edge in ((False,) if batches else (True, False))
+    ]
+    return [batch for batch in (*batches, refused) if batch]
 
 
 async def create_table(session: Session, table: str, column: str) -> None:
@@ -62,7 +70,8 @@ async def compare_routes(
     table, chance, sent = f"t{next(keys)}", Random(column), []
     await create_table(session, table, column)
     for values in DECLARED.get(column) or GUESSED[column][1]:
-        for batch in make_batches(column, values, chance):
+        to = Sending(session, folder, table, values.source, [])
+        for batch in await make_batches(to, column, values, chance):
             keys_by_route: list[dict[str, int]] = [{} for _ in batch]
             for name, route in ROUTES.items():
                 if name == "object keys" and column in NOT_IN_OBJECTS:
@@ -73,10 +82,10 @@ async def compare_routes(
                     if route.carries(values.source, value)
                 ]
                 if rows:
-                    await route.send(Sending(session, folder, table, values.source, rows))
+                    await route.send(to._replace(rows=rows))
             sent += [(values.source, *pair) for pair in zip(batch, keys_by_route, strict=True)]
     await run(session, f"REFRESH TABLE {table}")
-    found = await run(session, f"SELECT k, v, o['v'] FROM {table}")
+    found = await run(session, f"SELECT k, v, o['v'] FROM {table} WHERE k >= 0")
     stored = {key: repr(value if value is not None else inner) for key, value, inner in found}
     faults = []
     for source, value, by_route in sent:
