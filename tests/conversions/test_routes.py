@@ -103,6 +103,7 @@ async def compare_routes(
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(effort.choose(short=300, long=3600))
 def test_a_value_has_the_same_outcome_on_every_route(tmp_path: Path) -> None:
     keys, used, faults = itertools.count(), set[Difference](), list[str]()
 
