@@ -25,6 +25,7 @@ from tests.conversions.routes import ROUTES, Sending, by_arrow, open_session, ru
 from tests.conversions.samples import DECLARED, GUESSED, USER_TYPES, Values
 
 REFUSED = "refused"
+PAGE_ROWS = 20_000
 #: The short form sends edge values alone only to these columns, which are the ones that Arrow's readers parse.
 PARSED = ("integer", "bigint", "real", "double precision", "timestamptz")
 NOT_IN_OBJECTS = ("json", "jsonb", "mood", "pair", "int4range")
@@ -67,7 +68,8 @@ async def compare_routes(
     session: Session, folder: Path, column: str, keys: Iterator[int], used: set[Difference]
 ) -> list[str]:
     """Send values to one type of column by all routes, and describe the outcomes that differ without a reason."""
-    table, chance, sent = f"t{next(keys)}", Random(column), []
+    first = next(keys)
+    table, chance, sent = f"t{first}", Random(column), []
     await create_table(session, table, column)
     for values in DECLARED.get(column) or GUESSED[column][1]:
         to = Sending(session, folder, table, values.source, [])
@@ -85,7 +87,9 @@ async def compare_routes(
                     await route.send(to._replace(rows=rows))
             sent += [(values.source, *pair) for pair in zip(batch, keys_by_route, strict=True)]
     await run(session, f"REFRESH TABLE {table}")
-    found = await run(session, f"SELECT k, v, o['v'] FROM {table} WHERE k >= 0")
+    found = []
+    for start in range(first, next(keys), PAGE_ROWS):
+        found += await run(session, f"SELECT k, v, o['v'] FROM {table} WHERE k >= {start} AND k < {start + PAGE_ROWS}")
     stored = {key: repr(value if value is not None else inner) for key, value, inner in found}
     faults = []
     for source, value, by_route in sent:
