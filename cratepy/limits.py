@@ -1029,6 +1029,8 @@ RETENTION_INTERVAL_MS: Final = 60_000
 RETENTION_WATCH_S: Final = 1.0
 #: How often the master looks whether a table still has the rows that its rollups skip.
 RETENTION_SEAL_CHECK_S: Final = 3.0
+#: How long the master may fail to delete or look for those rows before writes to their times are refused.
+RETENTION_SEAL_FAILING_S: Final = 30.0
 #: How long the expired rows of a published table stay unchanged before they go, so that subscribers get the last ones.
 RETENTION_PUBLISHED_WAIT_S: Final = 1.0
 #: Rows expire into rollups in steps of at most this share of the retention period.

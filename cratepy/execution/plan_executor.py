@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, assert_never
 
 import msgspec
@@ -27,6 +28,8 @@ from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.commands import CreateTable, EnableSubscription, PutObjects, SwapTables
+from cratepy.model.cluster.rollup_sources import is_older_copy
+from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import (
@@ -80,6 +83,7 @@ from cratepy.model.plan.plans import (
     VerifySnapshotPlan,
 )
 from cratepy.model.plan.relations import RowCount
+from cratepy.model.plan.scanned_tables import find_scanned_tables
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.mirroring.mirror_service import MirrorService
@@ -113,6 +117,9 @@ class RollupHistory(Protocol):
 
     async def keep_late_rows(self, names: Sequence[RelationName]) -> None:
         """Prepare the rollups of tables for a swap or a restore, which may bring back rows that they have counted."""
+
+    async def copy_back(self, name: RelationName, insert: Callable[[], Awaitable[Result]]) -> Result:
+        """Run an insert into a table from an older copy of it, without counting a row in its rollups again."""
 
 
 class PlanExecutor:
@@ -165,6 +172,8 @@ class PlanExecutor:
         if self.history is not None and (refilled := _list_refilled_tables(plan)):
             await self.history.keep_late_rows(refilled)
         match plan:
+            case InsertPlan(query=QueryPlan()) if self.history is not None and _copies_rows_back(state, plan):
+                return await self.history.copy_back(plan.table, partial(self._writes.insert, plan, context))
             case InsertPlan():
                 return await self._writes.insert(plan, context)
             case UpdatePlan():
@@ -335,6 +344,12 @@ class PlanExecutor:
         await self._writes.refresh(RefreshPlan(tables=(table_uuid,)))
         if await self._count(RowCount(table_uuid=table_uuid, table=table.definition.name, columns=())) > 0:
             raise UnsupportedFeature("Cannot add a generated column to a table that isn't empty")
+
+
+def _copies_rows_back(state: ClusterState, plan: InsertPlan) -> bool:
+    """Return True if an INSERT reads a restored copy of its table, from before rows expired into a rollup."""
+    sources = filter(None, (state.tables.get(uuid) for uuid, _ in find_scanned_tables(plan)))
+    return any(is_older_copy(state, source.definition, plan.table) for source in sources)
 
 
 def _list_refilled_tables(plan: Plan) -> Sequence[RelationName]:

@@ -246,6 +246,31 @@ def test_a_partition_or_a_view_that_is_restored_alone_counts_each_row_once(db):
     assert db.run("SELECT sum(total) FROM hourly") == [(3,)]
 
 
+def test_rows_that_are_copied_back_from_a_backup_count_once(db):
+    db.run(f"CREATE TABLE readings (ts TIMESTAMPTZ PRIMARY KEY, host TEXT, v DOUBLE PRECISION) {ONE_SHARD}")
+    db.insert(("2020-01-01", "a", 1), ("2200-01-01", "a", 2), ("2200-01-02", "a", 4))
+    db.run(
+        f"CREATE MATERIALIZED VIEW hourly {ONE_SHARD} AS {HOURLY}",
+        f"CREATE SNAPSHOT store.{db.schema} TABLE readings WITH (wait_for_completion = true)",
+    )
+    db.expire()
+    db.insert(("2020-01-02", "a", 8))
+    db.run(
+        "DELETE FROM readings WHERE v = 2",
+        f"RESTORE SNAPSHOT store.{db.schema} TABLE readings "
+        "WITH (wait_for_completion = true, table_rename_replacement = 'old_$1')",
+    )
+    with pytest.raises(psycopg.errors.DivisionByZero):
+        db.run("INSERT INTO readings SELECT ts, host, 1 / (v::integer - 1) FROM old_readings WHERE v = 1")
+    for _ in range(2):
+        db.run("INSERT INTO readings SELECT * FROM old_readings ON CONFLICT DO NOTHING")
+        assert db.run("SELECT sum(total) FROM hourly") == db.run("SELECT sum(v) FROM readings") == [(15,)]
+    db.run("DROP TABLE old_readings")
+    db.expire()
+    db.insert(("2020-01-01", "a", 16))
+    assert db.run("SELECT sum(total) FROM hourly") == [(31,)]
+
+
 def test_rows_expire_by_another_column_than_the_one_in_the_buckets(db):
     db.run(
         f"CREATE TABLE readings (ts TIMESTAMPTZ(6), seen TIMESTAMPTZ(6), v INTEGER) {ONE_SHARD}",

@@ -28,10 +28,16 @@ from cratepy.model.cluster.view_dependencies import find_protected_views, find_r
 
 
 def seal_rows(state: ClusterState, command: SealRows) -> ClusterState:
-    """Replace the seal of a table. Raises VersionConflict if the table does not have the expected one."""
+    """Replace the seal of a table. An open one makes its rollups skip the rows before their boundaries.
+
+    Raises VersionConflict if the table does not have the expected seal.
+    """
     table = find_relation(state, command.table_oid)
     if table is None or table.seal != command.expected:
         raise VersionConflict("The table was dropped, swapped or restored while its rows expired")
+    if command.seal is not None and command.seal.is_open:
+        state = skip_counted_rows(state, table.name, find_direct_rollups(state, table.name))
+        table = state.tables[table.uuid].definition
     record = replace(table.expiry or TableExpiry(), seal=command.seal)
     views = [view for view in find_direct_rollups(state, table.name) if view.rollup and view.rollup.skipped]
     if command.ends_skipping:

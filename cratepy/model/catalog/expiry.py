@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import msgspec
 
+from cratepy.model.catalog.names import RelationName
 from cratepy.types.temporal import TimeUnit
 
 
@@ -39,6 +40,8 @@ class Seal(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=Tr
     deletes: bool = False
     #: True if the counted rows are staying. Writes are then refused instead.
     is_lasting: bool = False
+    #: True while a statement copies rows back from a restored table. Writes are then allowed.
+    is_open: bool = False
 
 
 class Removal(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -51,19 +54,21 @@ class Removal(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class TableExpiry(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """The record of a table that has rollups or subscribers, once its rows have begun to expire."""
+    """The record of a table whose rows have begun to expire into rollups or on subscribers, or of a restored copy."""
 
     seal: Seal | None = None
     last: Removal | None = None
     #: The table has no row that a rollup had counted as expired by this time.
     clean_ms: int = 0
+    #: For a table that was restored under another name, the name that it had in the snapshot.
+    copy_of: RelationName | None = None
     #: For a subscribed table, a removal of the publisher that is still to be repeated, and the partitions that it took.
     due: Removal | None = None
     due_partitions: tuple[str, ...] = ()
 
     def for_copy(self) -> TableExpiry:
         """Return the record of a copy of the table, on which no work is under way."""
-        return TableExpiry(last=self.last, clean_ms=self.clean_ms)
+        return TableExpiry(last=self.last, clean_ms=self.clean_ms, copy_of=self.copy_of)
 
     def is_behind(self, removal: Removal | None) -> bool:
         """Return True if a removal of the publisher is later than the last one that this table has repeated."""

@@ -105,7 +105,7 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
             self,
             started=self.started + limits.ROLLUP_WRITE_ATTEMPTS_MAX,
             readable_from=self.readable_from if keeps_rows else self.generation,
-            revision=self.revision + revises,
+            revision=self.end_revision().revision + revises,
         )
 
     def end_revision(self) -> RollupProgress:

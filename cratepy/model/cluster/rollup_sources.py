@@ -38,6 +38,21 @@ def find_skipped(state: ClusterState, name: RelationName) -> Boundary | None:
     return reduce(Boundary.unite, found) if found else None
 
 
+def find_expired(state: ClusterState, name: RelationName) -> Boundary | None:
+    """Return the latest boundary before which a rollup has expired rows of a table, or None if none has any."""
+    progresses = (view.rollup for view in find_direct_rollups(state, name) if view.rollup)
+    found = [one.expired for one in progresses if one.expired and one.has_expired_rows]
+    return reduce(Boundary.unite, found) if found else None
+
+
+def is_older_copy(state: ClusterState, copy: TableDefinition, name: RelationName) -> bool:
+    """Return True for a restored copy of a table that may have rows which a rollup of the table has counted since."""
+    if copy.expiry is None or copy.expiry.copy_of != name or copy.name == name:
+        return False
+    progresses = (view.rollup for view in find_direct_rollups(state, name) if view.rollup)
+    return any(one.expired_partitions or one.expired_ms > copy.expiry.clean_ms for one in progresses)
+
+
 def has_new_history(table: TableDefinition) -> bool:
     """Return True for a sealed table, and for a rollup whose rows a version without boundaries would miscount."""
     if (progress := table.rollup) is None:

@@ -50,6 +50,8 @@ class Downsampler:
 
     def __init__(self, cluster: ClusterService, services: SessionServices, refresher: ViewRefresher) -> None:
         self._services, self._cluster, self._refresher = services, cluster, refresher
+        #: Since when the seal of a table cannot be settled, by its oid.
+        self._failing_since: dict[int, float] = {}
 
     @property
     def has_boundaries(self) -> bool:
@@ -129,7 +131,7 @@ class Downsampler:
 
         A swap or a restore may bring rows back that a rollup has counted, and nothing would tell those from late ones.
         """
-        if table.rollup is not None or not self.has_boundaries:
+        if table.rollup is not None or table.is_closed or not self.has_boundaries:
             return
         views = find_direct_rollups(self._cluster.state, table.name)
         unbounded = [view for view in views if view.rollup and view.rollup.expired_partitions]
@@ -141,6 +143,25 @@ class Downsampler:
             latest = max(open_ones, key=lambda boundary: boundary.before_us)
             if await self.has_rows_before(table, latest):
                 await self._count_rows(table, latest, has_own_boundaries=True)
+
+    @asynccontextmanager
+    async def accept_counted_rows(self, table: TableDefinition, boundary: Boundary) -> AsyncIterator[None]:
+        """Have the rollups of a table skip the rows before their boundaries, and let the block write such rows.
+
+        The claims keep :meth:`settle` and retention away meanwhile.
+        """
+        async with self._begin_handover(table) as handover:
+            old = _get_table(self._cluster.state, table.oid).seal
+            if old is not None and old.deletes:
+                raise VersionConflict(f"The old rows of '{table.name}' are being deleted")
+            seal = Seal(id=self._services.clock.new_id(), boundary=boundary, claim_id=handover.claim_id, is_open=True)
+            await self._cluster.submit(SealRows(table_oid=table.oid, expected=old, seal=seal))
+            await self._wait_for_all_nodes()
+            yield
+            with suppress(CrateError):  # The rows are written. The claims and the seal end without this too.
+                await handover.write(lambda _view: ExpiringRows())
+                await handover.publish(ExpireRows(source_oid=table.oid, ends=(), drop=None))
+                await self._replace_seal(table, seal, replace(seal, is_open=False))
 
     async def _estimate_boundary(self, table: TableDefinition, view: TableDefinition) -> Boundary | None:
         """Return the boundary of a rollup whose rows have expired under an earlier version, which recorded none."""
@@ -208,6 +229,8 @@ class Downsampler:
         seal, deleted = table.seal, 0
         if seal is None or _is_claimed(self._cluster.state, seal.claim_id):
             return 0
+        if seal.is_open:
+            await self._replace_seal(table, seal, seal := replace(seal, is_open=False))
         try:
             await self._wait_for_all_nodes()
             if seal.deletes and table.expiry is not None and table.expiry.last is not None:
@@ -215,8 +238,12 @@ class Downsampler:
             skipped = find_skipped(self._cluster.state, table.name)
             is_clean = skipped is None or not await self.has_rows_before(table, skipped)
         except CrateError:
-            await self._replace_seal(table, seal, replace(seal, is_lasting=True))
+            # Writes and snapshots wait for a node that has just been lost, but not for one that stays away.
+            now = self._services.clock.monotonic()
+            if now - self._failing_since.setdefault(oid, now) >= limits.RETENTION_SEAL_FAILING_S:
+                await self._replace_seal(table, seal, replace(seal, is_lasting=True))
             raise
+        self._failing_since.pop(oid, None)
         state, ending = self._cluster.state, replace(seal, deletes=False, is_lasting=False)
         if skipped is not None and is_clean:
             await self._cluster.submit(SealRows(table_oid=oid, expected=seal, seal=ending, ends_skipping=True))

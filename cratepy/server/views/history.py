@@ -6,7 +6,7 @@ Each statement holds the view's claim, as a refresh does, so that no rows expire
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import aclosing, suppress
+from contextlib import AsyncExitStack, aclosing, suppress
 
 import trio
 from msgspec.structs import replace
@@ -22,6 +22,7 @@ from cratepy.model.catalog.rollup_history import add_columns
 from cratepy.model.catalog.rollups import BUCKET_COLUMN, EXPIRED_COLUMN, GENERATION_COLUMN, RollupProgress
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.commands import ChangeTable, EndRefresh, RestoreHistory
+from cratepy.model.cluster.rollup_sources import find_expired
 from cratepy.model.cluster.view_dependencies import find_materialized_view, find_rollups_above
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import ChangeHistoryPlan, DeletePlan, ExtendViewPlan, InsertPlan
@@ -224,6 +225,24 @@ class ViewHistory:
             return Result()
 
         await self._retry(attempt)
+
+    async def copy_back(self, name: RelationName, insert: Callable[[], Awaitable[Result]]) -> Result:
+        """Run an INSERT from a restored copy of a table. Its rollups do not count the rows before their boundaries."""
+        await self.keep_late_rows((name,))
+        async with AsyncExitStack() as stack:
+
+            async def prepare() -> Result:
+                state = self._cluster.state
+                if (table := state.table(name)) is not None and (boundary := find_expired(state, name)) is not None:
+                    await stack.enter_async_context(self._downsampler.accept_counted_rows(table.definition, boundary))
+                return Result()
+
+            await self._retry(prepare)
+            try:
+                return await insert()
+            except CrateError as error:
+                failure = error  # The statement has failed, not the views.
+        raise failure
 
 
 def _with_generation(plan: InsertPlan, view: TableDefinition, generation: int) -> InsertPlan:

@@ -12,6 +12,7 @@ import msgspec
 
 from cratepy.errors import PartitionUnknown, ResourceUnknown, RestoreFailed, SQLParseError
 from cratepy.functions.scalar.text.patterns import regexp_replace
+from cratepy.model.catalog.expiry import TableExpiry
 from cratepy.model.catalog.names import RelationName, check_relation_name
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import Partition, RestoreSource, TableDefinition
@@ -73,6 +74,8 @@ def build_restore_command(
         uuid = new_id()
         source = None if one.table.partitioned_by else RestoreSource(restore_id, one.table.uuid)
         made = replace(one.table.make_standalone(), name=name, uuid=uuid, oid=0, version=1, restored_from=source)
+        if name != one.table.name:
+            made = replace(made, expiry=replace(made.expiry or TableExpiry(), copy_of=one.table.name))
         if made.materialized is not None:
             made = replace(made, materialized=made.materialized.prepare_for_restore(new_names, user))
         tables.append(

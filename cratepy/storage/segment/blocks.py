@@ -106,7 +106,7 @@ class Layout:
         self.is_sealed = definition.is_sealed
         #: The target of a resize only copies what the table has accepted.
         is_resize_target = definition.mirror_of is not None and not definition.subscription
-        self.has_sealed_times = definition.seal is not None and not is_resize_target
+        self.has_sealed_times = definition.seal is not None and not definition.seal.is_open and not is_resize_target
         #: True if ``translog.durability`` is REQUEST (the default), so writes are acknowledged and visible only once
         #: they are on disk. ASYNC does not wait.
         self.is_synchronous = str(definition.settings.get("translog.durability")).upper() != "ASYNC"
