@@ -1250,7 +1250,7 @@ SNAPSHOT_ANSWERS_MAX: Final = 16
 #: this many refreshes are waiting.
 ROLLUP_REPLACED_KEPT_MS: Final = 2_000
 ROLLUP_REPLACED_GENERATIONS_MAX: Final = 8
-#: The expired partitions that a rollup remembers, so that their rows are not brought back and counted twice.
+#: The expired partitions that a rollup without a boundary remembers, so that their rows are not counted twice.
 ROLLUP_EXPIRED_PARTITIONS_KEPT: Final = 4_096
 #: How often one refresh of a rollup starts writing, each time under a new generation, if shards move meanwhile.
 ROLLUP_WRITE_ATTEMPTS_MAX: Final = 5

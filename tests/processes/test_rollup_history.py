@@ -16,6 +16,7 @@ import pytest
 
 from harness.processes import Cluster, checked_out, polls
 from tests import effort
+from tests.processes.guides import sql_blocks
 from tests.processes.test_rollups import Client
 from tests.processes.waiting import wait_for, wait_until_green
 
@@ -83,6 +84,13 @@ def db(node):
     yield client
     client.run("DROP TABLE IF EXISTS readings CASCADE")
     client.connection.close()
+
+
+def test_the_steps_of_the_guide_work(db):
+    create, change, extend = sql_blocks("rollup-history.md")
+    db.run(*create)
+    db.wait("SELECT count(*) FROM readings", [(1,)])
+    assert db.run(*change, *extend) == [(1, 5, 5, 5), (2, 2, None, 4), (60, 2.5, None, None)]
 
 
 def test_the_owner_imports_corrects_and_deletes_expired_buckets(db):

@@ -126,11 +126,6 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
         context.notices.append(f'materialized view "{table.name.name}" is not incremental: {reason}')
         return replace(table, materialized=replace(table.materialized, not_incremental_reason=str(reason)))
     context.notices.append(f'materialized view "{table.name.name}" is incremental')
-    source = context.catalog.state.tables[rollup.groups.scan.table_uuid].definition
-    if source.rollup is None and not source.partitioned_by and PERIOD in source.settings:
-        context.notices.append(
-            f"{source.name} has no partitions, so the rows that its retention deletes leave the view"
-        )
     view = replace(table.materialized, rollup=RollupProgress().start_generation(0))
     return replace(table, columns=complete_columns(rollup), materialized=view)
 
