@@ -22,9 +22,8 @@ from msgspec.structs import replace
 from cratepy.model.catalog import table_text
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import quoted_name
-from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.catalog.schema import ColumnDefinition, SettingValue, TableDefinition
 from cratepy.model.catalog.stored_sql import print_stored_sql
-from cratepy.model.settings.session_settings import TIME_ZONE
 from cratepy.types.data_types import INET, VARCHAR, DataType, Field, TypeKind, array_of, innermost, is_undetermined
 from cratepy.types.pg_names import format_type, type_modifier
 from cratepy.types.registry import type_oid
@@ -79,10 +78,9 @@ def format_dumped_type(data_type: DataType) -> str:
     return table_text.type_text(spell_out_type(data_type), 1, "", {}, {})
 
 
-def format_dumped_layout(view: TableDefinition) -> str:
+def format_dumped_layout(view: TableDefinition, zone: SettingValue) -> str:
     """Return the hints before the query of a materialized view: its time zone, its columns and its layout."""
     names = ", ".join(quoted_name(column.name) for column in view.columns)
-    zone = None if view.materialized is None else view.materialized.settings.get(TIME_ZONE)
     zone_hint = "" if zone is None else format_hint("zone", str(zone))
     return zone_hint + format_hint(
         "table", f"({names}) {_format_table_hint(replace(view, primary_key=(), indexes=()))}"

@@ -25,6 +25,7 @@ from cratepy.sql.analyze.context import Context, Fold
 from cratepy.sql.analyze.ddl import dispatch
 from cratepy.sql.analyze.ddl.sequences import plan_truncate_restart
 from cratepy.sql.analyze.dml import copy_from, copy_to, inserts, update_delete
+from cratepy.sql.analyze.dml.added_aggregates import add_aggregates
 from cratepy.sql.analyze.dml.copy_streams import analyze_copy_stream
 from cratepy.sql.analyze.dml.expired_buckets import analyze_history_change, analyze_history_restore, find_owned_rollup
 from cratepy.sql.analyze.dml.multi_step import analyze_multi_step
@@ -133,6 +134,8 @@ def _analyze_statement(
             restore := analyze_history_restore(context, node.name)
         ):
             return restore, "REFRESH"
+        case statement_tree.AlterTableNode(action="add") if view := find_owned_rollup(context, node.name):
+            return AnalyzedDirect(plan=add_aggregates(context, node, view), columns=None, tag="ALTER"), "ALTER"
         case statement_tree.DeleteNode() if script := plan_truncate_restart(context, node):
             return AnalyzedDirect(plan=script, columns=None, tag="TRUNCATE TABLE"), "TRUNCATE TABLE"
         case statement_tree.InsertNode():

@@ -51,7 +51,6 @@ from cratepy.sql.analyze.admin.settings import optimize_option
 from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl import materialized_views, table_definitions, text_analyzers
-from cratepy.sql.analyze.ddl.added_aggregates import add_aggregates
 from cratepy.sql.analyze.ddl.alter_tables import alter_table, swap_tables
 from cratepy.sql.analyze.ddl.blob_tables import create_blob_table
 from cratepy.sql.analyze.ddl.column_definitions import column_at, with_column
@@ -61,7 +60,6 @@ from cratepy.sql.analyze.ddl.sequences import analyze_sequence_ddl, drop_sequenc
 from cratepy.sql.analyze.ddl.user_functions import analyze_function_ddl
 from cratepy.sql.analyze.ddl.user_types import add_label, create_type, drop_types
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
-from cratepy.sql.analyze.dml.expired_buckets import find_owned_rollup
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.analyze.expression.stored_expressions import as_written, to_stored_query
@@ -118,8 +116,6 @@ def analyze_ddl(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
             return _wrap_command(text_analyzers.drop_analyzer(context, node), "DROP")
         case statement_tree.AlterTableNode(action="owner"):
             return wrap_plan(change_owner(context, node), "ALTER")
-        case statement_tree.AlterTableNode(action="add") if view := find_owned_rollup(context, node.name):
-            return wrap_plan(add_aggregates(context, node, view), "ALTER")
         case statement_tree.AlterTableNode():
             materialized_views.check_alter(context, node)
             altered = alter_table(context, node)

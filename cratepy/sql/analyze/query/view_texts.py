@@ -17,6 +17,7 @@ from cratepy.model.catalog.stored_compatibility import is_postgres_sql, show_que
 from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Literal
+from cratepy.model.settings.session_settings import TIME_ZONE
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression import stored_expressions
@@ -47,7 +48,7 @@ def format_dumped_view(context: Context, oid: str) -> Literal:
             view = ViewDefinition(table.name, table.oid, stored.sql, stored.owner, stored.search_path)
             binding = ViewBinding(stored)
             shown = table.columns[: len(stored.output_names)]  # An incremental view has more, which it adds itself.
-            hint = format_dumped_layout(msgspec.structs.replace(table, columns=shown))
+            hint = format_dumped_layout(msgspec.structs.replace(table, columns=shown), stored.settings.get(TIME_ZONE))
     if view is None or binding is None or not access.sees(view.name.schema, view.name.name):
         return Literal(None, TEXT)
     catalogs = _catalogs_of(view, state, access.user)
