@@ -1027,6 +1027,8 @@ PUBLISHER_REQUEST_S: Final = 60.0
 #: The default of ``cluster.retention.interval``, and how often a node checks whether the interval has passed.
 RETENTION_INTERVAL_MS: Final = 60_000
 RETENTION_WATCH_S: Final = 1.0
+#: It checks more often if the interval is shorter, but not more often than this.
+RETENTION_WATCH_S_MIN: Final = 0.2
 #: How often the master looks whether a table still has the rows that its rollups skip.
 RETENTION_SEAL_CHECK_S: Final = 3.0
 #: How long the master may fail to delete or look for those rows before writes to their times are refused.

@@ -74,13 +74,13 @@ class RetentionSchedule:
 
         Nothing is done unless this node is the master. While the interval is 0, only begun work is finished.
         """
-        last = self._clock.monotonic()
+        last, interval_s = self._clock.monotonic(), 0.0
         while True:
-            await trio.sleep(limits.RETENTION_WATCH_S)
-            if not self._cluster.is_master:
-                continue
+            await trio.sleep(max(min(interval_s or math.inf, limits.RETENTION_WATCH_S), limits.RETENTION_WATCH_S_MIN))
             given = self._cluster.state.setting("cluster.retention.interval")
             interval_s = float(limits.RETENTION_INTERVAL_MS if given is None else given) / 1000
+            if not self._cluster.is_master:
+                continue
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._stop_if_deposed, nursery.cancel_scope)
                 await self._finish_begun_work(is_paused=interval_s <= 0)

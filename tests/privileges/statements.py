@@ -32,6 +32,9 @@ SETUP = (
     f"CREATE TABLE own.feed (id int) {_ONE_SHARD}",
     "INSERT INTO own.feed VALUES (1)",
     f"CREATE MATERIALIZED VIEW vault.digest {_ONE_SHARD} AS SELECT id, 'digest_value' AS digest_column FROM own.feed",
+    f"CREATE TABLE own.events (ts timestamptz) {_ONE_SHARD}",
+    f"CREATE MATERIALIZED VIEW vault.tally {_ONE_SHARD} WITH (\"refresh.every\" = 'never') AS"
+    " SELECT date_trunc('day', ts) AS tally_day, count(*) AS tally_rows FROM own.events GROUP BY 1",
     "CREATE SEQUENCE vault.tickets",
     "CREATE TYPE vault.motive AS ENUM ('motive_label')",
     "CREATE TYPE vault.couple AS (couple_field int)",
@@ -66,7 +69,7 @@ PROTECTED = (
     "vault",
     "blob.scans",
     *(f"vault.{name}" for name in ("wages", "shifts", "recap", "tickets", "motive", "couple", "formula", "abroad")),
-    *("vault.former", "vault.bygone", "vault.digest"),
+    *("vault.former", "vault.bygone", "vault.digest", "vault.tally"),
 )
 _RESTORE = "RESTORE SNAPSHOT store.everything"
 
@@ -240,6 +243,8 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
     "SUPERUSER": (
         "COPY own.decoy TO DIRECTORY '$DIR'",
         "ALTER MATERIALIZED VIEW vault.digest OWNER TO victim",
+        "[INSERT INTO vault.tally VALUES (0, 1)|DELETE FROM vault.tally]",
+        "ALTER MATERIALIZED VIEW vault.tally ADD COLUMN latest AS max(ts)",
         "ALTER [VIEW|TABLE] vault.recap OWNER TO victim",
         "ALTER PUBLICATION published [ADD TABLE own.decoy|DROP TABLE vault.shifts|SET TABLE own.decoy]",
         "DROP [PUBLICATION|PUBLICATION IF EXISTS] published",

@@ -73,7 +73,7 @@ class Owner(Client):
 def node(tmp_path_factory):
     directory = tmp_path_factory.mktemp("history")
     with Cluster(directory, size=1, settings=(f"path.repo={directory / 'repos'}",)) as running:
-        running.nodes[0].sql("SET GLOBAL cluster.retention.interval = '1s'")
+        running.nodes[0].sql("SET GLOBAL cluster.retention.interval = '200ms'")
         running.nodes[0].sql("CREATE REPOSITORY store TYPE fs WITH (location = 'store')")
         yield running.nodes[0]
 
@@ -196,7 +196,7 @@ def test_a_dump_has_the_expired_buckets(db, options):
     try:
         script = subprocess.check_output(["pg_dump", "--clean", "-n", db.schema, *options, db.node.dsn], text=True)
     finally:
-        db.run("SET GLOBAL cluster.retention.interval = '1s'")
+        db.run("SET GLOBAL cluster.retention.interval = '200ms'")
     subprocess.run(["psql", "-q", "-v", "ON_ERROR_STOP=1", db.node.dsn], input=script, text=True, check=True)
     assert (db.run("SELECT * FROM hourly"), db.run("SELECT * FROM daily")) == before
     tables = f"SELECT table_name FROM information_schema.tables WHERE table_schema = '{db.schema}'"

@@ -503,7 +503,7 @@ def postgres():
 def start_cluster(tmp_path_factory, size: int) -> Iterator[Cluster]:
     directory = tmp_path_factory.mktemp("model")
     with Cluster(directory, size=size, settings=(f"path.repo={directory / 'repositories'}",)) as running:
-        running.nodes[0].sql("SET GLOBAL cluster.retention.interval = '1s'")
+        running.nodes[0].sql("SET GLOBAL cluster.retention.interval = '200ms'")
         yield running
 
 
@@ -527,6 +527,7 @@ def list_seeds() -> Sequence[int]:
     return effort.choose(short=(2, 1), long=range(int(first), int(last or first) + 1))
 
 
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("seed", list_seeds())
 def test_views_and_queries_have_the_answers_of_postgres(request, postgres, seed):
     nodes = request.getfixturevalue("one_node" if seed % 2 else "three_nodes").nodes
