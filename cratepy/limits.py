@@ -1034,7 +1034,9 @@ RETENTION_SEAL_CHECK_S: Final = 3.0
 #: How long the master may fail to delete or look for those rows before writes to their times are refused.
 RETENTION_SEAL_FAILING_S: Final = 30.0
 #: How long the expired rows of a published table stay unchanged before they go, so that subscribers get the last ones.
+#: A partition may be so new that they have yet to learn of it.
 RETENTION_PUBLISHED_WAIT_S: Final = 1.0
+RETENTION_PUBLISHED_PARTITION_WAIT_S: Final = 3.0
 #: Rows expire into rollups in steps of at most this share of the retention period.
 RETENTION_STEP_SHARE_MAX: Final = 0.1
 #: How long retention works on one table before it is shown as running.

@@ -214,10 +214,10 @@ def follow_publisher(
     those which the publisher no longer has. The master drops only those among them that are old enough.
     """
     record, removal = table.expiry or TableExpiry(), remote.expiry.last if remote.expiry else None
-    if removal is None or not record.is_behind(removal) or record.due is not None:
+    if removal is None or not record.is_behind(removal):
         return state, table
     if not find_rollups_above(state, table.name):
-        record = replace(record, last=removal)
+        record = replace(record, last=removal, due=None, due_partitions=())
     else:
         sources = {uuid for one in remotes for uuid in one.uuids}
         values = {one.partition.values for one in remotes if one.partition is not None}
@@ -229,5 +229,5 @@ def follow_publisher(
             if not is_rewritten or one.partition.values not in values
         )
         record = replace(record, due=removal, due_partitions=tuple(gone) if removal.by_partitions else ())
-    state = with_definitions(state, (replace(table, expiry=record),))
+    state = state if record == table.expiry else with_definitions(state, (replace(table, expiry=record),))
     return state, state.tables[table.uuid].definition

@@ -92,7 +92,7 @@ class Downsampler:
             command = replace(command, at_ms=at_ms, boundary=removal.boundary, removal=removal)
         async with self._begin_handover(table) as handover, self._block_writes(table, partitions):
             if is_recorded and table.is_published:
-                await trio.sleep(limits.RETENTION_PUBLISHED_WAIT_S)
+                await trio.sleep(limits.RETENTION_PUBLISHED_PARTITION_WAIT_S)
             await handover.write(lambda _view: ExpiringRows(partitions=drop.partitions))
             if not has_boundaries:
                 values = [one.partition.values for one in partitions if one.partition is not None]
