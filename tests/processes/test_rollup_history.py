@@ -118,6 +118,19 @@ def test_the_owner_imports_corrects_and_deletes_expired_buckets(db):
     assert db.run("SELECT sum(n) FROM yearly") == [(2,)]
 
 
+@pytest.mark.parametrize("compatibility", ["cratedb", "postgres"])
+def test_an_imported_mean_is_merged_by_its_count(db, compatibility):
+    db.run(
+        f"SET compatibility = {compatibility}",
+        f"CREATE TABLE readings (ts TIMESTAMPTZ, v INTEGER) {ONE_SHARD}",
+        f"CREATE MATERIALIZED VIEW daily {ONE_SHARD} AS "
+        "SELECT date_trunc('day', ts) AS day, count(v) AS n, avg(v) AS mean FROM readings GROUP BY 1",
+        "INSERT INTO daily VALUES ('2015-01-01', 3, 1 / 3.0::double precision)",
+        "INSERT INTO readings VALUES ('2015-01-01', 5)",
+    )
+    assert db.run("SELECT n, mean::double precision FROM daily") == [(4, 1.5)]
+
+
 def test_a_refused_change_of_history_changes_nothing(db):
     db.fill(partition="date_trunc('month', ts)")
     before = db.run("SELECT * FROM hourly")

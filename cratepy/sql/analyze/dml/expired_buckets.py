@@ -19,7 +19,7 @@ from cratepy.errors import (
     UnsupportedFeature,
     ViewNotPopulated,
 )
-from cratepy.functions.aggregate.partial import split_aggregate
+from cratepy.functions.aggregate.partial import EXACT_SUM, split_aggregate
 from cratepy.model.catalog.rollup_history import add_columns, name_history_table, read_history_comment
 from cratepy.model.catalog.rollups import (
     BUCKET_COLUMN,
@@ -139,6 +139,7 @@ def _list_aggregates(rollup: Rollup, given: Mapping[int, Expression]) -> _Row:
         if isinstance(output, Column) and output.id in aggregates
     }
     known = [(aggregate, given[position]) for position, aggregate in plain.items() if position in given]
+    known += _list_sums_of_means(rollup, given, known)
     derived = {key: _derive(value.expression, known) for key, value in rollup.stored_aggregates.items()}
     row: _Row = {rollup.stored_aggregates[key].column_name: one for key, one in derived.items() if one is not None}
     for position, output in enumerate(rollup.outputs):
@@ -155,6 +156,28 @@ def _list_aggregates(rollup: Rollup, given: Mapping[int, Expression]) -> _Row:
             kind = StoredValue(value, "").column_type
             row[name_given_column(position, kind.kind.name.lower())] = cast_if_needed(value, kind)
     return row | {IMPORTED_COLUMN: TRUE}
+
+
+def _list_sums_of_means(
+    rollup: Rollup, given: Mapping[int, Expression], known: list[tuple[Expression, Expression]]
+) -> list[tuple[Expression, Expression]]:
+    """Return the sums that follow from inserted means with PostgreSQL's meaning, which are quotients of aggregates."""
+    aggregates, sums = {item.id: item.expression for item in rollup.groups.aggregates}, []
+    for position, mean in given.items():
+        match rollup.outputs[position]:
+            case Call("_postgres_divide", (Column(total) | Cast(Column(total)), Cast(Column(count)))):
+                rows = next((value for one, value in known if one == aggregates.get(count)), None)
+                if rows is not None and total in aggregates:
+                    product = _multiply(mean, rows)
+                    # A cast to an integer may cut off the fraction, and one to a numeric rounds.
+                    sums.append(
+                        (aggregates[total], Cast(product, EXACT_SUM) if aggregates[total].type.is_integer else product)
+                    )
+    return sums
+
+
+def _multiply(mean: Expression, count: Expression) -> Expression:
+    return Call("op_*", (cast_if_needed(mean, DOUBLE), cast_if_needed(count, DOUBLE)), DOUBLE)
 
 
 def list_needed_values(aggregates: Iterable[Expression]) -> list[Expression]:
@@ -179,7 +202,7 @@ def _derive(stored: Expression, known: list[tuple[Expression, Expression]]) -> E
     if value is None and stored.function in ("sum", "_sum_exact") and (value := find("sum")) is None:
         mean, count = find("avg"), find("count")
         if mean is not None and count is not None and stored.type == DOUBLE:
-            value = Call("op_*", (cast_if_needed(mean, DOUBLE), cast_if_needed(count, DOUBLE)), DOUBLE)
+            value = _multiply(mean, count)
     return None if value is None else cast_if_needed(value, stored.type)
 
 
