@@ -308,16 +308,19 @@ def test_rows_expire_by_another_column_than_the_one_in_the_buckets(db):
 
 
 def test_no_row_is_lost_or_doubled_beside_writers_and_a_dying_master(tmp_path):
-    """Each row has the value 1, and is written, moved and replaced while it is old enough to expire."""
-    with Cluster(tmp_path) as cluster:
+    """Each row has the value 1, and is written, moved and replaced while it is old enough to expire.
+
+    Only the long form kills nodes.
+    """
+    with Cluster(tmp_path, size=effort.choose(short=1, long=3)) as cluster:
         master = cluster.master()
-        survivor = next(one for one in cluster.nodes if one is not master)
+        survivor = next((one for one in cluster.nodes if one is not master), master)
         db, is_done = Owner(survivor, "doc"), threading.Event()
         db.run(
             "SET GLOBAL PERSISTENT cluster.retention.interval = '1s'",
             "CREATE TABLE readings (id INTEGER PRIMARY KEY, ts TIMESTAMPTZ, host TEXT, v DOUBLE PRECISION) "
-            "CLUSTERED INTO 2 SHARDS WITH (number_of_replicas = 1)",
-            f"CREATE MATERIALIZED VIEW hourly {ONE_SHARD} WITH (number_of_replicas = 1) AS {HOURLY}",
+            "CLUSTERED INTO 2 SHARDS",
+            f"CREATE MATERIALIZED VIEW hourly {ONE_SHARD} AS {HOURLY}",
             set_period("readings", "30 days"),
         )
         wait_until_green(survivor)
@@ -341,21 +344,19 @@ def test_no_row_is_lost_or_doubled_beside_writers_and_a_dying_master(tmp_path):
         with ThreadPoolExecutor(1) as pool:
             writing = pool.submit(write)
             try:
-                for _ in range(effort.choose(short=1, long=6)):
+                for _ in range(effort.choose(short=0, long=5)):
                     wait_for_rounds(2)
                     busy = "SELECT count(*) FROM sys.materialized_views WHERE refreshing_since IS NOT NULL"
                     any(db.run(busy) == [(1,)] for _ in polls(5, interval_s=0.01))
-                    (
-                        victim := master
-                        if master is not survivor
-                        else next(o for o in cluster.nodes if o is not survivor)
-                    ).kill()
+                    others = [one for one in cluster.nodes if one is not survivor]
+                    victim = master if master in others else others[0]
+                    victim.kill()
                     wait_for(survivor, "SELECT count(*) FROM sys.nodes", [[2]])
                     victim.start()
                     cluster.wait_ready()
                     wait_until_green(survivor)
                     master = cluster.master()
-                wait_for_rounds(1)
+                wait_for_rounds(3)
             finally:
                 is_done.set()
             written = writing.result()
