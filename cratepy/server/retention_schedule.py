@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, UnsupportedFeature
 from cratepy.execution.engine.constants import fold
 from cratepy.functions.partition_pruning import partitions_before
 from cratepy.model.catalog.expiry import Boundary, Removal
@@ -53,7 +53,7 @@ _EXEMPTIONS: Final[dict[RetentionCause, str]] = {
     "closed": "is closed",
     "restoring": "is being restored",
 }
-_UPGRADE: Final[tuple[RetentionCause, str]] = "upgrade", "Rollups keep these rows only once all nodes are upgraded"
+_NOT_UPGRADED: Final = "Rollups can keep these rows only once all nodes are upgraded"
 
 
 class RetentionSchedule:
@@ -250,7 +250,9 @@ class RetentionSchedule:
         that may also hold newer ones. If an expired partition has to stay, return the cause and a description.
         """
         if table.rollup is not None:
-            if (wait := self._find_wait(table) if self._downsampler.has_boundaries else _UPGRADE) is None:
+            if not self._downsampler.has_boundaries:
+                raise UnsupportedFeature(_NOT_UPGRADED)
+            if (wait := self._find_wait(table)) is None:
                 await self._downsampler.drop_buckets(table)
             return wait
         bound_ms = wait_for_whole_buckets(self._cluster.state, table, policy.column.name, bound_ms)
@@ -278,7 +280,7 @@ class RetentionSchedule:
         state, downsampler = self._cluster.state, self._downsampler
         above = find_rollups_above(state, table.name)
         if not downsampler.has_boundaries and any(view in above for view in find_protected_views(state, (table.name,))):
-            return _UPGRADE
+            raise UnsupportedFeature(_NOT_UPGRADED)
         if not downsampler.has_boundaries or not (above or table.is_published):
             await self._delete_rows(table, policy, bound_ms)
             return None

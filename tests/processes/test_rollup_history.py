@@ -405,3 +405,39 @@ def test_the_rollups_of_the_release_without_boundaries_keep_their_history(tmp_pa
         db.run("ALTER CLUSTER SWAP TABLE saved TO readings")
         assert db.run(totals) == [(14, 15)]
         db.connection.close()
+
+
+@pytest.mark.skipif(not effort.is_long, reason="runs with --long")
+def test_single_rows_wait_for_the_end_of_an_upgrade_and_partitions_do_not(tmp_path):
+    cluster = Cluster(tmp_path / "data")
+    new, other, old = cluster.nodes
+    old.prefix = checked_out(BEFORE_BOUNDARIES, tmp_path / "old")
+    try:
+        for node in new, other:
+            node.start()
+        assert any(new.is_ready() and other.is_ready() for _ in polls(120, interval_s=0.2))
+        wait_for(new, "SELECT count(*) FROM sys.cluster WHERE master_node IS NOT NULL", [[1]])
+        old.start()
+        cluster.wait_ready()
+        new.sql("SET GLOBAL cluster.retention.interval = '1s'")
+        parted, plain = Owner(new, "parted"), Owner(new, "plain")
+        parted.fill(partition="date_trunc('day', ts)")
+        assert old.sql("SELECT sum(total) FROM parted.hourly")["rows"] == [[15]]
+        plain.create_table()
+        plain.insert(("2020-01-01", "a", 1))
+        plain.run(f"CREATE MATERIALIZED VIEW hourly {ONE_SHARD} AS {HOURLY}", set_period("readings", "30 days"))
+        assert any("all nodes are upgraded" in cluster.master().log.read_text() for _ in polls(60, interval_s=0.5))
+        assert plain.run("SELECT count(*) FROM readings") == [(1,)]
+        with pytest.raises(psycopg.Error, match="upgrade"):
+            parted.run("DELETE FROM hourly")
+        old.stop()
+        old.prefix = ()
+        old.start()
+        cluster.wait_ready()
+        wait_until_green(new)
+        plain.wait("SELECT count(*) FROM readings", [(0,)])
+        assert old.sql("SELECT sum(total) FROM plain.hourly")["rows"] == [[1]]
+        for db in parted, plain:
+            db.connection.close()
+    finally:
+        cluster.stop()

@@ -7,7 +7,7 @@ from typing import Literal
 import msgspec
 
 #: Why old rows are still there. ``working`` means that their removal is under way and takes long.
-RetentionCause = Literal["working", "read_only", "closed", "restoring", "snapshot", "upgrade", "error"]
+RetentionCause = Literal["working", "read_only", "closed", "restoring", "snapshot", "error"]
 
 
 class RetentionDelay(msgspec.Struct, frozen=True, kw_only=True):
