@@ -1046,10 +1046,16 @@ PUBLISHER_REQUEST_S: Final = 60.0
 #: The default of ``cluster.retention.interval``, and how often a node checks whether the interval has passed.
 RETENTION_INTERVAL_MS: Final = 60_000
 RETENTION_WATCH_S: Final = 1.0
+#: It checks more often if the interval is shorter, but not more often than this.
+RETENTION_WATCH_S_MIN: Final = 0.2
 #: How often the master looks whether a table still has the rows that its rollups skip.
 RETENTION_SEAL_CHECK_S: Final = 3.0
+#: How long the master may fail to delete or look for those rows before writes to their times are refused.
+RETENTION_SEAL_FAILING_S: Final = 30.0
 #: How long the expired rows of a published table stay unchanged before they go, so that subscribers get the last ones.
+#: A partition may be so new that they have yet to learn of it.
 RETENTION_PUBLISHED_WAIT_S: Final = 1.0
+RETENTION_PUBLISHED_PARTITION_WAIT_S: Final = 3.0
 #: Rows expire into rollups in steps of at most this share of the retention period.
 RETENTION_STEP_SHARE_MAX: Final = 0.1
 #: How long retention works on one table before it is shown as running.
@@ -1267,7 +1273,7 @@ SNAPSHOT_ANSWERS_MAX: Final = 16
 #: this many refreshes are waiting.
 ROLLUP_REPLACED_KEPT_MS: Final = 2_000
 ROLLUP_REPLACED_GENERATIONS_MAX: Final = 8
-#: The expired partitions that a rollup remembers, so that their rows are not brought back and counted twice.
+#: The expired partitions that a rollup without a boundary remembers, so that their rows are not counted twice.
 ROLLUP_EXPIRED_PARTITIONS_KEPT: Final = 4_096
 #: How often one refresh of a rollup starts writing, each time under a new generation, if shards move meanwhile.
 ROLLUP_WRITE_ATTEMPTS_MAX: Final = 5

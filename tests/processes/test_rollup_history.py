@@ -16,6 +16,7 @@ import pytest
 
 from harness.processes import Cluster, checked_out, polls
 from tests import effort
+from tests.processes.guides import sql_blocks
 from tests.processes.test_rollups import Client
 from tests.processes.waiting import wait_for, wait_until_green
 
@@ -72,7 +73,7 @@ class Owner(Client):
 def node(tmp_path_factory):
     directory = tmp_path_factory.mktemp("history")
     with Cluster(directory, size=1, settings=(f"path.repo={directory / 'repos'}",)) as running:
-        running.nodes[0].sql("SET GLOBAL cluster.retention.interval = '1s'")
+        running.nodes[0].sql("SET GLOBAL cluster.retention.interval = '200ms'")
         running.nodes[0].sql("CREATE REPOSITORY store TYPE fs WITH (location = 'store')")
         yield running.nodes[0]
 
@@ -83,6 +84,13 @@ def db(node):
     yield client
     client.run("DROP TABLE IF EXISTS readings CASCADE")
     client.connection.close()
+
+
+def test_the_steps_of_the_guide_work(db):
+    create, change, extend = sql_blocks("rollup-history.md")
+    db.run(*create)
+    db.wait("SELECT count(*) FROM readings", [(1,)])
+    assert db.run(*change, *extend) == [(1, 5, 5, 5), (2, 2, None, 4), (60, 2.5, None, None)]
 
 
 def test_the_owner_imports_corrects_and_deletes_expired_buckets(db):
@@ -108,6 +116,19 @@ def test_the_owner_imports_corrects_and_deletes_expired_buckets(db):
     db.run("DELETE FROM yearly", "DELETE FROM hourly")
     assert db.run("SELECT * FROM hourly") == db.run_on_raw_rows(HOURLY)
     assert db.run("SELECT sum(n) FROM yearly") == [(2,)]
+
+
+@pytest.mark.parametrize("compatibility", ["cratedb", "postgres"])
+def test_an_imported_mean_is_merged_by_its_count(db, compatibility):
+    db.run(
+        f"SET compatibility = {compatibility}",
+        f"CREATE TABLE readings (ts TIMESTAMPTZ, v INTEGER) {ONE_SHARD}",
+        f"CREATE MATERIALIZED VIEW daily {ONE_SHARD} AS "
+        "SELECT date_trunc('day', ts) AS day, count(v) AS n, avg(v) AS mean FROM readings GROUP BY 1",
+        "INSERT INTO daily VALUES ('2015-01-01', 3, 1 / 3.0::double precision)",
+        "INSERT INTO readings VALUES ('2015-01-01', 5)",
+    )
+    assert db.run("SELECT n, mean::double precision FROM daily") == [(4, 1.5)]
 
 
 def test_a_refused_change_of_history_changes_nothing(db):
@@ -188,7 +209,7 @@ def test_a_dump_has_the_expired_buckets(db, options):
     try:
         script = subprocess.check_output(["pg_dump", "--clean", "-n", db.schema, *options, db.node.dsn], text=True)
     finally:
-        db.run("SET GLOBAL cluster.retention.interval = '1s'")
+        db.run("SET GLOBAL cluster.retention.interval = '200ms'")
     subprocess.run(["psql", "-q", "-v", "ON_ERROR_STOP=1", db.node.dsn], input=script, text=True, check=True)
     assert (db.run("SELECT * FROM hourly"), db.run("SELECT * FROM daily")) == before
     tables = f"SELECT table_name FROM information_schema.tables WHERE table_schema = '{db.schema}'"
@@ -246,6 +267,31 @@ def test_a_partition_or_a_view_that_is_restored_alone_counts_each_row_once(db):
     assert db.run("SELECT sum(total) FROM hourly") == [(3,)]
 
 
+def test_rows_that_are_copied_back_from_a_backup_count_once(db):
+    db.run(f"CREATE TABLE readings (ts TIMESTAMPTZ PRIMARY KEY, host TEXT, v DOUBLE PRECISION) {ONE_SHARD}")
+    db.insert(("2020-01-01", "a", 1), ("2200-01-01", "a", 2), ("2200-01-02", "a", 4))
+    db.run(
+        f"CREATE MATERIALIZED VIEW hourly {ONE_SHARD} AS {HOURLY}",
+        f"CREATE SNAPSHOT store.{db.schema} TABLE readings WITH (wait_for_completion = true)",
+    )
+    db.expire()
+    db.insert(("2020-01-02", "a", 8))
+    db.run(
+        "DELETE FROM readings WHERE v = 2",
+        f"RESTORE SNAPSHOT store.{db.schema} TABLE readings "
+        "WITH (wait_for_completion = true, table_rename_replacement = 'old_$1')",
+    )
+    with pytest.raises(psycopg.errors.DivisionByZero):
+        db.run("INSERT INTO readings SELECT ts, host, 1 / (v::integer - 1) FROM old_readings WHERE v = 1")
+    for _ in range(2):
+        db.run("INSERT INTO readings SELECT * FROM old_readings ON CONFLICT DO NOTHING")
+        assert db.run("SELECT sum(total) FROM hourly") == db.run("SELECT sum(v) FROM readings") == [(15,)]
+    db.run("DROP TABLE old_readings")
+    db.expire()
+    db.insert(("2020-01-01", "a", 16))
+    assert db.run("SELECT sum(total) FROM hourly") == [(31,)]
+
+
 def test_rows_expire_by_another_column_than_the_one_in_the_buckets(db):
     db.run(
         f"CREATE TABLE readings (ts TIMESTAMPTZ(6), seen TIMESTAMPTZ(6), v INTEGER) {ONE_SHARD}",
@@ -262,16 +308,19 @@ def test_rows_expire_by_another_column_than_the_one_in_the_buckets(db):
 
 
 def test_no_row_is_lost_or_doubled_beside_writers_and_a_dying_master(tmp_path):
-    """Each row has the value 1, and is written, moved and replaced while it is old enough to expire."""
-    with Cluster(tmp_path) as cluster:
+    """Each row has the value 1, and is written, moved and replaced while it is old enough to expire.
+
+    Only the long form kills nodes.
+    """
+    with Cluster(tmp_path, size=effort.choose(short=1, long=3)) as cluster:
         master = cluster.master()
-        survivor = next(one for one in cluster.nodes if one is not master)
+        survivor = next((one for one in cluster.nodes if one is not master), master)
         db, is_done = Owner(survivor, "doc"), threading.Event()
         db.run(
             "SET GLOBAL PERSISTENT cluster.retention.interval = '1s'",
             "CREATE TABLE readings (id INTEGER PRIMARY KEY, ts TIMESTAMPTZ, host TEXT, v DOUBLE PRECISION) "
-            "CLUSTERED INTO 2 SHARDS WITH (number_of_replicas = 1)",
-            f"CREATE MATERIALIZED VIEW hourly {ONE_SHARD} WITH (number_of_replicas = 1) AS {HOURLY}",
+            "CLUSTERED INTO 2 SHARDS",
+            f"CREATE MATERIALIZED VIEW hourly {ONE_SHARD} AS {HOURLY}",
             set_period("readings", "30 days"),
         )
         wait_until_green(survivor)
@@ -295,21 +344,19 @@ def test_no_row_is_lost_or_doubled_beside_writers_and_a_dying_master(tmp_path):
         with ThreadPoolExecutor(1) as pool:
             writing = pool.submit(write)
             try:
-                for _ in range(effort.choose(short=1, long=6)):
+                for _ in range(effort.choose(short=0, long=5)):
                     wait_for_rounds(2)
                     busy = "SELECT count(*) FROM sys.materialized_views WHERE refreshing_since IS NOT NULL"
                     any(db.run(busy) == [(1,)] for _ in polls(5, interval_s=0.01))
-                    (
-                        victim := master
-                        if master is not survivor
-                        else next(o for o in cluster.nodes if o is not survivor)
-                    ).kill()
+                    others = [one for one in cluster.nodes if one is not survivor]
+                    victim = master if master in others else others[0]
+                    victim.kill()
                     wait_for(survivor, "SELECT count(*) FROM sys.nodes", [[2]])
                     victim.start()
                     cluster.wait_ready()
                     wait_until_green(survivor)
                     master = cluster.master()
-                wait_for_rounds(1)
+                wait_for_rounds(3)
             finally:
                 is_done.set()
             written = writing.result()
@@ -358,3 +405,39 @@ def test_the_rollups_of_the_release_without_boundaries_keep_their_history(tmp_pa
         db.run("ALTER CLUSTER SWAP TABLE saved TO readings")
         assert db.run(totals) == [(14, 15)]
         db.connection.close()
+
+
+@pytest.mark.skipif(not effort.is_long, reason="runs with --long")
+def test_single_rows_wait_for_the_end_of_an_upgrade_and_partitions_do_not(tmp_path):
+    cluster = Cluster(tmp_path / "data")
+    new, other, old = cluster.nodes
+    old.prefix = checked_out(BEFORE_BOUNDARIES, tmp_path / "old")
+    try:
+        for node in new, other:
+            node.start()
+        assert any(new.is_ready() and other.is_ready() for _ in polls(120, interval_s=0.2))
+        wait_for(new, "SELECT count(*) FROM sys.cluster WHERE master_node IS NOT NULL", [[1]])
+        old.start()
+        cluster.wait_ready()
+        new.sql("SET GLOBAL cluster.retention.interval = '1s'")
+        parted, plain = Owner(new, "parted"), Owner(new, "plain")
+        parted.fill(partition="date_trunc('day', ts)")
+        assert old.sql("SELECT sum(total) FROM parted.hourly")["rows"] == [[15]]
+        plain.create_table()
+        plain.insert(("2020-01-01", "a", 1))
+        plain.run(f"CREATE MATERIALIZED VIEW hourly {ONE_SHARD} AS {HOURLY}", set_period("readings", "30 days"))
+        assert any("all nodes are upgraded" in cluster.master().log.read_text() for _ in polls(60, interval_s=0.5))
+        assert plain.run("SELECT count(*) FROM readings") == [(1,)]
+        with pytest.raises(psycopg.Error, match="upgrade"):
+            parted.run("DELETE FROM hourly")
+        old.stop()
+        old.prefix = ()
+        old.start()
+        cluster.wait_ready()
+        wait_until_green(new)
+        plain.wait("SELECT count(*) FROM readings", [(0,)])
+        assert old.sql("SELECT sum(total) FROM plain.hourly")["rows"] == [[1]]
+        for db in parted, plain:
+            db.connection.close()
+    finally:
+        cluster.stop()

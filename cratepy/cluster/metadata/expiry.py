@@ -28,10 +28,16 @@ from cratepy.model.cluster.view_dependencies import find_protected_views, find_r
 
 
 def seal_rows(state: ClusterState, command: SealRows) -> ClusterState:
-    """Replace the seal of a table. Raises VersionConflict if the table does not have the expected one."""
+    """Replace the seal of a table. An open one makes its rollups skip the rows before their boundaries.
+
+    Raises VersionConflict if the table does not have the expected seal.
+    """
     table = find_relation(state, command.table_oid)
     if table is None or table.seal != command.expected:
         raise VersionConflict("The table was dropped, swapped or restored while its rows expired")
+    if command.seal is not None and command.seal.is_open:
+        state = skip_counted_rows(state, table.name, find_direct_rollups(state, table.name))
+        table = state.tables[table.uuid].definition
     record = replace(table.expiry or TableExpiry(), seal=command.seal)
     views = [view for view in find_direct_rollups(state, table.name) if view.rollup and view.rollup.skipped]
     if command.ends_skipping:
@@ -208,10 +214,10 @@ def follow_publisher(
     those which the publisher no longer has. The master drops only those among them that are old enough.
     """
     record, removal = table.expiry or TableExpiry(), remote.expiry.last if remote.expiry else None
-    if removal is None or not record.is_behind(removal) or record.due is not None:
+    if removal is None or not record.is_behind(removal):
         return state, table
     if not find_rollups_above(state, table.name):
-        record = replace(record, last=removal)
+        record = replace(record, last=removal, due=None, due_partitions=())
     else:
         sources = {uuid for one in remotes for uuid in one.uuids}
         values = {one.partition.values for one in remotes if one.partition is not None}
@@ -223,5 +229,5 @@ def follow_publisher(
             if not is_rewritten or one.partition.values not in values
         )
         record = replace(record, due=removal, due_partitions=tuple(gone) if removal.by_partitions else ())
-    state = with_definitions(state, (replace(table, expiry=record),))
+    state = state if record == table.expiry else with_definitions(state, (replace(table, expiry=record),))
     return state, state.tables[table.uuid].definition
