@@ -30,6 +30,9 @@ class SessionView(msgspec.Struct, frozen=True, kw_only=True):
     is_ingest: bool = False
     #: For the internal session that refreshes a materialized view, the uuid of the table that it fills.
     maintained_uuid: str = ""
+    #: False if ``compatibility = postgres`` is to cut the digits of times as it did before
+    #: ``Capability.LOW_PRECISIONS``. A materialized view of that time needs it, because its rows were computed so.
+    has_exact_times: bool = True
     #: The files that have been inspected for this statement.
     files: Mapping[FileCall, FileTable] = {}
     #: The lowest protocol level of the cluster's nodes. It is not part of the cache's key, as a node that joins or

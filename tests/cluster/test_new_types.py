@@ -8,12 +8,14 @@ import msgspec
 import pytest
 import trio
 
+from cratepy.cluster.metadata.commands import apply
 from cratepy.cluster.state.features import find_reader_level, find_unknown_feature
 from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import UnsupportedFeature
-from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.commands import CreateTable
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.analyze.query.rollups import analyze_rollup, complete_columns
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import INTERVAL, TIMESTAMP, TIMESTAMP_MICROS, DataType, Field, array_of, object_of
 from tests.cluster.services import running_cluster
@@ -75,3 +77,25 @@ def test_low_precisions_wait_for_older_nodes_and_then_keep_them_out() -> None:
     state = with_tables("CREATE /* compatibility=postgres */ TABLE m (o OBJECT AS (times TIMESTAMP(0)[]))")
     assert find_unknown_feature(state, older).capability == Capability.LOW_PRECISIONS
     assert find_reader_level(state) == Capability.LOW_PRECISIONS
+
+
+def test_stored_sql_rounds_times_only_if_it_was_created_after_the_upgrade() -> None:
+    older = Capability.LOW_PRECISIONS - 1
+    mark = "/* compatibility=postgres */"
+    state = with_tables("CREATE TABLE m (ts TIMESTAMP(3), us TIMESTAMP(6), gap INTERVAL)")
+
+    def define(text: str, level: int) -> TableDefinition:
+        return analysis(text, state, session=SessionView(protocol_level=level)).statement.plan.command.definition
+
+    for level, rounds in ((older, False), (older + 1, True)):
+        for key in ("TIMESTAMP(3) GENERATED ALWAYS AS (us)", "GENERATED ALWAYS AS (us::timestamp(0))"):
+            table = define(f"CREATE {mark} TABLE t (us TIMESTAMP, k {key}) PARTITIONED BY (k)", level)
+            later = apply(state, CreateTable(definition=table))
+            assert (find_unknown_feature(later, older) is not None) == rounds
+            insert = repr(analysis("INSERT INTO t (us) VALUES (NULL)", later).statement)
+            assert ("precision=3" in insert or "precision=0" in insert) == rounds
+        query = "SELECT date_trunc('hour', ts) AS hour, max(ts + gap), min(us::timestamp(0)) FROM m GROUP BY 1"
+        view = define(f"CREATE {mark} MATERIALIZED VIEW v AS {query}", level)
+        rollup = analyze_rollup(view, state, list)
+        assert [output.type.precision for output in rollup.outputs[1:]] == ([6, 6] if rounds else [None, None])
+        assert complete_columns(rollup) == view.columns

@@ -49,6 +49,16 @@ FEATURES: Final = (
         ),
     ),
     StateFeature(
+        Capability.LOW_PRECISIONS,
+        "generated columns and materialized views that round times as PostgreSQL does",
+        lambda state: any(
+            part is not None and part.has_exact_times
+            for table in state.tables.values()
+            if table.definition.partition is None
+            for part in (table.definition.materialized, *table.definition.columns)
+        ),
+    ),
+    StateFeature(
         Capability.MATERIALIZED_VIEWS, "materialized views", lambda state: has_materialized_views(state.tables)
     ),
     StateFeature(

@@ -70,6 +70,8 @@ class MaterializedView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     #: The search path and the session settings, such as the time zone, under which the view was created.
     search_path: tuple[str, ...]
     settings: dict[str, bool | int | float | str | None] = {}
+    #: True if the query rounds and compares times as PostgreSQL does. One of an earlier version cuts digits off.
+    has_exact_times: bool = False
     #: False if the view cannot be read, because it has not been filled yet or was refreshed WITH NO DATA.
     is_populated: bool = False
     claim: RefreshClaim | None = None

@@ -58,6 +58,9 @@ class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit
     generated_sql: str | None = None
     #: The generated expression in display form, such as ``(a + 1)``, for catalogs and error messages.
     generated_shown: str | None = None
+    #: True if the generated expression rounds and compares times as PostgreSQL does. One of an earlier version goes on
+    #: cutting digits off, because keys and partitions have been computed so.
+    has_exact_times: bool = False
     #: ``plain`` (default), ``off``, ``fulltext``, or for a geo_shape the requested kind of tree.
     index: str = "plain"
     analyzer: str | None = None

@@ -306,6 +306,8 @@ class Session:
         self.temporary_relations: TemporaryRelations | None = None
         #: See :attr:`SessionView.maintained_uuid`. It is set before the first statement.
         self.maintained_uuid = ""
+        #: See :attr:`SessionView.has_exact_times`. It is set before the first statement.
+        self.has_exact_times = True
         self._written = UnrefreshedWrites()
         self._view_version = -1
         self._view = SessionView(user=user)
@@ -371,6 +373,7 @@ class Session:
                 settings=planning,
                 sees_blob_parts=self.protocol == "blob",
                 maintained_uuid=self.maintained_uuid,
+                has_exact_times=self.has_exact_times,
             )
             self._view_key = (
                 self.user,
@@ -378,6 +381,7 @@ class Session:
                 tuple(sorted(planning.items())),
                 self._view.sees_blob_parts,
                 self.maintained_uuid,
+                self.has_exact_times,
                 self.settings.styles,
             )
             self._context_settings = changed

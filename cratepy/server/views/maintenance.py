@@ -39,6 +39,7 @@ class MaintenanceSession:
         self._comment = f"\n/* refresh of {view.name} */"
         self._session = Session(services, user=record.owner, aborts_transactions=False, protocol="refresh")
         self._session.maintained_uuid = target_uuid
+        self._session.has_exact_times = record.has_exact_times
         settings = self._session.settings
         settings.reset(None)  # The owner's own defaults, such as a statement timeout, are for interactive use.
         settings.set("search_path", ", ".join(map(quoted_name, record.search_path)))

@@ -46,6 +46,10 @@ class Context:
         self.zone = session.zone
         #: True while SQL is analyzed with PostgreSQL's meaning. A view or a stored expression has its own value.
         self.is_postgres = session.is_postgres
+        #: See ``SessionView.has_exact_times``. A generated column has its own value.
+        self.has_exact_times = session.has_exact_times
+        #: True once the analysis has made a choice that depends on ``has_exact_times`` being True.
+        self.uses_exact_times = False
         self.fold = fold
         self.new_uuid = new_id
         self.parameter_types = list(parameter_types)
@@ -109,6 +113,16 @@ class Context:
             yield
         finally:
             self.is_postgres = before
+
+    @contextmanager
+    def with_exact_times(self, *, are_exact: bool) -> Iterator[None]:
+        """Analyze SQL with this value of ``has_exact_times``. Inside, ``uses_exact_times`` is about that SQL alone."""
+        before = self.has_exact_times, self.uses_exact_times
+        self.has_exact_times, self.uses_exact_times = are_exact, False
+        try:
+            yield
+        finally:
+            self.has_exact_times, self.uses_exact_times = before
 
     @property
     def has_local_times(self) -> bool:

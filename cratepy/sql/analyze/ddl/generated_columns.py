@@ -10,14 +10,16 @@ from cratepy.errors import ColumnValidation
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.walk import subexpressions
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.expression.stored_expressions import as_written, table_scope, to_stored_sql
+from cratepy.sql.analyze.expression.timestamp_precision import follows_postgres
 from cratepy.sql.parse import statement_tree
-from cratepy.types.data_types import TypeKind
+from cratepy.types.data_types import TypeKind, innermost
 
 
 def analyze_generated_columns(
@@ -39,8 +41,12 @@ def analyze_generated_columns(
             continue
         tree_node, text = written.generated
         a = ExpressionAnalyzer(context, scope, clause="a generated column")
-        with context.in_utc(), as_written(context, text):
+        are_exact = context.all_nodes_have(Capability.LOW_PRECISIONS)
+        with context.in_utc(), as_written(context, text), context.with_exact_times(are_exact=are_exact):
             expression = a.analyze(tree_node)
+            # The cast to the column's type may round too.
+            is_time = innermost(columns[indexes[written.name]].type).is_timestamp
+            has_exact_times = context.uses_exact_times or (is_time and follows_postgres(context))
         for part in subexpressions(expression):
             if isinstance(part, Column) and names.get(part.id) in generated:
                 raise ColumnValidation(
@@ -56,6 +62,10 @@ def analyze_generated_columns(
             cast_to(context, expression, kind)
         sql = to_stored_sql(context, text, is_generated=True)
         columns[index] = msgspec.structs.replace(
-            columns[index], type=kind, generated_sql=sql, generated_shown=format_syntax_node(tree_node)
+            columns[index],
+            type=kind,
+            generated_sql=sql,
+            generated_shown=format_syntax_node(tree_node),
+            has_exact_times=has_exact_times,
         )
     return msgspec.structs.replace(definition, columns=tuple(columns))

@@ -63,6 +63,7 @@ def _copy_column(column: ColumnDefinition, including: frozenset[str]) -> ColumnD
         default_sql=column.default_sql if "defaults" in including else None,
         generated_sql=column.generated_sql if "generated" in including else None,
         generated_shown=column.generated_shown if "generated" in including else None,
+        has_exact_times=column.has_exact_times and "generated" in including,
         index=column.index if has_indexes else "plain",
         analyzer=column.analyzer if has_indexes else None,
         index_options=column.index_options if has_indexes else (),

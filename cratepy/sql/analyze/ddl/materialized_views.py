@@ -55,6 +55,7 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
     context.is_postgres = is_postgres_sql(text)
     (parsed,) = parse(text)
     assert isinstance(parsed.tree, tree.Query)
+    context.has_exact_times = context.all_nodes_have(Capability.LOW_PRECISIONS)
     result = analyze_query(context, parsed.tree, parent=None, with_names={})
     if context.parameter_types:
         raise SQLParseError("Cannot use parameters in CREATE MATERIALIZED VIEW")
@@ -71,6 +72,7 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
         owner=context.session.user,
         search_path=tuple(schema for schema in context.catalog.search_path if not is_temporary(schema)),
         settings=_settings_of_query(context),
+        has_exact_times=context.uses_exact_times,
     )
     names = (*node.columns, *output_names[len(node.columns) :])
     columns = tuple(replace(column, name=given) for column, given in zip(result.columns, names, strict=True))

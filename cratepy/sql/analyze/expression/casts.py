@@ -38,7 +38,7 @@ from cratepy.sql.analyze.expression.coercion import (
 from cratepy.sql.analyze.expression.postgres_casts import round_seconds
 from cratepy.sql.analyze.expression.session_zone import build_cast
 from cratepy.sql.analyze.expression.shared_operands import share_operands
-from cratepy.sql.analyze.expression.timestamp_precision import cast_target, keep_micros
+from cratepy.sql.analyze.expression.timestamp_precision import cast_target, follows_postgres, keep_micros
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import (
     ANY_JSON,
@@ -80,7 +80,7 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     if isinstance(operand, Parameter) and innermost(target).has_micros:
         operand = keep_micros(a.context, operand)
     cast = _build_cast(a, node, operand, target)
-    if a.context.is_postgres and node.type.arguments and target in (TIME, INTERVAL):
+    if node.type.arguments and target in (TIME, INTERVAL) and follows_postgres(a.context):
         return round_seconds(a.context, cast, node.type.arguments[0])
     is_cut = node.type.arguments and target.is_timestamp and not target.has_micros and not has_columns(operand)
     # keep_micros looks through one cast of a constant, but a written precision must cut its digits.

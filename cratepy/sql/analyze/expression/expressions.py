@@ -97,6 +97,7 @@ from cratepy.types.data_types import (
     DataType,
     TypeKind,
     array_of,
+    innermost,
 )
 
 #: Functions that treat the padding spaces of a ``character(n)`` as part of the string.
@@ -201,7 +202,12 @@ class ExpressionAnalyzer:
             doubles := numerics_to_doubles(self.context, arguments, chosen.argument_types)
         ):
             return self._bind(node, name, doubles)
-        if follows_postgres(self.context) and (finer := self._read_all_digits(arguments, chosen.argument_types)):
+        takes_times = self.context.is_postgres and any(innermost(one).is_timestamp for one in chosen.argument_types)
+        if (
+            takes_times
+            and follows_postgres(self.context)
+            and (finer := self._read_all_digits(arguments, chosen.argument_types))
+        ):
             return self._bind(node, name, finer)
         if chosen.function in _KEEPS_PADDING:
             arguments = [

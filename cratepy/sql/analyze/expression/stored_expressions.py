@@ -269,7 +269,8 @@ def analyze_generated(context: Context, definition: TableDefinition) -> tuple[It
     for column in definition.columns:
         if column.generated_sql is not None:
             a = ExpressionAnalyzer(context, scope, clause="a generated column")
-            expression = _analyze_stored(a, column.generated_sql, column.type)
+            with context.with_exact_times(are_exact=column.has_exact_times):
+                expression = _analyze_stored(a, column.generated_sql, column.type)
             items.append(Item(column.oid, column.name, expression))
     return tuple(items)
 

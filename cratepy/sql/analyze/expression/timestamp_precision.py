@@ -44,20 +44,21 @@ def resolve_precision(context: Context, plain: DataType, arguments: tuple[int, .
         digits = None if has_own_default else context.session.settings.get(TIMESTAMP_PRECISION)
         return with_micros(plain) if digits == "6" or (digits is None and context.is_postgres) else plain
     written = min(arguments[0], MICROS.digits)
-    rounds = context.is_postgres and context.all_nodes_have(Capability.LOW_PRECISIONS)
-    return (
-        replace(plain, precision=written) if written > MILLIS.digits or (rounds and written < MILLIS.digits) else plain
-    )
+    is_low = written < MILLIS.digits and context.all_nodes_have(Capability.LOW_PRECISIONS) and follows_postgres(context)
+    return replace(plain, precision=written) if written > MILLIS.digits or is_low else plain
 
 
 def follows_postgres(context: Context) -> bool:
     """Return True if times are compared and rounded as in PostgreSQL, which needs microseconds on all nodes."""
-    return context.is_postgres and context.all_nodes_have(Capability.MICROSECONDS)
+    follows = context.is_postgres and context.has_exact_times and context.all_nodes_have(Capability.MICROSECONDS)
+    context.uses_exact_times |= follows
+    return follows
 
 
 def operand_type(context: Context, other: DataType) -> DataType:
     """Return the type for an untyped operand that is compared or computed with a value of the type ``other``."""
-    return with_micros(other) if innermost(other).has_micros or follows_postgres(context) else other
+    inner = innermost(other)
+    return with_micros(other) if inner.has_micros or (inner.is_timestamp and follows_postgres(context)) else other
 
 
 def may_have_finer_digits(expression: Expression) -> bool:
@@ -143,7 +144,7 @@ def _brings_micros(context: Context, interval: Expression) -> bool:
         case Literal() | Cast(Literal()) | Call("_cast_in_zone", (Literal(), *_)):
             return _is_written_with_micros(interval)
         case _:
-            return context.is_postgres or _is_written_with_micros(interval)
+            return follows_postgres(context) or _is_written_with_micros(interval)
 
 
 def _is_written_with_micros(interval: Expression) -> bool:

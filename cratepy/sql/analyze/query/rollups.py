@@ -53,7 +53,7 @@ def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> R
     """
     view = table.materialized
     assert view is not None
-    session = SessionView(search_path=view.search_path, settings=view.settings)
+    session = SessionView(search_path=view.search_path, settings=view.settings, has_exact_times=view.has_exact_times)
     context = Context(CatalogView(state, view.search_path), session, fold, str, ())
     context.is_ddl, context.is_postgres = True, is_postgres_sql(view.sql)
     (parsed,) = parse(view.sql)
