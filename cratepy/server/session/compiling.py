@@ -192,6 +192,11 @@ class Compiler:
                 if varied := self._templates.note_compiled(split, view_key):
                     make = partial(make_template, split, varied, compiled, state, compile_text, view.zone)
                     template = await self.run(text, make, off_loop)
+                    if template is None and view.is_postgres:
+                        # A parameter has microseconds, but a literal in whole milliseconds takes its column's type.
+                        coarse = partial(compile_text, view=msgspec.structs.replace(view, has_exact_times=False))
+                        make = partial(make_template, split, varied, compiled, state, coarse, view.zone)
+                        template = await self.run(text, partial(make, may_cut_times=False), off_loop)
                     if version == self._cache_version:
                         self._templates.add(split, view_key, template)
         return compiled

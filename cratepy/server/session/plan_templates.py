@@ -29,6 +29,7 @@ from msgspec.structs import astuple, replace
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.functions.shard_pruning import can_prune, prune_phases
+from cratepy.model.catalog.cut_keys import has_finer_digits
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import Literal, Parameter
@@ -36,6 +37,7 @@ from cratepy.model.plan.plans import CompiledStatement, QueryPlan
 from cratepy.model.plan.relations import Aggregation, Apply, Join
 from cratepy.sql.analyze.expression.literals import number_literal
 from cratepy.sql.analyze.expression.postgres_casts import COMPACT_DATE
+from cratepy.sql.analyze.expression.time_comparisons import find_rounded_bound
 from cratepy.types.casts import convert
 from cratepy.types.data_types import (
     BIGINT,
@@ -47,6 +49,7 @@ from cratepy.types.data_types import (
     DataType,
     TypeKind,
 )
+from cratepy.types.temporal import MILLIS
 from cratepy.types.time_zones import TimeZone
 from cratepy.types.values import INTEGER_RANGES
 from cratepy.types.zoned_casts import convert_in_zone
@@ -228,11 +231,14 @@ def make_template(
     state: ClusterState,
     compile_text: Compile,
     zone: TimeZone | None = None,
+    *,
+    may_cut_times: bool = True,
 ) -> PlanTemplate | None:
     """Make a plan template by compiling the text with parameters for the literals at the ``varied`` indexes.
 
     ``compiled`` is what the compiler made of the text itself, in the time zone ``zone``. Return None if the statement
-    is unsuitable, or if filling the template with the text's own literals does not give an equivalent plan.
+    is unsuitable, or if filling the template with the text's own literals does not give an equivalent plan. Without
+    ``may_cut_times``, a parameter in milliseconds takes only the literals that have no finer digits.
     """
     indexes = sorted(varied)
     kinds = [_kind_of(split.literals[index])[0] for index in indexes]
@@ -244,6 +250,7 @@ def make_template(
         if others or not generic.is_cacheable or len(generic.parameter_types) != len(indexes):
             return None
         slots = zip(indexes, kinds, generic.parameter_types, strict=True)
+        choose = functools.partial(_choose_converter, zone=zone, may_cut_times=may_cut_times)
         copier = _PlanCopier(generic.parameter_types)
         build_plan = copier.make_builder(generic.plan)
         if build_plan is None or len(copier.used) != len(indexes) or not isinstance(generic.plan, QueryPlan):
@@ -251,7 +258,7 @@ def make_template(
         template = PlanTemplate(
             replace(generic, parameter_types=()),
             state,
-            tuple((index, _choose_converter(kind, data_type, zone), data_type) for index, kind, data_type in slots),
+            tuple((index, choose(kind, data_type), data_type) for index, kind, data_type in slots),
             tuple((index, split.literals[index]) for index in _find_operands(split.pieces) if index not in varied),
             build_plan,
             _can_prune(generic.plan),
@@ -275,7 +282,7 @@ class _Unsuitable(Exception):
     """The query cannot have a template."""
 
 
-def _choose_converter(kind: str, target: DataType, zone: TimeZone | None) -> _Converter:
+def _choose_converter(kind: str, target: DataType, zone: TimeZone | None, *, may_cut_times: bool) -> _Converter:
     """Return the converter from a kind of literal to a parameter's type.
 
     The converter returns None for a literal that the compiler must handle itself. Raise _Unsuitable for a pair of types
@@ -285,6 +292,8 @@ def _choose_converter(kind: str, target: DataType, zone: TimeZone | None) -> _Co
         return _unquote
     if kind == "text" and target.kind in INTEGER_KINDS | {TypeKind.IP}:
         return lambda literal: convert(_unquote(literal), TEXT, target, is_implicit=True)
+    if kind == "text" and target.is_timestamp and not (may_cut_times or target.has_micros):
+        return lambda literal: None if has_finer_digits([literal]) else _convert_time(_unquote(literal), target, zone)
     if kind == "text" and target.kind in TIMESTAMP_KINDS | {TypeKind.DATE}:
         return lambda literal: _convert_time(_unquote(literal), target, zone)
     if kind == "double" and target == DOUBLE:
@@ -334,6 +343,9 @@ class _PlanCopier:
                 raise _Unsuitable
             self.used.add(node.index)
             return operator.itemgetter(node.index)
+        if (bound := find_rounded_bound(node)) is not None and (time := self.make_builder(bound[0])) is not None:
+            # The compiler folds the rounding of a literal.
+            return lambda values: Literal((time(values).value + bound[1]) // MILLIS.micros, node.type)
         if isinstance(node, tuple):
             items = [(self.make_builder(item), item) for item in node]
             if not any(build for build, _ in items):

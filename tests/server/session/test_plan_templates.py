@@ -136,6 +136,23 @@ def test_the_third_text_of_a_shape_is_not_compiled(form: str, literals: tuple[ob
     assert _taught(form, *literals[:2]).reuses(form.format(literals[2]))
 
 
+@pytest.mark.parametrize("cast", ["", "::timestamptz"])
+@pytest.mark.parametrize(
+    "form",
+    [
+        "SELECT date_trunc('minute', ts), max(x) FROM m WHERE ts BETWEEN {} AND '1970-01-05' GROUP BY 1",
+        "SELECT x FROM m WHERE ts > {0} OR ts < {0}",
+        "SELECT x FROM m WHERE ts = {}",
+    ],
+)
+def test_times_in_milliseconds_have_templates_with_postgres_compatibility(form: str, cast: str) -> None:
+    compiler, view = CountingCompiler(), SessionView(settings={"compatibility": "postgres"})
+    reused = [compiler.reuses(form.format(text + cast), view) for text in TIMES]
+    assert reused == [False, False, True]
+    for text in ("'1970-01-02 00:00:00.0005'", "'1969-12-31 23:59:59.999001'", "'1970-01-02 00:00:00.000999'"):
+        assert compiler.reuses(form.format(text + cast), view) or " = " in form
+
+
 def test_a_reused_plan_reads_by_key_and_prunes_partitions() -> None:
     form = "SELECT a FROM big WHERE id = {}"
     assert key_read(_taught(form, 1, 2).compile(form.format(3)).plan) is not None
