@@ -161,3 +161,25 @@ def test_a_numeric_widens_for_a_whole_batch_and_refuses_what_no_column_holds(ses
     session.execute("REFRESH MATERIALIZED VIEW dearest")
     assert column(session, "SELECT price FROM dearest") == [10**11]
     assert "more digits than that type holds" in upload(price=[Decimal("1e-30")])
+
+
+@pytest.fixture
+def priced(session, upload):
+    """Return the session, with a table whose only row has the id 1 and a guessed ``numeric(3,2)`` of 9.99."""
+    session.execute("CREATE TABLE t (id int PRIMARY KEY) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
+    assert upload(id=[1], price=[Decimal("9.99")]) is None
+    return session
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "UPDATE t SET price = price + %s WHERE id = 1",
+        "UPDATE t SET price = price + %s WHERE id = 1 AND price > 0",
+        "INSERT INTO t VALUES (1, %s) ON CONFLICT (id) DO UPDATE SET price = t.price + excluded.price",
+    ],
+)
+def test_a_bulk_request_reads_the_digits_that_its_earlier_rows_have_added(priced, statement):
+    steps = [Decimal(text) for text in ("1", "0.001", "100", "0.00001", "0.00001")]
+    priced.cursor().executemany(statement, [[step] for step in steps])
+    assert column(priced, "SELECT price FROM t") == [Decimal("9.99") + sum(steps)]

@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, DocumentMissing, UnsupportedFeature, VersionConflict
+from cratepy.errors import CrateError, DocumentMissing, StaleRouting, UnsupportedFeature, VersionConflict
 from cratepy.execution.column_values import evaluate_constants, to_storage_array
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result
@@ -37,7 +37,7 @@ from cratepy.execution.writes.routing.pending import PendingWrite, try_single_ro
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.assignments import is_constant, is_raw_target
-from cratepy.execution.writes.rows.column_changes import restart_if_widened
+from cratepy.execution.writes.rows.column_changes import has_widened, restart_if_widened
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import update_changes
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
@@ -100,6 +100,8 @@ class UpdateDeleteExecutor:
         single = await try_single_row_write(lambda: self.update_nowait(plan, context))
         if single is not None:
             return Result(rowcount=single)
+        if has_widened(plan.table_columns, self._layout(plan)):  # An earlier row of a bulk request can cause that.
+            raise StaleRouting("A column has been widened since the statement was compiled")
         changes = update_changes(plan)
         pieces: list[WrittenRows] = []
         changed = read = 0

@@ -470,9 +470,10 @@ def _analyze_on_conflict(
         return ConflictAction()
     if not written.columns and written.constraint is None:
         raise SQLParseError("ON CONFLICT <conflict_target> is not allowed to be empty for DO UPDATE")
-    scope, _ = stored_expressions.table_scope(context, table, alias)
+    roomy = tuple(msgspec.structs.replace(column, type=_type_in_conflict(column)) for column in table.columns)
+    scope, _ = stored_expressions.table_scope(context, msgspec.structs.replace(table, columns=roomy), alias)
     excluded: tuple[tuple[str, Expression], ...] = tuple(
-        (column.name, Column(-column.oid, column.name, _excluded_type(column))) for column in table.columns
+        (column.name, Column(-column.oid, column.name, column.type)) for column in roomy
     )
     scope.excluded = dict(excluded)
     for index, new in enumerate(added):
@@ -492,8 +493,8 @@ def _analyze_on_conflict(
     return ConflictAction(assignments=items, condition=condition)
 
 
-def _excluded_type(column: ColumnDefinition) -> DataType:
-    """Return the type of a column of ``excluded``. A guessed numeric has room for all digits that it may widen to."""
+def _type_in_conflict(column: ColumnDefinition) -> DataType:
+    """Return the type of a column in ON CONFLICT. A guessed numeric has room for all digits that it may widen to."""
     if not column.is_guessed or innermost(column.type).kind != TypeKind.NUMERIC:
         return column.type
     return with_element(column.type, bounded_numeric(2 * NUMERIC_DIGITS_MAX, NUMERIC_DIGITS_MAX))
