@@ -183,3 +183,11 @@ def test_a_bulk_request_reads_the_digits_that_its_earlier_rows_have_added(priced
     steps = [Decimal(text) for text in ("1", "0.001", "100", "0.00001", "0.00001")]
     priced.cursor().executemany(statement, [[step] for step in steps])
     assert column(priced, "SELECT price FROM t") == [Decimal("9.99") + sum(steps)]
+
+
+def test_a_prepared_query_outlives_the_widening_of_a_numeric(priced):
+    for text in ("9.99", "10.5", "0.125"):
+        priced.execute("UPDATE t SET price = %s WHERE id = 1", [Decimal(text)])
+        for binary in (False, True):
+            found = priced.execute("SELECT price FROM t WHERE id = %s", [1], prepare=True, binary=binary)
+            assert found.fetchall() == [(Decimal(text),)]

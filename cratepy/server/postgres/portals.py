@@ -443,11 +443,15 @@ def check_result_formats(formats: tuple[int, ...], columns: tuple[OutputColumn, 
 def _get_client_visible_shape(columns: tuple[OutputColumn, ...] | None) -> list[tuple[str, DataType | int]] | None:
     """Return the names and types of the columns as a client sees them, or None if ``columns`` is None.
 
-    A named type, such as an enum, is identified by its OID, so new labels do not count as a change.
+    A named type, such as an enum, is identified by its OID, so new labels do not count as a change. Neither do more
+    digits of a numeric, which a write can give to a guessed column: each value is sent with its own scale.
     """
     if columns is None:
         return None
-    return [(c.name, type_oid(c.type) if innermost(c.type).named else c.type) for c in columns]
+    return [
+        (c.name, type_oid(c.type) if (inner := innermost(c.type)).named or inner.kind == TypeKind.NUMERIC else c.type)
+        for c in columns
+    ]
 
 
 class Portal:
