@@ -191,3 +191,8 @@ def test_a_prepared_query_outlives_the_widening_of_a_numeric(priced):
         for binary in (False, True):
             found = priced.execute("SELECT price FROM t WHERE id = %s", [1], prepare=True, binary=binary)
             assert found.fetchall() == [(Decimal(text),)]
+
+
+def test_an_untyped_parameter_next_to_a_numeric_keeps_its_digits(priced):
+    found = priced.execute("SELECT price + %s, %s * price FROM t WHERE id = 1", ["0.001", "100"])
+    assert found.fetchall() == [(Decimal("9.991"), Decimal(999))]

@@ -91,6 +91,7 @@ from cratepy.types.data_types import (
     INTEGER,
     INTERVAL,
     JSONB,
+    NUMERIC,
     TEXT,
     TIME,
     UNDEFINED,
@@ -326,6 +327,10 @@ def _infer_operand_types(
         return left, right
     if left.type == right.type:
         return left, right
+    if TypeKind.NUMERIC in (left.type.kind, right.type.kind):  # The other side's precision would round the parameter.
+        if left.type.kind == TypeKind.UNDEFINED:
+            return cast_to(a.context, left, NUMERIC), right
+        return left, cast_to(a.context, right, NUMERIC)
     if left.type.kind == TypeKind.UNDEFINED and right.type.kind not in (TypeKind.INTERVAL, TypeKind.DATE):
         return cast_to(a.context, left, operand_type(a.context, right.type)), right
     if (
