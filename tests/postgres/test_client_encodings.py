@@ -161,3 +161,11 @@ def test_binary_enums_composites_and_objects_are_converted(cluster):
 
     size, name, *rest = asyncio.run(run())
     assert (size, tuple(name), rest) == ("groß", (-1, "süß"), [3, "ö", '{"a":"ö"}'])
+
+
+@pytest.mark.parametrize("parameters", [None, [1]])
+def test_bytes_that_are_not_utf_8_fail_only_their_statement(connect, parameters):
+    session = connect()
+    with pytest.raises(psycopg.errors.CharacterNotInRepertoire, match='encoding "UTF8": 0xe9'):
+        session.execute(b"SELECT 'caf\xe9', " + (b"%s" if parameters else b"1"), parameters)
+    assert session.execute("SELECT 1").fetchall() == [(1,)]

@@ -151,6 +151,10 @@ class FrontendDecoder:
                 return bind
             return _decode_message(kind, buffer, position + 5, end)
         except (struct.error, ValueError, IndexError) as error:
+            if isinstance(error, UnicodeDecodeError) and kind in _STRING_COUNTS:
+                shown = " ".join(f"0x{byte:02x}" for byte in error.object[error.start : error.end])
+                invalid = NotUtf8(f'invalid byte sequence for encoding "UTF8": {shown}')
+                return UnreadableText(invalid, is_simple_query=kind == ord("Q"))
             raise ProtocolViolation(f"invalid message format of message type {chr(kind)}") from error
 
     def _repeated_bind(self, buffer: bytes, start: int, end: int) -> Bind | None:

@@ -129,7 +129,6 @@ def test_a_bad_startup_is_refused_before_it_is_read(data: bytes) -> None:
         b"Q" + struct.pack(">i", -1),
         b"Q" + struct.pack(">i", 2**31 - 1),
         frame(b"Q", b"no end"),
-        frame(b"Q", b"\xff\xfe\0"),
         frame(b"P", b"s\0"),
         frame(b"P", b"s\0x\0\0\x05"),
         frame(b"B", b"\0"),
