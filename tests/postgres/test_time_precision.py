@@ -112,3 +112,15 @@ def test_by_default_a_time_finds_the_row_that_it_was_stored_in(connect):
         found = column(session, "SELECT ts FROM t WHERE ts = %s AND ts >= %s", value, value)
         assert found == [START.replace(microsecond=567_000)]
     assert column(session, "SELECT %s::timestamp(6)", sent) == [sent]
+
+
+def test_rounding_a_bucket_or_computing_its_width_keeps_a_view_incremental(session):
+    session.execute("CREATE TABLE t (ms timestamp(3), us timestamp)")
+    buckets = (
+        "date_trunc('hour', ms)::timestamp(0)",
+        "date_trunc('day', us)::timestamp(0)",
+        "date_bin(make_interval(mins => 5), ms, '2020-01-01')",
+    )
+    for number, bucket in enumerate(buckets):
+        session.execute(f"CREATE MATERIALIZED VIEW v{number} AS SELECT {bucket} AS b, count(*) FROM t GROUP BY 1")
+        assert f'"v{number}" is incremental' in str(session.told), bucket

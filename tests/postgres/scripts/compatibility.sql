@@ -178,3 +178,7 @@ SET TIME ZONE 'Asia/Kathmandu'
 SELECT id, ms >= '2026-01-01 05:45:00.001001', us::timestamptz(3)::text, ms::timestamp(0)::text, said::timestamptz(3)::text FROM digits ORDER BY id
 --> [(1, False, '2026-01-01 00:00:00.123+05:45', '2026-01-01 05:45:00', '2026-01-01 00:00:00.123+05:45'), (2, True, '2026-01-02 00:00:00+05:45', '2026-01-02 05:45:00', '2026-01-02 00:00:00+05:45'), (3, False, '1969-12-31 23:59:59.5+05:30', '1970-01-01 05:29:59', '1969-12-31 23:59:59.5+05:30'), (4, False, None, '2000-01-01 05:44:59', None), (5, True, None, '2026-01-01 05:45:00', None), (11, True, None, '2026-01-01 05:45:00', None), (12, True, None, '2026-01-02 05:45:00', None)]
 SET TIME ZONE 'UTC'
+SELECT s = ANY('{"2026-01-02 00:00:00.2"}'), s <> ALL('{"2026-01-02 00:00:00.2"}'), ms < '294276-12-31 23:59:59.999999' FROM digits WHERE id = 2
+--> [(False, True, True)]
+SELECT json_build_object('day', ms::date, 'gap', gap) ->> 'day' FROM digits WHERE id = 1
+--> [('2026-01-01',)]

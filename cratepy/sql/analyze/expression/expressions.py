@@ -184,7 +184,7 @@ class ExpressionAnalyzer:
 
     def _bind(self, node: Node, name: str, arguments: list[Expression]) -> Call:
         """Resolve the overload of a scalar function, and return a call with the arguments cast to its signature."""
-        arguments = widen_for_intervals(self.context, arguments)
+        arguments = widen_for_intervals(self.context, name, arguments)
         types = [argument.type for argument in arguments]
         name = registry.overload(name, types)
         try:

@@ -15,7 +15,7 @@ from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.postgres_casts import adapt_cast_operand
-from cratepy.sql.analyze.expression.timestamp_precision import follows_postgres, may_have_finer_digits
+from cratepy.sql.analyze.expression.timestamp_precision import follows_postgres, is_whole_seconds, may_have_finer_digits
 from cratepy.types.data_types import (
     CHARACTER_KINDS,
     DATE,
@@ -83,7 +83,7 @@ def prepare_cast_operand(context: Context, operand: Expression, target: DataType
 def _needs_rounding(context: Context, operand: Expression, target: DataType) -> bool:
     """Return True if a cast to milliseconds could cut off digits that PostgreSQL rounds."""
     source, wanted = innermost(operand.type), innermost(target)
-    if not wanted.is_timestamp or wanted.has_micros or not follows_postgres(context):
+    if not wanted.is_timestamp or wanted.has_micros or is_whole_seconds(operand) or not follows_postgres(context):
         return False
     return source.second_digits > MILLIS.digits if source.is_timestamp else may_have_finer_digits(operand)
 

@@ -87,7 +87,7 @@ def as_moments(context: Context, arguments: list[Expression], wanted: Sequence[D
 def adapt_table_call(context: Context, name: str, arguments: list[Expression]) -> list[Expression]:
     """Return the arguments of a table function. A series of times gets an interval for its step, and a time zone."""
     if name.removeprefix("pg_catalog.") != "generate_series" or len(arguments) < 3:
-        return widen_for_intervals(context, arguments)
+        return widen_for_intervals(context, name, arguments)
     start, stop, step, *zone = arguments
     kinds = {start.type.kind, stop.type.kind}
     if is_interval_string(step) or not kinds.isdisjoint(DATETIME_KINDS):
@@ -97,7 +97,7 @@ def adapt_table_call(context: Context, name: str, arguments: list[Expression]) -
         zone = [zone_argument(context)]
     if zone:
         context.require(Capability.ADDED_FUNCTIONS, "generate_series with a time zone")
-    return widen_for_intervals(context, [start, stop, step, *zone])
+    return widen_for_intervals(context, name, [start, stop, step, *zone])
 
 
 def order_interval_fields(arguments: Sequence[tree.Node]) -> list[tree.Node]:

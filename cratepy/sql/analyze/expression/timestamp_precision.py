@@ -9,12 +9,14 @@ With PostgreSQL's compatibility, constants and parameters always keep their digi
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
+from cratepy.errors import CrateError
 from cratepy.model.catalog.cut_keys import has_finer_digits
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter
-from cratepy.model.plan.walk import subexpressions
+from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.model.settings.session_settings import TIMESTAMP_PRECISION
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
@@ -24,6 +26,7 @@ from cratepy.types.data_types import (
     INTERVAL,
     TEXT,
     TIMESTAMP,
+    TIMESTAMP_MICROS,
     DataType,
     TypeKind,
     innermost,
@@ -31,6 +34,12 @@ from cratepy.types.data_types import (
     with_millis,
 )
 from cratepy.types.temporal import MICROS, MILLIS
+
+_WHOLE_SECOND_UNITS: Final = frozenset({"second", "minute", "hour", "day", "week", "month", "quarter", "year"})
+#: The functions that compute a time from a time and an interval. Others, such as ``concat``, only pass both on.
+_SHIFTING_FUNCTIONS: Final = frozenset(
+    {"op_+", "op_-", "date_add", "date_subtract", "date_bin", "time_bucket", "time_bucket_gapfill", "generate_series"}
+)
 
 
 def resolve_precision(context: Context, plain: DataType, arguments: tuple[int, ...]) -> DataType:
@@ -64,7 +73,10 @@ def operand_type(context: Context, other: DataType) -> DataType:
 def may_have_finer_digits(expression: Expression) -> bool:
     """Return True for a string or an untyped parameter, unless it is a constant whose times are whole milliseconds."""
     if isinstance(expression, Literal):
-        return innermost(expression.type).kind == TypeKind.TEXT and has_finer_digits([str(expression.value)])
+        text = str(expression.value)
+        is_finer = innermost(expression.type).kind == TypeKind.TEXT and has_finer_digits([text])
+        # PostgreSQL's latest time, which programs write for "no end", fits only milliseconds.
+        return is_finer and (text.startswith(("{", "[")) or try_convert(text, TEXT, TIMESTAMP_MICROS) is not None)
     kind = innermost(expression.type).kind
     return kind == TypeKind.TEXT or (kind == TypeKind.UNDEFINED and isinstance(expression, Parameter))
 
@@ -73,7 +85,9 @@ def widen_for_operands(context: Context, common: DataType, operands: Iterable[Ex
     """Return the common type of some operands, with all six digits if one of them would otherwise lose any."""
     if not innermost(common).is_timestamp or (exact := operand_type(context, common)) == common:
         return common
-    return exact if any(map(may_have_finer_digits, operands)) else common
+    rounds_millis = innermost(common).second_digits < MILLIS.digits
+    loses = (may_have_finer_digits(one) or (rounds_millis and innermost(one.type) == TEXT) for one in operands)
+    return exact if any(loses) else common
 
 
 def cast_target(context: Context, operand: Expression, target: DataType, *, has_precision: bool) -> DataType:
@@ -86,9 +100,22 @@ def cast_target(context: Context, operand: Expression, target: DataType, *, has_
         return target
     if not context.all_nodes_have(Capability.MICROSECONDS):
         return with_millis(target)
+    if target.is_timestamp and target.second_digits < MILLIS.digits and is_whole_seconds(operand):
+        return replace(target, precision=operand.type.precision)  # Rollups and pruning cannot see through a rounding.
     has_digits = isinstance(operand, Parameter) or innermost(operand.type).kind == TypeKind.TEXT
     keeps_digits = context.stores_micros and has_digits and not has_precision and not _is_stored(context)
     return with_micros(target) if keeps_digits else target
+
+
+def is_whole_seconds(time: Expression) -> bool:
+    """Return True for a timestamp that ``date_trunc`` has left without a fraction of a second."""
+    match time:
+        case Cast(argument) if time.type.is_timestamp:
+            return is_whole_seconds(argument)
+        case Call("date_trunc" | "_date_trunc_in_zone", (Literal(str(unit)), *_)) if time.type.is_timestamp:
+            return unit.lower() in _WHOLE_SECOND_UNITS
+        case _:
+            return False
 
 
 def _is_stored(context: Context) -> bool:
@@ -119,13 +146,15 @@ def keep_micros(context: Context, expression: Expression) -> Expression:
             return expression
 
 
-def widen_for_intervals(context: Context, arguments: Sequence[Expression]) -> list[Expression]:
-    """Give the times among the arguments of a call microseconds, if an interval among them is written with some.
+def widen_for_intervals(context: Context, function: str, arguments: Sequence[Expression]) -> list[Expression]:
+    """Give the times that a function moves by an interval microseconds, if that interval is written with some.
 
-    With PostgreSQL's compatibility, it is enough that the interval is not a constant.
+    With PostgreSQL's compatibility, it is enough that the value of the interval may have some.
     """
-    if any(one.type == INTERVAL and _brings_micros(context, one) for one in arguments) and context.all_nodes_have(
-        Capability.MICROSECONDS
+    if (
+        function.removeprefix("pg_catalog.") in _SHIFTING_FUNCTIONS
+        and any(one.type == INTERVAL and _brings_micros(context, one) for one in arguments)
+        and context.all_nodes_have(Capability.MICROSECONDS)
     ):
         return [_as_micros(context, one) for one in arguments]
     return list(arguments)
@@ -144,7 +173,20 @@ def _brings_micros(context: Context, interval: Expression) -> bool:
         case Literal() | Cast(Literal()) | Call("_cast_in_zone", (Literal(), *_)):
             return _is_written_with_micros(interval)
         case _:
-            return follows_postgres(context) or _is_written_with_micros(interval)
+            return _is_written_with_micros(interval) or (
+                follows_postgres(context) and _may_have_micros(context, interval)
+            )
+
+
+def _may_have_micros(context: Context, interval: Expression) -> bool:
+    """Return False if an interval is computed from constants, and is a whole number of milliseconds."""
+    if has_columns(interval):
+        return True
+    try:
+        (folded,) = context.fold([interval])
+    except CrateError:
+        return True  # The error counts only if a row reaches this expression.
+    return not isinstance(folded, Literal) or (folded.value is not None and intervals.has_micros(folded.value))
 
 
 def _is_written_with_micros(interval: Expression) -> bool:
