@@ -182,3 +182,5 @@ SELECT s = ANY('{"2026-01-02 00:00:00.2"}'), s <> ALL('{"2026-01-02 00:00:00.2"}
 --> [(False, True, True)]
 SELECT json_build_object('day', ms::date, 'gap', gap) ->> 'day' FROM digits WHERE id = 1
 --> [('2026-01-01',)]
+SELECT (ms::date + time '00:00:00.0001')::text, (s + time '01:00')::text, (time '01:00' + ms)::text, (ms - time '00:00:00.0005')::text FROM digits WHERE id = 1
+--> [('2026-01-01 00:00:00.0001', '2026-01-01 01:00:01', '2026-01-01 01:00:00.001+00', '2026-01-01 00:00:00.0005+00')]

@@ -22,7 +22,7 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to, to_exact_numeric
 from cratepy.sql.analyze.expression.session_zone import build_cast, with_timestamp_kind, zone_argument
-from cratepy.sql.analyze.expression.timestamp_precision import widen_for_intervals
+from cratepy.sql.analyze.expression.timestamp_precision import follows_postgres, widen_for_intervals
 from cratepy.sql.parse import tree
 from cratepy.types import intervals
 from cratepy.types.cast_rules import can_cast
@@ -45,6 +45,7 @@ from cratepy.types.data_types import (
 from cratepy.types.temporal import MICROS
 from cratepy.types.time_zones import find_zone_or_abbreviation, offset_text
 
+_MIDNIGHT: Final = Literal("00:00:00", TIME)
 _INTERVAL_FIELDS: Final = ("years", "months", "weeks", "days", "hours", "mins", "secs")
 #: The versions of the operators on two intervals that do not carry hours into days.
 _INTERVAL_SUMS: Final = {"op_+": "_interval_plus", "op_-": "_interval_minus"}
@@ -163,6 +164,9 @@ def _adapt_sum(context: Context, bind: Bind, name: str, arguments: list[Expressi
     kinds = {argument.type.kind for argument in arguments}
     if context.zone is not None and kinds == {TypeKind.DATE}:
         return bind(name, [cast_to(context, argument, TIMESTAMP) for argument in arguments])
+    if TypeKind.TIME in kinds and not kinds.isdisjoint(DATETIME_KINDS) and follows_postgres(context):
+        # The overload for a date would drop the hours of a timestamp, and the microseconds of the time of day.
+        return bind(name, [bind("op_-", [one, _MIDNIGHT]) if one.type == TIME else one for one in arguments])
     if TypeKind.TEXT not in kinds or kinds.isdisjoint({*DATETIME_KINDS, TypeKind.INTERVAL}):
         return None
     return bind(name, [_as_interval(context, one) if is_interval_string(one) else one for one in arguments])
