@@ -184,3 +184,5 @@ SELECT json_build_object('day', ms::date, 'gap', gap) ->> 'day' FROM digits WHER
 --> [('2026-01-01',)]
 SELECT (ms::date + time '00:00:00.0001')::text, (s + time '01:00')::text, (time '01:00' + ms)::text, (ms - time '00:00:00.0005')::text FROM digits WHERE id = 1
 --> [('2026-01-01 00:00:00.0001', '2026-01-01 01:00:01', '2026-01-01 01:00:00.001+00', '2026-01-01 00:00:00.0005+00')]
+SELECT (lag(ms, 1, '2026-01-01 00:00:00.250100') OVER (ORDER BY id))::text FROM digits WHERE id < 3 ORDER BY id
+--> [('2026-01-01 00:00:00.2501+00',), ('2026-01-01 00:00:00.001+00',)]

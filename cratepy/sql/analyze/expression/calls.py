@@ -348,7 +348,9 @@ def _resolve_window(
     except FunctionUnknown as error:
         raise a.unknown_function(error, types, node) from None
     doubles = numerics_to_doubles(a.context, arguments, chosen.argument_types) if a.context.is_postgres else None
-    return _resolve_window(a, name, doubles, node) if doubles else (chosen, arguments)
+    if retyped := doubles or a.read_all_digits(arguments, chosen.argument_types):
+        return _resolve_window(a, name, retyped, node)
+    return chosen, arguments
 
 
 def _check_window_key(expression: Expression, written: tree.Node, clause: str) -> None:

@@ -203,12 +203,7 @@ class ExpressionAnalyzer:
             doubles := numerics_to_doubles(self.context, arguments, chosen.argument_types)
         ):
             return self._bind(node, name, doubles)
-        takes_times = self.context.is_postgres and any(innermost(one).is_timestamp for one in chosen.argument_types)
-        if (
-            takes_times
-            and follows_postgres(self.context)
-            and (finer := self._read_all_digits(arguments, chosen.argument_types))
-        ):
+        if finer := self.read_all_digits(arguments, chosen.argument_types):
             return self._bind(node, name, finer)
         if chosen.function in _KEEPS_PADDING:
             arguments = [
@@ -224,8 +219,11 @@ class ExpressionAnalyzer:
             return Call(chosen.function, tuple(arguments), common_type(*(one.type for one in arguments)))
         return Call(chosen.function, cast, chosen.result_type)
 
-    def _read_all_digits(self, arguments: list[Expression], wanted: Sequence[DataType]) -> list[Expression] | None:
+    def read_all_digits(self, arguments: list[Expression], wanted: Sequence[DataType]) -> list[Expression] | None:
         """Return the arguments with microseconds in the strings that would lose them, or None if there is none."""
+        takes_times = self.context.is_postgres and any(innermost(kind).is_timestamp for kind in wanted)
+        if not takes_times or not follows_postgres(self.context):
+            return None
         exact = [widen_for_operands(self.context, kind, (one,)) for one, kind in zip(arguments, wanted, strict=True)]
         if exact == list(wanted):
             return None
