@@ -48,6 +48,7 @@ from cratepy.types.data_types import (
     TIMESTAMP_KINDS,
     DataType,
     TypeKind,
+    with_millis,
 )
 from cratepy.types.temporal import MILLIS
 from cratepy.types.time_zones import TimeZone
@@ -345,7 +346,8 @@ class _PlanCopier:
             return operator.itemgetter(node.index)
         if (bound := find_rounded_bound(node)) is not None and (time := self.make_builder(bound[0])) is not None:
             # The compiler folds the rounding of a literal.
-            return lambda values: Literal((time(values).value + bound[1]) // MILLIS.micros, node.type)
+            added, millis = bound[1], with_millis(bound[0].type)
+            return lambda values: Literal((time(values).value + added) // MILLIS.micros, millis)
         if isinstance(node, tuple):
             items = [(self.make_builder(item), item) for item in node]
             if not any(build for build, _ in items):
