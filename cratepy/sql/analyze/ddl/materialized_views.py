@@ -68,6 +68,7 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
     text = qualify_user_objects(context.catalog, to_stored_query(context, node.text))
     text = drop_schemas_of_columns(text, context.catalog)
     context.is_postgres = is_postgres_sql(text)
+    context.has_exact_times = context.all_nodes_have(Capability.LOW_PRECISIONS)
     result = _analyze_text(context, text)
     if context.integer_buckets:
         # A column without an alias is named after its text.
@@ -88,6 +89,7 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
         owner=context.session.user,
         search_path=tuple(schema for schema in context.catalog.search_path if not is_temporary(schema)),
         settings=_settings_of_query(context),
+        has_exact_times=context.uses_exact_times,
     )
     names = (*node.columns, *output_names[len(node.columns) :])
     columns = tuple(replace(column, name=given) for column, given in zip(result.columns, names, strict=True))

@@ -91,12 +91,14 @@ from cratepy.types.data_types import (
     INTEGER,
     INTERVAL,
     JSONB,
+    NUMERIC,
     TEXT,
     TIME,
     UNDEFINED,
     DataType,
     TypeKind,
     array_of,
+    innermost,
 )
 
 #: Functions that treat the padding spaces of a ``character(n)`` as part of the string.
@@ -182,7 +184,7 @@ class ExpressionAnalyzer:
 
     def _bind(self, node: Node, name: str, arguments: list[Expression]) -> Call:
         """Resolve the overload of a scalar function, and return a call with the arguments cast to its signature."""
-        arguments = widen_for_intervals(self.context, arguments)
+        arguments = widen_for_intervals(self.context, name, arguments)
         types = [argument.type for argument in arguments]
         name = registry.overload(name, types)
         try:
@@ -201,7 +203,7 @@ class ExpressionAnalyzer:
             doubles := numerics_to_doubles(self.context, arguments, chosen.argument_types)
         ):
             return self._bind(node, name, doubles)
-        if follows_postgres(self.context) and (finer := self._read_all_digits(arguments, chosen.argument_types)):
+        if finer := self.read_all_digits(arguments, chosen.argument_types):
             return self._bind(node, name, finer)
         if chosen.function in _KEEPS_PADDING:
             arguments = [
@@ -217,8 +219,11 @@ class ExpressionAnalyzer:
             return Call(chosen.function, tuple(arguments), common_type(*(one.type for one in arguments)))
         return Call(chosen.function, cast, chosen.result_type)
 
-    def _read_all_digits(self, arguments: list[Expression], wanted: Sequence[DataType]) -> list[Expression] | None:
+    def read_all_digits(self, arguments: list[Expression], wanted: Sequence[DataType]) -> list[Expression] | None:
         """Return the arguments with microseconds in the strings that would lose them, or None if there is none."""
+        takes_times = self.context.is_postgres and any(innermost(kind).is_timestamp for kind in wanted)
+        if not takes_times or not follows_postgres(self.context):
+            return None
         exact = [widen_for_operands(self.context, kind, (one,)) for one, kind in zip(arguments, wanted, strict=True)]
         if exact == list(wanted):
             return None
@@ -320,6 +325,10 @@ def _infer_operand_types(
         return left, right
     if left.type == right.type:
         return left, right
+    if TypeKind.NUMERIC in (left.type.kind, right.type.kind):  # The other side's precision would round the parameter.
+        if left.type.kind == TypeKind.UNDEFINED:
+            return cast_to(a.context, left, NUMERIC), right
+        return left, cast_to(a.context, right, NUMERIC)
     if left.type.kind == TypeKind.UNDEFINED and right.type.kind not in (TypeKind.INTERVAL, TypeKind.DATE):
         return cast_to(a.context, left, operand_type(a.context, right.type)), right
     if (
