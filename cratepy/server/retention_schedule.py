@@ -112,6 +112,8 @@ class RetentionSchedule:
                     await self._repeat_removal(table, record.due, record.due_partitions)
             except CrateError as error:
                 logger.warning("the expiry of rows of %s failed, will retry: %s", table.name, error.message)
+            except Exception:  # It would stop this master, and then each of its successors.
+                logger.exception("the expiry of rows of %s failed, will retry", table.name)
         if is_due:
             self._seals_checked_at = self._clock.monotonic()
 
@@ -161,7 +163,7 @@ class RetentionSchedule:
     async def _apply_policy(self, uuid: str) -> None:
         """Remove a table's expired rows and make its old partitions read-only, as its retention policy specifies.
 
-        A table that is read-only, closed or being restored is skipped. A CrateError is only logged and recorded.
+        A table that is read-only, closed or being restored is skipped. An error is only logged and recorded.
         """
         entry = self._cluster.state.tables.get(uuid)
         if entry is None:
@@ -189,6 +191,9 @@ class RetentionSchedule:
         except CrateError as error:
             logger.warning("retention of %s failed, will retry: %s", table.name, error.message)
             return "error", error.message[: limits.RECORDED_ERROR_CHARS_MAX]
+        except Exception as error:  # It would stop this master, and then each of its successors.
+            logger.exception("retention of %s failed, will retry", table.name)
+            return "error", f"An internal error occurred: {type(error).__name__}"
         return delay
 
     async def _report_if_slow(self, table: TableDefinition) -> None:

@@ -148,6 +148,9 @@ class RefreshSchedule:
                     await self._refresher.refresh(view.oid)
         except CrateError as error:
             return error.message
+        except Exception as error:  # It would stop this master, and then each of its successors.
+            logger.exception("the refresh of materialized view %s failed", view.name)
+            return f"An internal error occurred: {type(error).__name__}"
         return None
 
     async def _end_short_turn(self, turn: Turn, work: Supervised) -> None:
