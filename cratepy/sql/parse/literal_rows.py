@@ -9,7 +9,9 @@ different widths) it gives up and leaves the statement to the grammar, which rep
 from __future__ import annotations
 
 import functools
+import math
 import re
+import sys
 from typing import Final
 
 from cratepy import limits
@@ -118,7 +120,7 @@ def _parse_rows(text: str, start: int) -> statement_tree.LiteralRows | None:
     values: list[list[object]] = []
     kinds: list[frozenset[str]] = []
     for one in converted:
-        if one is None:
+        if one is None or ("n" in one[1] and _has_huge_number(one[0])):
             return None
         values.append(one[0])
         kinds.append(one[1])
@@ -169,3 +171,10 @@ def _parse_number(text: str) -> int | str:
     if len(text) > limits.NUMBER_CHARS_MAX:
         raise ParsingError(f"a number has more than {limits.NUMBER_CHARS_MAX} characters")
     return text if "." in text or "e" in text or "E" in text else int(text)
+
+
+def _has_huge_number(values: list[object]) -> bool:
+    """Return True if one of the numbers that are still strings is beyond the range of a double."""
+    texts = [value for value in values if type(value) is str]
+    is_short = "e" not in "".join(texts).lower() and max(map(len, texts)) <= sys.float_info.max_10_exp
+    return not is_short and any(map(math.isinf, map(float, texts)))

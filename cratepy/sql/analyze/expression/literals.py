@@ -1,7 +1,7 @@
 """Analyzes literals, parameters and column names, which are the expressions without operands.
 
 A number is an integer if it fits, otherwise a bigint, otherwise a numeric. With a decimal point or an exponent it is a
-double precision, or a numeric for PostgreSQL.
+double precision, or a numeric for PostgreSQL and beyond the range of a double.
 """
 
 from __future__ import annotations
@@ -91,6 +91,9 @@ def analyze_number(a: ExpressionAnalyzer, node: tree.NumberLiteral, *, is_negati
     if a.context.is_postgres and not node.text.isdigit():
         return decimal_literal("-" * is_negative + node.text)
     literal = number_literal(node.text)
+    # The tables of earlier versions may rely on such a literal being infinity.
+    if literal.value == math.inf and not a.context.catalog.is_in_stored_expression:
+        return decimal_literal("-" * is_negative + node.text)
     if not is_negative:
         return literal
     value = f"-{literal.value}" if isinstance(literal.value, str) else -literal.value

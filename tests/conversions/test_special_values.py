@@ -1,0 +1,67 @@
+"""Values at the edges of their types keep their meaning, or are refused, on routes that treat them specially."""
+
+from __future__ import annotations
+
+import datetime
+import math
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pytest
+import trio
+
+from cratepy.errors import CrateError
+from cratepy.server.session.session import Session
+from cratepy.types.data_types import TEXT
+from tests.conversions.routes import ROUTES, Sending, open_session, run
+
+MOMENT = datetime.datetime(2024, 1, 2, 3, 4, 5, 123456)
+
+
+def in_session(test: Callable[[Session, Path], Awaitable[None]]) -> Callable[[Path], None]:
+    async def main(folder: Path) -> None:
+        async with open_session(folder) as session:
+            await test(session, folder)
+
+    return lambda tmp_path: trio.run(main, tmp_path)
+
+
+async def create(session: Session, column: str = "") -> None:
+    """Create the table anew. Without a type for ``v``, the first row adds that column."""
+    await run(session, "DROP TABLE IF EXISTS t")
+    columns = f"k BIGINT PRIMARY KEY{column and f', v {column}'}"
+    await run(session, f"CREATE TABLE t ({columns}) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
+
+
+async def read(session: Session, item: str = "v") -> list[Any]:
+    await run(session, "REFRESH TABLE t")
+    return [value for (value,) in await run(session, f"SELECT {item} FROM t ORDER BY k")]
+
+
+async def insert(session: Session, key: int, value: Any) -> list[str]:
+    """Insert one value as Arrow, and return the messages of the errors."""
+    compiled = await session.compile("INSERT INTO t (k, v) VALUES (?, ?)", is_ingest=True)
+    result = await session.insert_batch(compiled, pa.record_batch({"k": [key], "v": [value]}))
+    return [error.message for error in result.errors.values()]
+
+
+async def send_by_all_routes(session: Session, folder: Path, text: str, *, but: tuple[str, ...] = ()) -> int:
+    """Send a string to the column ``v`` by each route, and return the number of routes."""
+    routes = [route for name, route in ROUTES.items() if name not in ("object keys", "query", *but)]
+    for key, route in enumerate(routes, 1):
+        await route.send(Sending(session, folder, "t", TEXT, [(key, text)]))
+    return len(routes)
+
+
+@in_session
+async def test_a_literal_beyond_a_double_is_a_numeric(session: Session, _folder: Path) -> None:
+    assert await run(session, "SELECT 1e400::text, -1.5e400 < -1e308") == [("1" + "0" * 400, True)]
+    await create(session, "DOUBLE")
+    await run(session, "INSERT INTO t VALUES (1, 1.5)")
+    many = "".join(f", ({key}, 1.5)" for key in range(3, 100))
+    for rows in ("(2, 1e400)", "(2, -1E+400)", f"(2, 1e400){many}", f"(2, {'9' * 310}.5){many}"):
+        with pytest.raises(CrateError, match="Cannot cast"):
+            await run(session, f"INSERT INTO t VALUES {rows}")
+    assert await read(session, "v < 1e999") == [True]
