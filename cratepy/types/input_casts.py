@@ -25,7 +25,7 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types import parsing
 from cratepy.types.array_casts import Kernel
 from cratepy.types.arrow import from_arrow, stored_type, to_arrow
-from cratepy.types.canonical_strings import document_text
+from cratepy.types.canonical_strings import document_text, spell_non_finite
 from cratepy.types.casts import JSON_SCALAR_TYPES, convert, format_for_message, has_time_form, read_json_value
 from cratepy.types.data_types import CHARACTER_KINDS, JSON_TEXT_KINDS, REAL, TEXT, DataType, TypeKind, array_of
 from cratepy.types.registry import definition_of
@@ -125,7 +125,8 @@ def _convert_item(value: Any, data_type: DataType) -> Any:
     if type(value) is list and data_type.element is not None:
         return [_convert_item(item, data_type.element) for item in value]
     if data_type.kind in JSON_TEXT_KINDS and type(value) not in (str, NoneType):
-        value = document_text(value)
+        text = document_text(value)
+        value = document_text(spell_non_finite(value)) if "null" in text else text  # NaN is written as null.
     return None if value is None else _cast(*read_json_value(value, data_type), data_type)
 
 

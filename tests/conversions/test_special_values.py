@@ -65,3 +65,16 @@ async def test_a_literal_beyond_a_double_is_a_numeric(session: Session, _folder:
         with pytest.raises(CrateError, match="Cannot cast"):
             await run(session, f"INSERT INTO t VALUES {rows}")
     assert await read(session, "v < 1e999") == [True]
+
+
+@in_session
+async def test_a_struct_keeps_its_values_where_its_keys_have_no_types(session: Session, _folder: Path) -> None:
+    given = {"t": MOMENT, "n": [math.nan, -math.inf], "d": datetime.timedelta(days=-1, microseconds=5)}
+    literal = f"{{t = '{MOMENT}'::timestamp(6), n = ['NaN'::double, '-Inf'], d = '-86399.999995 seconds'::interval}}"
+    for column in ("JSONB", "JSON", "OBJECT(IGNORED)", "OBJECT(DYNAMIC)"):
+        await create(session, column)
+        assert await insert(session, 1, given) == []
+        assert await read(session, "v::jsonb") == [(await run(session, f"SELECT {literal}::jsonb"))[0][0]], column
+    await create(session, "OBJECT AS (a TEXT, b TIME, c TIMESTAMP, d BIGINT)")
+    assert await insert(session, 1, dict.fromkeys("abcd", MOMENT)) == []
+    assert await read(session) == [{"a": str(MOMENT), "b": "03:04:05.123456", "c": 1704164645123, "d": 1704164645123}]

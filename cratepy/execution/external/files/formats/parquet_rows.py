@@ -31,7 +31,7 @@ from cratepy.storage.operations import ColumnRange
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX
 from cratepy.types.canonical_strings import bytea_text
 from cratepy.types.cast_rules import can_cast
-from cratepy.types.casts import to_json_value
+from cratepy.types.casts import cast_to_text, to_json_value
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -41,12 +41,14 @@ from cratepy.types.data_types import (
     DATETIME_KINDS,
     DOUBLE,
     INTEGER,
+    INTERVAL,
     NUMERIC_KINDS,
     OBJECT,
     REAL,
     SMALLINT,
     TEXT,
     TIMESTAMP,
+    TIMESTAMP_MICROS,
     TIMESTAMPTZ,
     UNDEFINED,
     UUID,
@@ -61,7 +63,7 @@ from cratepy.types.data_types import (
     with_element,
     with_micros,
 )
-from cratepy.types.input_casts import convert_column
+from cratepy.types.input_casts import convert_column, convert_raw
 from cratepy.types.temporal import (
     MICROS,
     MILLIS,
@@ -310,13 +312,15 @@ def _make_converter(
         convert = _format_time
     elif arrow_type == pa.timestamp("s"):
         convert = _seconds_to_millis
+    elif arrow_type == MICROS.arrow and data_type.kind in (TypeKind.TEXT, TypeKind.TIME):
+        convert = partial(cast_to_text, source=TIMESTAMP_MICROS)
+    elif arrow_type == MICROS.arrow and data_type.kind in DATETIME_KINDS and not data_type.has_micros:
+        convert = partial(MILLIS.convert, source=MICROS)
     elif arrow_type == MICROS.arrow:
-        convert = (
-            partial(to_json_value, data_type=data_type)
-            if data_type.has_micros
-            else partial(MILLIS.convert, source=MICROS)
-        )
+        convert = partial(to_json_value, data_type=TIMESTAMP_MICROS)
     elif pa.types.is_duration(arrow_type) and data_type.kind == TypeKind.INTERVAL:
+        convert = _count_microseconds
+    elif pa.types.is_duration(arrow_type) and (keys or data_type.kind != TypeKind.TEXT):
         convert = _format_duration
     elif pa.types.is_interval(arrow_type):
         convert = _format_interval
@@ -337,9 +341,13 @@ def _seconds_to_millis(seconds: int) -> int:
     return millis
 
 
-def _format_duration(duration: datetime.timedelta) -> str:
-    """Format a duration as the text of an interval."""
+def _count_microseconds(duration: datetime.timedelta) -> str:
     return f"{duration // datetime.timedelta(microseconds=1)} microseconds"
+
+
+def _format_duration(duration: datetime.timedelta) -> str:
+    """Format a duration as an interval is printed."""
+    return cast_to_text(convert_raw(_count_microseconds(duration), INTERVAL), INTERVAL)
 
 
 def _format_interval(interval: Any) -> str:
