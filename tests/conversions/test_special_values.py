@@ -78,3 +78,11 @@ async def test_a_struct_keeps_its_values_where_its_keys_have_no_types(session: S
     await create(session, "OBJECT AS (a TEXT, b TIME, c TIMESTAMP, d BIGINT)")
     assert await insert(session, 1, dict.fromkeys("abcd", MOMENT)) == []
     assert await read(session) == [{"a": str(MOMENT), "b": "03:04:05.123456", "c": 1704164645123, "d": 1704164645123}]
+
+
+@in_session
+async def test_a_declared_bigint_counts_a_duration(session: Session, _folder: Path) -> None:
+    await create(session, "BIGINT")
+    for key, unit in enumerate(("s", "ms", "us", "ns")):
+        assert await insert(session, key, pa.scalar(datetime.timedelta(seconds=2), pa.duration(unit))) == []
+    assert await read(session) == [2000, 2000, 2_000_000, 2_000_000]

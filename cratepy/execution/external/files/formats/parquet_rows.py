@@ -191,6 +191,8 @@ def _convert_column(
         array = array.cast(_map_types(array.type, _canonical_type), safe=False)
         if pa.types.is_binary(array.type) and data_type.kind not in (TypeKind.BYTEA, TypeKind.UUID):
             array = array.cast(pa.string())
+        if pa.types.is_duration(array.type) and data_type == BIGINT and not is_guessed:
+            return array.cast(pa.duration("us" if array.type.unit == "us" else "ms")).view(pa.int64())
         # Arrow's reader does not validate UTF-8.
         if is_utf8(array):
             if pa.types.is_string(array.type) or (pa.types.is_int64(array.type) and data_type.is_timestamp):
