@@ -43,6 +43,7 @@ _NUMPY_FORMAT: Final = ".18e"
 #: A number as programs write it. Leading zeros and a plus sign belong to codes and telephone numbers.
 _NUMBER: Final = re.compile(r"-?(?:(?:0|[1-9]\d{0,400})(\.\d*)?|(\.\d+))([eE][+-]?\d{1,3})?", re.ASCII)
 _NON_FINITE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
+_DATE_OR_OFFSET: Final = re.compile(r"[+-]")
 _BOOLEANS: Final = {"true": True, "t": True, "false": False, "f": False}
 _FINER_THAN_TICK: Final = {unit: re.compile(unit.finer_pattern) for unit in (MILLIS, MICROS)}
 _NAMES: Final[dict[type, str]] = {
@@ -107,6 +108,8 @@ def keep_value(value: Any, data_type: DataType) -> Any:
         if kind == TypeKind.INTERVAL and type(value) is list:
             return value
         _require(value, str, list, dict)
+        if kind == TypeKind.TIME and type(value) is str and _DATE_OR_OFFSET.search(value):
+            raise ValueChanged("the value has a date or an offset from UTC")
         return cast_json_value(value, data_type, is_implicit=True)
     except (CrateError, ValueError, OverflowError, decimal.DecimalException) as error:
         raise ValueChanged("the value is not of that type") from error

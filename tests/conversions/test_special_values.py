@@ -86,3 +86,12 @@ async def test_a_declared_bigint_counts_a_duration(session: Session, _folder: Pa
     for key, unit in enumerate(("s", "ms", "us", "ns")):
         assert await insert(session, key, pa.scalar(datetime.timedelta(seconds=2), pa.duration(unit))) == []
     assert await read(session) == [2000, 2000, 2_000_000, 2_000_000]
+
+
+@in_session
+async def test_a_guessed_time_of_day_refuses_a_date_or_an_offset(session: Session, _folder: Path) -> None:
+    await create(session)
+    assert [await insert(session, key, value) for key, value in enumerate((MOMENT.time(), "10:00"))] == [[], []]
+    for value in (MOMENT, str(MOMENT), "10:00:00+02"):
+        assert "was guessed" in (await insert(session, 2, value))[0]
+    assert await read(session) == ["03:04:05.123456", "10:00:00"]
