@@ -43,6 +43,8 @@ _NUMPY_FORMAT: Final = ".18e"
 #: A number as programs write it. Leading zeros and a plus sign belong to codes and telephone numbers.
 _NUMBER: Final = re.compile(r"-?(?:(?:0|[1-9]\d{0,400})(\.\d*)?|(\.\d+))([eE][+-]?\d{1,3})?", re.ASCII)
 _NON_FINITE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
+#: Prometheus writes the last bound of a histogram as ``+Inf``.
+_INFINITIES: Final = frozenset({"+Inf", "-Inf", "Inf", "Infinity", "-Infinity"})
 _DATE_OR_OFFSET: Final = re.compile(r"[+-]")
 _BOOLEANS: Final = {"true": True, "t": True, "false": False, "f": False}
 _FINER_THAN_TICK: Final = {unit: re.compile(unit.finer_pattern) for unit in (MILLIS, MICROS)}
@@ -151,6 +153,8 @@ def read_string(text: str, data_type: DataType) -> Any:
     In SQL any value may be quoted. The string counts as a number or a boolean only if it is that value's exact
     spelling: ``'21'``, but not ``'1.10'``, except for a NUMERIC column. Otherwise it is returned unchanged.
     """
+    if data_type.is_numeric and text in _INFINITIES:
+        return float(text)
     value = read_text(text, data_type)
     if type(value) is list or (type(value) is Decimal and data_type.kind == TypeKind.NUMERIC):
         return value

@@ -95,3 +95,15 @@ async def test_a_guessed_time_of_day_refuses_a_date_or_an_offset(session: Sessio
     for value in (MOMENT, str(MOMENT), "10:00:00+02"):
         assert "was guessed" in (await insert(session, 2, value))[0]
     assert await read(session) == ["03:04:05.123456", "10:00:00"]
+
+
+@in_session
+async def test_a_guessed_number_takes_the_last_bound_of_a_histogram(session: Session, folder: Path) -> None:
+    for first in ("1", "0.5"):
+        await create(session)
+        await run(session, f"INSERT INTO t (k, v) VALUES (0, {first})")
+        count = await send_by_all_routes(session, folder, "+Inf")
+        assert await read(session) == [float(first), *[math.inf] * count]
+    await run(session, "INSERT INTO t (k, o) VALUES (-2, {le = 0.5})")
+    await run(session, "INSERT INTO t (k, o) VALUES (-1, {le = '+Inf'})")
+    assert (await read(session, "o['le']"))[:2] == [0.5, math.inf]

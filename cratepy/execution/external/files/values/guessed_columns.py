@@ -40,7 +40,7 @@ from cratepy.types.temporal import MICROS
 
 #: Identifiers and telephone numbers that Arrow would parse as numbers: ``007``, ``0x1F``, ``+4930123``.
 _CODE: Final = r"^\+[^.]*$|^[+-]?0[^.eE]"
-_NON_FINITE: Final = frozenset({"nan", "inf", "-inf", "infinity", "-infinity"})
+_NON_FINITE: Final = frozenset({"nan", "inf", "+inf", "-inf", "infinity", "-infinity"})
 _ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
 
 
