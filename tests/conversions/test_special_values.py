@@ -13,6 +13,7 @@ import pytest
 import trio
 
 from cratepy.errors import CrateError
+from cratepy.execution.multi_step import collect_rows
 from cratepy.server.session.session import Session
 from cratepy.types.data_types import TEXT
 from tests.conversions.routes import ROUTES, Sending, open_session, run
@@ -107,3 +108,12 @@ async def test_a_guessed_number_takes_the_last_bound_of_a_histogram(session: Ses
     await run(session, "INSERT INTO t (k, o) VALUES (-2, {le = 0.5})")
     await run(session, "INSERT INTO t (k, o) VALUES (-1, {le = '+Inf'})")
     assert (await read(session, "o['le']"))[:2] == [0.5, math.inf]
+
+
+@in_session
+async def test_a_file_function_casts_an_exact_spelling_and_warns(session: Session, folder: Path) -> None:
+    (path := folder / "rows.json").write_text('{"n": 1, "o": {"b": true}}\n{"n": "503", "o": {"b": "false"}}\n')
+    query = f"SELECT n, o['b'] FROM read_json('{path}', sample_size => 1)"
+    result = await session.execute(await session.compile(query))
+    assert await collect_rows(result) == [(1, True), (503, False)]
+    assert "Values of another type were cast to bigint, the guessed type of n" in result.warnings

@@ -175,7 +175,12 @@ class FileScan:
             for index, column in enumerate(map(self._layout.column, parsed.targets)):
                 if column.is_guessed:
                     fit_to_inferred_type(
-                        parsed, index, column, is_csv=file.format == "csv", stringifies=column.name not in self._strings
+                        parsed,
+                        index,
+                        column,
+                        self._report.add_note,
+                        is_csv=file.format == "csv",
+                        stringifies=column.name not in self._strings,
                     )
             convert_strings(parsed, self._layout, self._options, is_csv=file.format == "csv")
             read = self._all if self._options.ignore_errors else [column.source for column in self._scan.columns]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+from collections.abc import Callable
 from decimal import Decimal
 from itertools import chain
 from typing import Any, Final
@@ -28,6 +29,8 @@ from cratepy.functions.exact_values import (
     changed_value_error,
     keep_value,
     read_text,
+    respell,
+    respelling_warning,
 )
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.types import lazy_compute as pc
@@ -42,6 +45,8 @@ from cratepy.types.temporal import MICROS
 _CODE: Final = r"^\+[^.]*$|^[+-]?0[^.eE]"
 _NON_FINITE: Final = frozenset({"nan", "inf", "+inf", "-inf", "infinity", "-infinity"})
 _ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
+
+Warn = Callable[[str], None]
 
 
 # --- strings ---------------------------------------------------------------------------------------------------------
@@ -102,7 +107,7 @@ def convert_cell_losslessly(text: str, data_type: DataType, *, may_widen: bool) 
 
 
 def fit_to_inferred_type(
-    parsed: ParsedBlock, index: int, column: ColumnDefinition, *, is_csv: bool, stringifies: bool
+    parsed: ParsedBlock, index: int, column: ColumnDefinition, warn: Warn, *, is_csv: bool, stringifies: bool
 ) -> None:
     """Fit one parsed column of a file scan to its inferred type, failing rows whose values it would change.
 
@@ -127,7 +132,7 @@ def fit_to_inferred_type(
         for row, value in enumerate(values):
             try:
                 if not is_time:
-                    values[row] = _convert_losslessly(value, data_type, column.name, (), stringifies=stringifies)
+                    values[row] = _convert_losslessly(value, data_type, column.name, (), warn, stringifies=stringifies)
                 elif value is not None and type(value) is not str:
                     raise changed_value_error(column.name, (), value, data_type, "the value is no date or time")
             except ConversionError as error:
@@ -166,7 +171,9 @@ def _holds_all(values: list[Any], data_type: DataType) -> bool:
     return kinds == {str} and data_type.kind in DATETIME_KINDS
 
 
-def _convert_losslessly(value: Any, data_type: DataType, name: str, keys: Keys, *, stringifies: bool) -> Any:
+def _convert_losslessly(
+    value: Any, data_type: DataType, name: str, keys: Keys, warn: Warn, *, stringifies: bool
+) -> Any:
     """Convert a JSON-like value, including nested ones, to an inferred type.
 
     Raise ConversionError, naming the column ``name`` and the path ``keys``, if the type would change it. With
@@ -178,11 +185,13 @@ def _convert_losslessly(value: Any, data_type: DataType, name: str, keys: Keys, 
         is_spelled = type(value) in (bool, list, dict, Decimal)
         return _ENCODER.encode(spell_non_finite(value)).decode() if is_spelled else convert_raw(value, data_type)
     if data_type.element is not None and type(value) is list:
-        return [_convert_losslessly(item, data_type.element, name, keys, stringifies=stringifies) for item in value]
+        return [
+            _convert_losslessly(item, data_type.element, name, keys, warn, stringifies=stringifies) for item in value
+        ]
     if data_type.kind == TypeKind.OBJECT and type(value) is dict:
         return value | {
             field.name: _convert_losslessly(
-                value[field.name], field.type, name, (*keys, field.name), stringifies=stringifies
+                value[field.name], field.type, name, (*keys, field.name), warn, stringifies=stringifies
             )
             for field in data_type.fields
             if field.name in value
@@ -190,7 +199,9 @@ def _convert_losslessly(value: Any, data_type: DataType, name: str, keys: Keys, 
     try:
         if data_type.kind == TypeKind.OBJECT:
             raise ValueChanged("the value is no object")
-        kept = keep_value(value, data_type)
+        kept = keep_value(other := respell(value, data_type), data_type)
+        if type(other) is not type(value):
+            warn(respelling_warning(name, keys, data_type))
         return to_document_value(kept, data_type) if keys else kept
     except ValueChanged as changed:
         raise changed_value_error(name, keys, value, data_type, changed.reason) from None
