@@ -117,3 +117,11 @@ async def test_a_file_function_casts_an_exact_spelling_and_warns(session: Sessio
     result = await session.execute(await session.compile(query))
     assert await collect_rows(result) == [(1, True), (503, False)]
     assert "Values of another type were cast to bigint, the guessed type of n" in result.warnings
+
+
+@in_session
+async def test_an_array_is_read_from_a_string_on_every_route(session: Session, folder: Path) -> None:
+    for text in ("{1,NULL}", "[1, null]"):
+        await create(session, "ARRAY(INTEGER)")
+        count = await send_by_all_routes(session, folder, text)
+        assert await read(session) == [[1, None]] * count

@@ -205,7 +205,9 @@ def deepen_array(target: DataType, depth: int) -> DataType:
 
 
 def _is_untyped_string(expression: Expression, target: DataType) -> bool:
-    """Return True for a string constant that stands for an interval, which other strings must be cast to."""
+    """Return True for a string constant that stands for an interval or an array, which others must be cast to."""
+    if isinstance(expression, Parameter) and expression.type == TEXT and target.element is not None:
+        return True
     is_text = innermost(expression.type) == TEXT
     return innermost(target) == INTERVAL and is_text and isinstance(expression, Literal | Parameter)
 
