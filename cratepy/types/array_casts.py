@@ -51,9 +51,9 @@ def find_integer_cast(source: DataType, target: DataType) -> Kernel | None:
 
 def find_float_cast(source: DataType, target: DataType) -> Kernel | None:
     """Return the kernel for a cast to real or double precision, or None if there is none."""
-    fit = partial(_to_floats, kind=pa.float64() if target == DOUBLE else pa.float32())
+    fit = partial(_to_floats, kind=(kind := pa.float64() if target == DOUBLE else pa.float32()))
     if source.kind == TypeKind.TEXT or (source.kind == TypeKind.NUMERIC and decimal_digits(source)):
-        return _chain(partial(_parse, kind=pa.float64(), form=_FLOAT), fit)  # Arrow rounds a decimal's text correctly.
+        return _chain(partial(_parse, kind=kind, form=_FLOAT), fit)  # Arrow rounds a decimal's text correctly.
     if source.has_micros:
         return _chain(_to_fractional_millis, fit)
     return fit if source.is_integer or source.kind in FLOAT_KINDS else None

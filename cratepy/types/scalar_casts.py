@@ -102,6 +102,10 @@ def to_float(value: Any, source: DataType, target: DataType) -> float:
     if target.kind != TypeKind.REAL:
         return number
     single = float32(number)
+    if type(value) is str and single != number and float32(other := 2 * number - single) == other:
+        # The double is halfway between two reals, so the digits that it has lost decide.
+        side = decimal.Decimal(value).compare(decimal.Decimal(number)) if math.isfinite(other) else 0
+        single = single if not side else max(single, other) if side > 0 else min(single, other)
     if math.isinf(single) and not math.isinf(number):
         raise Unparsable(str(value))
     return single

@@ -63,7 +63,7 @@ INTEGER_TEXTS = _texts(
 )
 FLOAT_TEXTS = _texts(
     "-0|.5|5.|+1.5| 2 |1.10|1e39|-1e39|1e400|1e-400|3.4028235e38|NaN|-nan|nan(1)|Infinity|-inf|+Inf|infinit|0x10"
-    "|1_0.5|1d|1,234.5|9007199254740993|0.125",
+    "|1_0.5|1d|1,234.5|9007199254740993|0.125|7.038531e-26",
     _double,
 )
 TIME_TEXTS = _texts(

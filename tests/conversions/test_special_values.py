@@ -125,3 +125,11 @@ async def test_an_array_is_read_from_a_string_on_every_route(session: Session, f
         await create(session, "ARRAY(INTEGER)")
         count = await send_by_all_routes(session, folder, text)
         assert await read(session) == [[1, None]] * count
+
+
+@in_session
+async def test_a_string_is_rounded_to_a_real_only_once(session: Session, folder: Path) -> None:
+    for text, nearest in (("1.00000005960464477539062501", 1 + 2**-23), ("-16777217", -(2**24))):
+        await create(session, "REAL")
+        count = await send_by_all_routes(session, folder, text)
+        assert await read(session) == [nearest] * count
