@@ -133,3 +133,22 @@ async def test_a_string_is_rounded_to_a_real_only_once(session: Session, folder:
         await create(session, "REAL")
         count = await send_by_all_routes(session, folder, text)
         assert await read(session) == [nearest] * count
+
+
+@in_session
+async def test_every_route_rounds_to_milliseconds_for_postgres(session: Session, folder: Path) -> None:
+    await run(session, "SET compatibility = postgres")
+    for column, text, expected in (
+        ("TIMESTAMP(3)", "2024-01-02 03:04:05.1235", 1704164645124),
+        ("TIMESTAMPTZ(3) DEFAULT 0", "1970-01-01 01:00:00.0006+01", 1),
+        ("TIMESTAMP(3)[]", '{"1970-01-01 00:00:00.0006"}', [1]),
+    ):
+        await create(session, column)
+        count = await send_by_all_routes(session, folder, text)
+        assert await read(session) == [expected] * count, column
+    await create(session, "TIMESTAMP(3) DEFAULT 7")
+    assert await insert(session, 1, MOMENT.replace(microsecond=999_600)) == []
+    assert await insert(session, 2, 1704164645123) == []
+    (path := folder / "rows.json").write_text('{"k": 3}\n{"k": 4, "v": 5}\n{"k": 5, "v": "1970-01-01 00:00:00.0006"}\n')
+    await run(session, f"COPY t FROM '{path}'")
+    assert await read(session) == [1704164646000, 1704164645123, 7, 5, 1]

@@ -29,6 +29,7 @@ from cratepy.execution.external.files.formats.parquet_rows import column_type, p
 from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats
 from cratepy.execution.external.files.options import parse_copy_options
 from cratepy.execution.external.files.values.cells import convert_strings
+from cratepy.execution.external.files.values.rounded_times import choose_parsed_layout, round_times
 from cratepy.execution.results import BatchResult
 from cratepy.execution.writes.block_writer import BlockWriter, ReadColumns, SchemaChangeNeeded
 from cratepy.execution.writes.rows.known_objects import KnownObjects
@@ -124,7 +125,9 @@ def _make_reader(
 
     def read(block: RowBlock) -> list[TargetValues]:
         known = block.layout.known_objects if block.recognizes_objects else {}
-        columns = _ColumnReader(block.layout, known, cache, warnings).read(batch, block.errors)
+        columns = _ColumnReader(block.layout, choose_parsed_layout(block.layout, context), known, cache, warnings).read(
+            batch, block.errors
+        )
         assert plan.rows is not None
         return [_fill_nulls(values, given, context) for values, given in zip(columns, plan.rows[0], strict=True)]
 
@@ -189,6 +192,7 @@ class _ColumnReader:
     """Converts the columns of batches for one version of a table."""
 
     layout: TableLayout
+    parsed_layout: TableLayout
     #: The checks of the object columns, or nothing if every object has to take the general path.
     known: dict[str, KnownObjects]
     cache: ObjectCache
@@ -208,8 +212,9 @@ class _ColumnReader:
 
     def _convert(self, batch: pa.RecordBatch, errors: dict[int, CrateError]) -> dict[str, TargetValues]:
         """Convert columns as COPY FROM converts those of a Parquet file."""
-        parsed = parse_parquet(batch, batch.schema.names, self.layout, 1, unknown="ignored")
-        convert_strings(parsed, self.layout, _OPTIONS, is_csv=False, may_widen=True)
+        parsed = parse_parquet(batch, batch.schema.names, self.parsed_layout, 1, unknown="ignored")
+        convert_strings(parsed, self.parsed_layout, _OPTIONS, is_csv=False, may_widen=True)
+        round_times(parsed, self.parsed_layout, self.layout)
         for row, name in parsed.failed_columns.items():
             parsed.errors[row].column = name
         errors.update(parsed.errors)

@@ -35,6 +35,7 @@ from cratepy.execution.external.files.path_columns import add_path_columns, read
 from cratepy.execution.external.files.progress import CopyProgress, FileSummary
 from cratepy.execution.external.files.sources import SourceFile, find_files
 from cratepy.execution.external.files.values.cells import convert_strings
+from cratepy.execution.external.files.values.rounded_times import choose_parsed_layout, round_times
 from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
 from cratepy.execution.writes.rows.layout import TableLayout, make_layout
@@ -157,7 +158,8 @@ class _CopyFromState:
         self._wanted = self._plan.targets or tuple(column.name for column in layout.columns)
         computed = self._generated | self._defaults.keys() | self._path_values.keys()
         needs_absent = not computed.isdisjoint(self._wanted)
-        self._json = make_json_parse_state(self._wanted, layout, needs_absent=needs_absent)
+        self._parsed_layout = choose_parsed_layout(layout, self._context)
+        self._json = make_json_parse_state(self._wanted, self._parsed_layout, needs_absent=needs_absent)
 
     async def copy_file(self, file: SourceFile) -> None:
         """Import all chunks of one file, and record its summary in the statement's progress.
@@ -251,7 +253,7 @@ class _CopyFromState:
                 newest = self._latest_definition()
                 if newest.version != self._layout.definition.version:
                     self._use_layout(make_layout(newest))
-            parse = partial(self._parse, chunk, self._layout, self._wanted, self._json)
+            parse = partial(self._parse, chunk, self._parsed_layout, self._layout, self._wanted, self._json)
             parsed = await trio.to_thread.run_sync(parse, limiter=self._threads)
             self._progress.column_warnings |= parsed.warnings
             for part in _split_block(parsed, limits.WRITE_BATCH_ROWS * limits.WRITE_BATCHES_IN_FLIGHT_MAX):
@@ -261,7 +263,9 @@ class _CopyFromState:
         finally:
             gate.release()
 
-    def _parse(self, chunk: Chunk, layout: TableLayout, wanted: tuple[str, ...], memory: JsonParseState) -> ParsedBlock:
+    def _parse(
+        self, chunk: Chunk, layout: TableLayout, stored: TableLayout, wanted: tuple[str, ...], memory: JsonParseState
+    ) -> ParsedBlock:
         """Parse a chunk into columns, convert its strings and add the columns from the file's path.
 
         Runs on a worker thread.
@@ -279,6 +283,7 @@ class _CopyFromState:
             parsed = parse_json(chunk, wanted, layout, memory, unknown=self._unknown)
         convert_strings(parsed, layout, self._options, is_csv=chunk.header is not None, may_widen=True)
         add_path_columns(parsed, self._path_values, layout, self._options)
+        round_times(parsed, layout, stored)
         return parsed
 
     async def _write(self, parsed: ParsedBlock) -> BlockOutcome:
