@@ -79,6 +79,8 @@ async def test_a_struct_keeps_its_values_where_its_keys_have_no_types(session: S
     await create(session, "OBJECT AS (a TEXT, b TIME, c TIMESTAMP, d BIGINT)")
     assert await insert(session, 1, dict.fromkeys("abcd", MOMENT)) == []
     assert await read(session) == [{"a": str(MOMENT), "b": "03:04:05.123456", "c": 1704164645123, "d": 1704164645123}]
+    assert await insert(session, 2, {"d": datetime.datetime(1970, 1, 1, 0, 0, 1, 2003)}) == []
+    assert await read(session, "v['d']") == [1704164645123, 1002]
 
 
 @in_session

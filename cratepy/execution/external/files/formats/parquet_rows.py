@@ -316,7 +316,7 @@ def _make_converter(
         convert = _seconds_to_millis
     elif arrow_type == MICROS.arrow and data_type.kind in (TypeKind.TEXT, TypeKind.TIME):
         convert = partial(cast_to_text, source=TIMESTAMP_MICROS)
-    elif arrow_type == MICROS.arrow and data_type.kind in DATETIME_KINDS and not data_type.has_micros:
+    elif arrow_type == MICROS.arrow and _cuts_microseconds(data_type, column, keys):
         convert = partial(MILLIS.convert, source=MICROS)
     elif arrow_type == MICROS.arrow:
         convert = partial(to_json_value, data_type=TIMESTAMP_MICROS)
@@ -331,6 +331,13 @@ def _make_converter(
     else:
         return _unchanged
     return lambda value: None if value is None else convert(value)
+
+
+def _cuts_microseconds(data_type: DataType, column: ColumnDefinition | None, keys: Keys) -> bool:
+    """Return True for a date, a timestamp in milliseconds and a declared integer. A guessed integer widens."""
+    if data_type.is_integer:
+        return column is None or not is_guessed_at(column, keys)
+    return data_type.kind in DATETIME_KINDS and not data_type.has_micros
 
 
 def _unchanged(value: Any) -> Any:
