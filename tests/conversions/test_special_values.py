@@ -84,11 +84,18 @@ async def test_a_struct_keeps_its_values_where_its_keys_have_no_types(session: S
 
 
 @in_session
-async def test_a_declared_bigint_counts_a_duration(session: Session, _folder: Path) -> None:
+async def test_a_declared_integer_counts_the_times_of_arrow(session: Session, _folder: Path) -> None:
     await create(session, "BIGINT")
     for key, unit in enumerate(("s", "ms", "us", "ns")):
         assert await insert(session, key, pa.scalar(datetime.timedelta(seconds=2), pa.duration(unit))) == []
     assert await read(session) == [2000, 2000, 2_000_000, 2_000_000]
+    for column, value, count in (
+        ("BIGINT", datetime.time(0, 0, 1), 10**6),
+        ("INTEGER", datetime.date(1970, 1, 3), 2),
+        ("ARRAY(BIGINT)", [datetime.timedelta(seconds=1)], [10**6]),
+    ):
+        await create(session, column)
+        assert (await insert(session, 1, value), await read(session)) == ([], [count])
 
 
 @in_session

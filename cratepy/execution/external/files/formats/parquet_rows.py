@@ -191,8 +191,10 @@ def _convert_column(
         array = array.cast(_map_types(array.type, _canonical_type), safe=False)
         if pa.types.is_binary(array.type) and data_type.kind not in (TypeKind.BYTEA, TypeKind.UUID):
             array = array.cast(pa.string())
-        if pa.types.is_duration(array.type) and data_type == BIGINT and not is_guessed:
-            return array.cast(pa.duration("us" if array.type.unit == "us" else "ms")).view(pa.int64())
+        if innermost(data_type).is_integer and not is_guessed and not pa.types.is_integer(array.type):
+            array = array.cast(_map_types(array.type, lambda of: pa.duration("ms") if of == pa.duration("s") else of))
+            if (counts := _map_types(array.type, partial(_count_type, innermost(data_type)))) != array.type:
+                array, source = array.cast(counts), column_type(counts)
         # Arrow's reader does not validate UTF-8.
         if is_utf8(array):
             if pa.types.is_string(array.type) or (pa.types.is_int64(array.type) and data_type.is_timestamp):
@@ -407,6 +409,13 @@ def _canonical_type(arrow_type: pa.DataType) -> pa.DataType:
     ):
         return pa.string()
     return pa.binary() if is_binary(arrow_type) else arrow_type
+
+
+def _count_type(target: DataType, arrow_type: pa.DataType) -> pa.DataType:
+    """Return the Arrow integer that a declared integer type reads a time as, or else the type itself."""
+    if target == BIGINT and (pa.types.is_duration(arrow_type) or pa.types.is_time(arrow_type)):
+        return pa.int64()
+    return pa.int32() if target == INTEGER and arrow_type == pa.date32() else arrow_type
 
 
 def _time_as_integer(arrow_type: pa.DataType) -> pa.DataType:
