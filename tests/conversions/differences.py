@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from cratepy.types.data_types import BOOLEAN, INTEGER, TEXT, DataType
 
-_FILES = ("CSV", "JSON", "Parquet", "Arrow")
+_FILES = ("CSV", "JSON", "Parquet", "Arrow", "line protocol")
 _PARAMETERS = ("text parameters", "binary parameters")
 _TEXTS = ("text parameters", "mixed HTTP bulk")
 _INTEGERS = "byte|smallint|integer|bigint"
@@ -52,7 +52,7 @@ DIFFERENCES = (
     Difference(
         "Parquet and Arrow",
         "A boolean becomes 1 or 0 in a declared number column, and a 32-bit integer counts days in a date column.",
-        ("Parquet", "Arrow"),
+        ("Parquet", "Arrow", "line protocol"),
         f"{_NUMBERS}|date",
         lambda source, _value: source in (BOOLEAN, INTEGER),
     ),

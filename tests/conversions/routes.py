@@ -28,6 +28,7 @@ from cratepy.errors import CrateError, InternalError
 from cratepy.execution.multi_step import collect_rows
 from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.protocols.http.arrow_results import convert_column
+from cratepy.protocols.ingest.line_batches import decode_lines
 from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.server.http.arguments import BulkArguments, argument_types, convert_arguments, get_target_types
 from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
@@ -206,6 +207,20 @@ async def by_arrow(to: Sending) -> Collection[int]:
     return (await to.session.insert_batch(compiled, _build_batch(to))).errors
 
 
+async def by_line_protocol(to: Sending) -> None:
+    """Parse lines as the endpoint for InfluxDB's clients does, and insert their fields."""
+
+    def spell(value: Any) -> str:
+        if to.source == TEXT:
+            return '"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"'
+        return f"{value}i" if to.source == BIGINT else repr(value)
+
+    body = "".join(f"m k={key}i,v={spell(value)}\n" for key, value in to.rows).encode()
+    compiled = await to.session.compile(f"INSERT INTO {to.table} (k, v) VALUES (?, ?)", is_ingest=True)
+    for batch in decode_lines(body, schema="doc", unit_ns=1, now_ns=0)[0]:
+        await to.session.insert_batch(compiled, batch.rows.select(["k", "v"]))
+
+
 async def by_object_key(to: Sending) -> None:
     """Send the values in bulk as the key ``v`` of the column ``o``."""
     rows = [(key, {"v": value}) for key, value in to.rows]
@@ -237,4 +252,5 @@ ROUTES = {
     "JSON": Route(by_json, _is_json),
     "Parquet": Route(by_parquet),
     "Arrow": Route(by_arrow),
+    "line protocol": Route(by_line_protocol, lambda source, _value: source in (TEXT, BIGINT, DOUBLE, BOOLEAN)),
 }
