@@ -57,7 +57,7 @@ async def send_by_all_routes(session: Session, folder: Path, text: str, *, but: 
 
 
 @in_session
-async def test_a_literal_beyond_a_double_is_a_numeric(session: Session, _folder: Path) -> None:
+async def test_a_literal_beyond_a_double_is_a_numeric(session: Session, folder: Path) -> None:
     assert await run(session, "SELECT 1e400::text, -1.5e400 < -1e308") == [("1" + "0" * 400, True)]
     await create(session, "DOUBLE")
     await run(session, "INSERT INTO t VALUES (1, 1.5)")
@@ -69,7 +69,7 @@ async def test_a_literal_beyond_a_double_is_a_numeric(session: Session, _folder:
 
 
 @in_session
-async def test_a_struct_keeps_its_values_where_its_keys_have_no_types(session: Session, _folder: Path) -> None:
+async def test_a_struct_keeps_its_values_where_its_keys_have_no_types(session: Session, folder: Path) -> None:
     given = {"t": MOMENT, "n": [math.nan, -math.inf], "d": datetime.timedelta(days=-1, microseconds=5)}
     literal = f"{{t = '{MOMENT}'::timestamp(6), n = ['NaN'::double, '-Inf'], d = '-86399.999995 seconds'::interval}}"
     for column in ("JSONB", "JSON", "OBJECT(IGNORED)", "OBJECT(DYNAMIC)"):
@@ -84,7 +84,7 @@ async def test_a_struct_keeps_its_values_where_its_keys_have_no_types(session: S
 
 
 @in_session
-async def test_a_declared_integer_counts_the_times_of_arrow(session: Session, _folder: Path) -> None:
+async def test_a_declared_integer_counts_the_times_of_arrow(session: Session, folder: Path) -> None:
     await create(session, "BIGINT")
     for key, unit in enumerate(("s", "ms", "us", "ns")):
         assert await insert(session, key, pa.scalar(datetime.timedelta(seconds=2), pa.duration(unit))) == []
@@ -99,7 +99,7 @@ async def test_a_declared_integer_counts_the_times_of_arrow(session: Session, _f
 
 
 @in_session
-async def test_a_guessed_time_of_day_refuses_a_date_or_an_offset(session: Session, _folder: Path) -> None:
+async def test_a_guessed_time_of_day_refuses_a_date_or_an_offset(session: Session, folder: Path) -> None:
     await create(session)
     assert [await insert(session, key, value) for key, value in enumerate((MOMENT.time(), "10:00"))] == [[], []]
     for value in (MOMENT, str(MOMENT), "10:00:00+02"):

@@ -236,6 +236,12 @@ def test_a_guessed_text_column_refuses_a_column_of_numbers_from_a_later_upload(n
     assert sorted(connection.execute(f"SELECT v FROM {table}")) == [("5",), ("mixed",), ("true",), ("word",)]
 
 
+def test_a_later_upload_casts_exact_spellings_with_a_warning(node, connection, table):
+    upload(node, table, jsonl('{"n": 1, "s": "a"}'))
+    assert len(upload(node, table, jsonl('{"n": "503", "s": 5}'))["warnings"]) == 2
+    assert sorted(connection.execute(f"SELECT v['n'], v['s'] FROM {table}")) == [(1, "a"), (503, "5")]
+
+
 def test_an_upload_gives_a_type_to_a_key_that_was_only_null(node, connection, table):
     for value in ('{"a": 1}', '{"b": null, "c": []}', '{"b": 5, "c": [0.5]}'):
         assert upload(node, table, jsonl(value))["rowcount"] == 1

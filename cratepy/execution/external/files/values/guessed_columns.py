@@ -199,7 +199,8 @@ def _convert_losslessly(
     try:
         if data_type.kind == TypeKind.OBJECT:
             raise ValueChanged("the value is no object")
-        kept = keep_value(other := respell(value, data_type), data_type)
+        other = value if type(value) is float else respell(value, data_type)  # The file may have had 1.10 for 1.1.
+        kept = keep_value(other, data_type)
         if type(other) is not type(value):
             warn(respelling_warning(name, keys, data_type))
         return to_document_value(kept, data_type) if keys else kept
