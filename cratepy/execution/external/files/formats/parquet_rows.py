@@ -159,12 +159,18 @@ def parse_parquet(
     targets = tuple(name for name in names if name in wanted)
     for name in targets:
         refuse_changed_times(batch.column(names.index(name)), layout.find(name), errors)
-    columns = [_convert_column(batch.column(names.index(name)), layout.find(name), errors) for name in targets]
+    columns, failed = [], dict[int, str]()
+    for name in targets:
+        known = len(errors)
+        columns.append(_convert_column(batch.column(names.index(name)), layout.find(name), errors))
+        failed |= dict.fromkeys(list(errors)[known:] if len(errors) > known else (), name)
     cut = (
         name for name in targets if cuts_digits(layout.definition, name) and _is_finer(batch.column(names.index(name)))
     )
     warnings: dict[str, str] = {name: cut_key_warning(name) for name in cut}
-    return ParsedBlock(batch.num_rows, targets, columns, lambda row: first_row + row, errors, warnings=warnings)
+    return ParsedBlock(
+        batch.num_rows, targets, columns, lambda row: first_row + row, errors, warnings=warnings, failed_columns=failed
+    )
 
 
 def _is_finer(array: pa.Array) -> bool:
