@@ -31,7 +31,7 @@ from cratepy.storage.operations import ColumnRange
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX
 from cratepy.types.canonical_strings import bytea_text
 from cratepy.types.cast_rules import can_cast
-from cratepy.types.casts import to_json_value
+from cratepy.types.casts import cast_to_text, to_json_value
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -41,12 +41,14 @@ from cratepy.types.data_types import (
     DATETIME_KINDS,
     DOUBLE,
     INTEGER,
+    INTERVAL,
     NUMERIC_KINDS,
     OBJECT,
     REAL,
     SMALLINT,
     TEXT,
     TIMESTAMP,
+    TIMESTAMP_MICROS,
     TIMESTAMPTZ,
     UNDEFINED,
     UUID,
@@ -61,7 +63,7 @@ from cratepy.types.data_types import (
     with_element,
     with_micros,
 )
-from cratepy.types.input_casts import convert_column
+from cratepy.types.input_casts import convert_column, convert_raw
 from cratepy.types.temporal import (
     MICROS,
     MILLIS,
@@ -157,12 +159,18 @@ def parse_parquet(
     targets = tuple(name for name in names if name in wanted)
     for name in targets:
         refuse_changed_times(batch.column(names.index(name)), layout.find(name), errors)
-    columns = [_convert_column(batch.column(names.index(name)), layout.find(name), errors) for name in targets]
+    columns, failed = [], dict[int, str]()
+    for name in targets:
+        known = len(errors)
+        columns.append(_convert_column(batch.column(names.index(name)), layout.find(name), errors))
+        failed |= dict.fromkeys(list(errors)[known:] if len(errors) > known else (), name)
     cut = (
         name for name in targets if cuts_digits(layout.definition, name) and _is_finer(batch.column(names.index(name)))
     )
     warnings: dict[str, str] = {name: cut_key_warning(name) for name in cut}
-    return ParsedBlock(batch.num_rows, targets, columns, lambda row: first_row + row, errors, warnings=warnings)
+    return ParsedBlock(
+        batch.num_rows, targets, columns, lambda row: first_row + row, errors, warnings=warnings, failed_columns=failed
+    )
 
 
 def _is_finer(array: pa.Array) -> bool:
@@ -189,6 +197,10 @@ def _convert_column(
         array = array.cast(_map_types(array.type, _canonical_type), safe=False)
         if pa.types.is_binary(array.type) and data_type.kind not in (TypeKind.BYTEA, TypeKind.UUID):
             array = array.cast(pa.string())
+        if innermost(data_type).is_integer and not is_guessed and not pa.types.is_integer(array.type):
+            array = array.cast(_map_types(array.type, lambda of: pa.duration("ms") if of == pa.duration("s") else of))
+            if (counts := _map_types(array.type, partial(_count_type, innermost(data_type)))) != array.type:
+                array, source = array.cast(counts), column_type(counts)
         # Arrow's reader does not validate UTF-8.
         if is_utf8(array):
             if pa.types.is_string(array.type) or (pa.types.is_int64(array.type) and data_type.is_timestamp):
@@ -310,13 +322,15 @@ def _make_converter(
         convert = _format_time
     elif arrow_type == pa.timestamp("s"):
         convert = _seconds_to_millis
+    elif arrow_type == MICROS.arrow and data_type.kind in (TypeKind.TEXT, TypeKind.TIME):
+        convert = partial(cast_to_text, source=TIMESTAMP_MICROS)
+    elif arrow_type == MICROS.arrow and _cuts_microseconds(data_type, column, keys):
+        convert = partial(MILLIS.convert, source=MICROS)
     elif arrow_type == MICROS.arrow:
-        convert = (
-            partial(to_json_value, data_type=data_type)
-            if data_type.has_micros
-            else partial(MILLIS.convert, source=MICROS)
-        )
+        convert = partial(to_json_value, data_type=TIMESTAMP_MICROS)
     elif pa.types.is_duration(arrow_type) and data_type.kind == TypeKind.INTERVAL:
+        convert = _count_microseconds
+    elif pa.types.is_duration(arrow_type) and (keys or data_type.kind != TypeKind.TEXT):
         convert = _format_duration
     elif pa.types.is_interval(arrow_type):
         convert = _format_interval
@@ -325,6 +339,13 @@ def _make_converter(
     else:
         return _unchanged
     return lambda value: None if value is None else convert(value)
+
+
+def _cuts_microseconds(data_type: DataType, column: ColumnDefinition | None, keys: Keys) -> bool:
+    """Return True for a date, a timestamp in milliseconds and a declared integer. A guessed integer widens."""
+    if data_type.is_integer:
+        return column is None or not is_guessed_at(column, keys)
+    return data_type.kind in DATETIME_KINDS and not data_type.has_micros
 
 
 def _unchanged(value: Any) -> Any:
@@ -337,9 +358,13 @@ def _seconds_to_millis(seconds: int) -> int:
     return millis
 
 
-def _format_duration(duration: datetime.timedelta) -> str:
-    """Format a duration as the text of an interval."""
+def _count_microseconds(duration: datetime.timedelta) -> str:
     return f"{duration // datetime.timedelta(microseconds=1)} microseconds"
+
+
+def _format_duration(duration: datetime.timedelta) -> str:
+    """Format a duration as an interval is printed."""
+    return cast_to_text(convert_raw(_count_microseconds(duration), INTERVAL), INTERVAL)
 
 
 def _format_interval(interval: Any) -> str:
@@ -390,6 +415,13 @@ def _canonical_type(arrow_type: pa.DataType) -> pa.DataType:
     ):
         return pa.string()
     return pa.binary() if is_binary(arrow_type) else arrow_type
+
+
+def _count_type(target: DataType, arrow_type: pa.DataType) -> pa.DataType:
+    """Return the Arrow integer that a declared integer type reads a time as, or else the type itself."""
+    if target == BIGINT and (pa.types.is_duration(arrow_type) or pa.types.is_time(arrow_type)):
+        return pa.int64()
+    return pa.int32() if target == INTEGER and arrow_type == pa.date32() else arrow_type
 
 
 def _time_as_integer(arrow_type: pa.DataType) -> pa.DataType:
