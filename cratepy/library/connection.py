@@ -172,7 +172,8 @@ class Connection:
         if reply.status == 200 and _MAY_CHANGE_SETTINGS.search(statement):
             self._state, self._may_have_settings = reply.headers.get(_SESSION_HEADER, _UNSAVED), True
         elif reply.status == 200 and _DISCARD_ALL.fullmatch(statement):
-            self._state, self._may_have_settings = reply.headers.get(_SESSION_HEADER, _NEW), False
+            self.close()  # A new session begins in the connection's own schema, and not in ``doc``.
+            self._state, self._may_have_settings = _NEW, False
         else:
             self._state = reply.headers.get(_SESSION_HEADER, self._state)
         self._session_socket = connection.sock

@@ -136,6 +136,13 @@ def test_a_session_that_cannot_be_restored_runs_nothing_until_it_is_discarded(no
     assert db.sql("SELECT 1 FROM information_schema.tables WHERE table_name = 'never'").rows() == []
 
 
+def test_discard_all_returns_to_the_schema_of_the_connection(db):
+    with cratepy.connect(db.url, schema="own") as other:
+        other.sql("SET search_path = elsewhere")
+        other.sql("DISCARD ALL")
+        assert other.sql("SELECT current_schema").rows() == [("own",)]
+
+
 def test_a_node_that_ignores_the_state_is_noticed(db, monkeypatch):
     exchange = Connection._exchange
 
