@@ -55,7 +55,7 @@ def test_scheduled_refreshes_go_on_after_an_unexpected_error(tmp_path):
             raise KeyError
 
         with mock.patch.object(ViewRefresher, "is_current", fail):
-            await node.sql("CREATE MATERIALIZED VIEW v WITH (refresh_interval = '1s') AS SELECT n FROM t")
+            await node.sql("""CREATE MATERIALIZED VIEW v WITH ("refresh.every" = '1 second') AS SELECT n FROM t""")
             await node.sql("INSERT INTO t VALUES (1)")
             await has_failed.wait()
         await wait_for(node, "SELECT n FROM v", [(1,)])
