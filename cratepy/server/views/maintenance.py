@@ -41,10 +41,10 @@ class MaintenanceSession:
         self._comment = f"\n/* {work} of {view.name} */"
         self._session = Session(services, user=user, aborts_transactions=False, protocol=work)
         self._session.maintained_uuid = target_uuid
-        self._session.has_exact_times = record.has_exact_times
         settings = self._session.settings
         settings.reset(None)  # The owner's own defaults, such as a statement timeout, are for interactive use.
         if record is not None:
+            self._session.has_exact_times = record.has_exact_times
             settings.set("search_path", ", ".join(map(quoted_name, record.search_path)))
         for name, value in {TIME_ZONE: UTC.name, **({} if record is None else record.settings)}.items():
             settings.set(name, value)
