@@ -27,6 +27,7 @@ HOURLY = (
 )
 #: The release whose rollups had no boundaries.
 BEFORE_BOUNDARIES = "08eecb55"
+LATE_ROWS = "may leave out the late rows"
 _SCHEMAS = itertools.count()
 
 
@@ -108,7 +109,9 @@ def test_the_owner_imports_corrects_and_deletes_expired_buckets(db):
     assert db.run("SELECT date_trunc('year', ts), count(*) FROM readings GROUP BY 1")[0][1:] == (1,)
 
     db.insert(("2015-01-01 00:30", "a", 11))
-    assert db.run(imported)[0] == ("a", 11, 61, None, 11)
+    db.run("REFRESH MATERIALIZED VIEW hourly")
+    assert db.run(imported)[0] == ("a", 11, 61, 5.25, 11)
+    assert LATE_ROWS in db.notices[-1]
     assert db.connection.execute("DELETE FROM hourly h WHERE h.hour < '2020-01-02' AND host = 'a'").rowcount == 2
     db.run("DELETE FROM yearly WHERE year < '2011-01-01'")
     assert db.run("SELECT host, n FROM hourly") == [("a", 1), ("a", 1), ("b", 1), ("c", None), (None, 20)]
@@ -129,6 +132,44 @@ def test_an_imported_mean_is_merged_by_its_count(db, compatibility):
         "INSERT INTO readings VALUES ('2015-01-01', 5)",
     )
     assert db.run("SELECT n, mean::double precision FROM daily") == [(4, 1.5)]
+
+
+@pytest.mark.parametrize("partition", effort.choose(short=[""], long=["", "date_trunc('month', ts)"]))
+def test_a_late_row_does_not_cost_a_group_the_values_that_cannot_be_merged(db, partition):
+    def read(query):
+        db.notices.clear()
+        return db.run(query), any(LATE_ROWS in notice for notice in db.notices)
+
+    db.create_table(partition=partition)
+    db.insert(*((f"2020-01-01 0{step // 3}:{10 + step % 3 * 10}", "a", 10 * step) for step in range(9)))
+    db.run(
+        f"CREATE MATERIALIZED VIEW hourly {ONE_SHARD} AS SELECT date_trunc('hour', ts) AS hour, count(*) AS n, "
+        "counter_agg(ts, v) AS counter, time_weight('locf', ts, v) AS weight, count(DISTINCT v) AS kinds, "
+        "median(v) AS middle FROM readings GROUP BY 1",
+        f"CREATE MATERIALIZED VIEW daily {ONE_SHARD} AS SELECT date_trunc('day', hour) AS day, "
+        "rollup(counter) AS counter, sum(kinds) AS kinds FROM hourly GROUP BY 1",
+    )
+    db.expire()
+    hours = "SELECT n, delta(counter), average(weight), kinds, middle FROM hourly"
+    days = "SELECT delta(counter), kinds FROM daily"
+    assert read(days) == ([(80, 9)], False)
+    db.run("REFRESH MATERIALIZED VIEW hourly")
+
+    # These are before, between and after the expired readings of their hours.
+    db.insert(("2020-01-01 00:00", "a", -10), ("2020-01-01 01:15", "a", 35), ("2020-01-01 02:40", "a", 95))
+    for step in (lambda: None, lambda: db.run("REFRESH MATERIALIZED VIEW hourly"), db.expire):
+        step()
+        assert read(hours) == ([(4, 20, 35, 3, 40), (4, 30, 0, 3, 10), (4, 35, 70, 3, 70)], True)
+        assert read(days) == ([(105, 9)], True)
+        assert read("SELECT sum(n) FROM hourly") == ([(12,)], False)
+
+    db.run(set_period("hourly", "30 days", "hour"))
+    db.wait("SELECT count(*) FROM hourly", [(0,)])
+    db.insert(("2020-01-01 01:25", "a", 45), ("2020-01-01 05:00", "a", 100))
+    db.run("REFRESH MATERIALIZED VIEW daily")
+    assert read("SELECT delta(counter) FROM daily") == ([(110,)], True)
+    db.run("DELETE FROM hourly", "DELETE FROM daily")
+    assert read(days) == ([(55, 2)], False)
 
 
 def test_a_refused_change_of_history_changes_nothing(db):

@@ -7,7 +7,7 @@ another bucket meanwhile is therefore counted once.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -100,6 +100,8 @@ class Changes:
     snapshots: dict[str, int]
     marks: Mapping[int, dict[str, ShardMark]]
     buckets: Mapping[int, Spans]
+    #: The changed times of the shards that have only gained rows. Those of the others may be of rows that are gone.
+    added: Mapping[int, list[Span]]
 
 
 class RollupReads:
@@ -114,7 +116,9 @@ class RollupReads:
     async def bind(self, plan: QueryPlan, context: StatementContext, state_version: int) -> QueryPlan:
         """Return the plan with conditions in place of its placeholders. Raises StaleRouting."""
         plan = self.prune(plan, context)
-        return self.prune(bind_plan(plan, await self.find_changes(plan, state_version), context))
+        changes = await self.find_changes(plan, state_version)
+        context.warnings.update(dict.fromkeys(_list_warnings(plan, changes)))
+        return self.prune(bind_plan(plan, changes, context))
 
     def prune(self, plan: QueryPlan, context: StatementContext | None = None) -> QueryPlan:
         """Return the plan without the shards that its filters rule out.
@@ -148,11 +152,16 @@ class RollupReads:
         )
         marks: dict[int, dict[str, ShardMark]] = {read.slot: {} for read in plan.rollups}
         times = {read.slot: list(read.changed) for read in plan.rollups}
+        added: dict[int, list[Span]] = {}
+        known = {read.slot: read.marks for read in plan.rollups if read.changed != ALL_TIMES}
         for slot, key, mark, changed in (answer for reply in replies for answer in reply.answers):
             marks[slot][key] = mark
             times[slot] += changed
+            if slot in known and ((old := known[slot].get(key)) is None or old.has_only_added(mark.seq_no, mark.rows)):
+                added.setdefault(slot, []).extend(changed)
         snapshots = {key: seq_no for reply in replies for key, seq_no in reply.snapshots.items()}
-        return Changes(snapshots, marks, {slot: to_buckets(bucketings[slot], spans) for slot, spans in times.items()})
+        buckets = {slot: to_buckets(bucketings[slot], spans) for slot, spans in times.items()}
+        return Changes(snapshots, marks, buckets, added)
 
     async def wait_until_applied(self, node_ids: Iterable[str], state_version: int) -> None:
         """Wait until these nodes have applied a cluster state. Raises StaleRouting if one does not confirm it."""
@@ -223,6 +232,14 @@ class RollupReads:
             if progress.skipped != request.skipped.get(uuid):
                 raise StaleRouting("rows have expired since the statement was planned")
         return found
+
+
+def _list_warnings(plan: QueryPlan, changes: Changes) -> Iterator[str]:
+    """Yield the warnings of the rollups in which a value that the plan reads may leave out late rows."""
+    for read in plan.rollups:
+        if (warning := read.warning) is not None:
+            if warning.is_due or intersect(unite(changes.added.get(read.slot, ())), warning.expired_times):
+                yield warning.text
 
 
 def list_bucketings(read: RollupRead) -> list[Bucketing]:

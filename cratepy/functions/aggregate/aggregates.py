@@ -269,6 +269,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare_aggregate("_only", "T -> T"),
     _declare_aggregate("_sum_of_logarithms", *_TO_DOUBLE, sql=_sum_of_logarithms_sql),
     _declare_aggregate("_merge_sets", "E[] -> E[]"),
+    _declare_aggregate("_merge_summary_parts", "double[] -> double[]"),
     *(
         _declare_aggregate(f"_merge_{name}", "bigint,double,double -> double")
         for name in ("variance", "var_samp", "stddev_pop", "stddev_samp")

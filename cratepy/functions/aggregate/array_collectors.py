@@ -31,7 +31,12 @@ from cratepy.functions.kernel_utils import to_mask, to_numbers
 from cratepy.functions.scalar.comparison_keys import comparison_keys_of_array
 from cratepy.functions.time_series.histograms import build_histograms, merge_histograms
 from cratepy.functions.time_series.sketches import build_hyperloglogs, build_percentile_sketches, merge_sketches
-from cratepy.functions.time_series.summaries import merge_summaries, summarize_counters, summarize_time_weights
+from cratepy.functions.time_series.summaries import (
+    merge_summaries,
+    merge_summary_parts,
+    summarize_counters,
+    summarize_time_weights,
+)
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
@@ -48,6 +53,7 @@ _MERGERS: Final = {pa.int64(): merge_sketches, pa.float64(): merge_summaries, pa
 COLLECTORS_OF_ALL_ARGUMENTS: Final[dict[str, Callable[..., Any]]] = {
     "counter_agg": summarize_counters,
     "time_weight": summarize_time_weights,
+    "_merge_summary_parts": merge_summary_parts,
     "histogram": build_histograms,
     "hyperloglog": build_hyperloglogs,
     "percentile_agg": build_percentile_sketches,

@@ -120,6 +120,59 @@ def merge_summaries(summary_lists: Any) -> Any:
     return _join(len(summary_lists), groups, pieces)
 
 
+def merge_summary_parts(summary_lists: Any) -> Any:
+    """Merge the summaries that a rollup has for the parts of each group, such as its expired and its late readings.
+
+    Of summaries whose periods overlap, the one with the most readings counts, and of the others only the first and the
+    last reading. The result is NULL for a group with a summary that cannot be merged. This never raises an error.
+    """
+    summaries = summary_lists.flatten()
+    groups, summaries = number_groups(summary_lists)[to_mask(summaries.is_valid())], summaries.drop_null()
+    has_all_fields = to_numbers(pc.list_value_length(summaries)) == len(Field)
+    rows = np.full((len(summaries), len(Field)), np.nan)
+    values = summaries.filter(pa.array(has_all_fields)).flatten()
+    rows[has_all_fields] = values.to_numpy(zero_copy_only=False).reshape(-1, len(Field))
+    methods, times = rows[:, Field.METHOD], rows[:, [Field.FIRST_TIME, Field.LAST_TIME]]
+    is_valid = np.isin(methods, list(Method)) & np.isfinite(times).all(axis=1) & (times[:, 0] <= times[:, 1])
+    is_valid &= methods == methods[groups.searchsorted(groups)]
+    is_merged = ~np.isin(groups, groups[~is_valid])
+    groups, rows = _resolve_overlaps(groups[is_merged], rows[is_merged])
+    return _join(len(summary_lists), groups, {field: rows[:, field] for field in Field})
+
+
+def _resolve_overlaps(groups: np.ndarray, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return summaries with separate periods, sorted by group and time. ``rows`` has a row of fields for each one."""
+    if not len(rows):
+        return groups, rows
+    # A place orders the ends of all periods by group and time.
+    times, ranks = np.unique(rows[:, [Field.FIRST_TIME, Field.LAST_TIME]].ravel(), return_inverse=True)
+    places = ranks.reshape(-1, 2) + groups[:, None] * len(times)
+    order = np.argsort(places[:, 0], kind="stable")
+    groups, rows, starts, ends = groups[order], rows[order], places[order, 0], places[order, 1]
+    # A run is a chain of periods that overlap.
+    begins_run: np.ndarray = np.append(True, starts[1:] > np.maximum.accumulate(ends)[:-1])
+    runs, firsts = np.cumsum(begins_run), np.flatnonzero(begins_run)
+    largest = np.lexsort((rows[:, Field.LAST_VALUE], -rows[:, Field.NUM_ELEMENTS], runs))[firsts]
+    lasts = np.lexsort((-ends, runs))[firsts]
+    before, after = firsts[starts[firsts] < starts[largest]], lasts[ends[lasts] > ends[largest]]
+    kept = (
+        _to_single_readings(rows[before], Field.FIRST_TIME, Field.FIRST_VALUE),
+        rows[largest],
+        _to_single_readings(rows[after], Field.LAST_TIME, Field.LAST_VALUE),
+    )
+    order = np.argsort(np.concatenate((starts[before], starts[largest], ends[after])))
+    return groups[np.concatenate((before, largest, after))][order], np.concatenate(kept)[order]
+
+
+def _to_single_readings(rows: np.ndarray, time: Field, value: Field) -> np.ndarray:
+    """Return the summaries of only the first or only the last reading of these summaries."""
+    single = np.zeros_like(rows)
+    single[:, Field.NUM_ELEMENTS], single[:, Field.METHOD] = 1, rows[:, Field.METHOD]
+    single[:, [Field.FIRST_TIME, Field.LAST_TIME]] = rows[:, [time]]
+    single[:, [Field.FIRST_VALUE, Field.LAST_VALUE]] = rows[:, [value]]
+    return single
+
+
 def number_groups(lists: Any) -> np.ndarray:
     """Return, for each value of a list array, the number of the list that it is in."""
     return np.repeat(np.arange(len(lists)), to_numbers(pc.list_value_length(lists)))

@@ -31,6 +31,8 @@ HISTORY_PREFIX: Final = f"{HIDDEN_PREFIX}history_"
 WHOLE_COLUMN: Final = f"{HISTORY_PREFIX}whole"
 #: True in a row that the view's owner has inserted.
 IMPORTED_COLUMN: Final = f"{HISTORY_PREFIX}imported"
+#: The columns with values that the owner has inserted.
+GIVEN_PREFIX: Final = f"{HISTORY_PREFIX}given_"
 #: More generations than a view can start while a snapshot of it is being taken.
 _GENERATIONS_PER_SNAPSHOT_MAX: Final = 2**26
 
@@ -44,6 +46,10 @@ class ShardMark(msgspec.Struct, frozen=True, gc=False, array_like=True):
     rows: int
     #: Spans that contain the time of every row.
     extent: Spans
+
+    def has_only_added(self, seq_no: int, rows: int) -> bool:
+        """Return True if each operation from the mark up to ``seq_no`` added a row, so that none removed one."""
+        return seq_no - self.seq_no == rows - self.rows
 
 
 class ObsoleteRows(msgspec.Struct, frozen=True, gc=False):
@@ -82,6 +88,8 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
     #: Generations with a time before which they remove the older expired rows, until those rows have been deleted.
     removed: tuple[tuple[int, int], ...] = ()
     has_expired_rows: bool = False
+    #: Buckets that contain every group in which a value that cannot be merged may leave out some rows.
+    incomplete: Spans = ()
     #: Rises before and after the owner changes expired rows, and is odd meanwhile. The rollups above depend on it.
     revision: int = 0
     #: All rows of the source that have expired into the view were before this boundary, and when the last ones did.
@@ -187,7 +195,7 @@ def name_unknown_column(position: int) -> str:
 
 def name_given_column(position: int, kind: str = "") -> str:
     """Return the hidden column with the values of this kind that the owner has inserted into a column of the view."""
-    return f"{HISTORY_PREFIX}given_{position}_{kind}"
+    return f"{GIVEN_PREFIX}{position}_{kind}"
 
 
 def shard_key(table_uuid: str, shard: int) -> str:

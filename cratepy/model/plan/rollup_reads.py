@@ -34,6 +34,15 @@ class TimeBound(msgspec.Struct, frozen=True):
     value: Expression
 
 
+class LateRowWarning(msgspec.Struct, frozen=True, kw_only=True):
+    """What the reader of values that cannot be merged is told if they may leave out rows."""
+
+    text: str
+    #: True if a refresh has found such a value. Otherwise there is one only if the table has new rows at these times.
+    is_due: bool
+    expired_times: Spans
+
+
 class RollupRead(msgspec.Struct, frozen=True, kw_only=True):
     """One read of a rollup in a query. ``slot`` is the number in its placeholders."""
 
@@ -60,6 +69,7 @@ class RollupRead(msgspec.Struct, frozen=True, kw_only=True):
     reader: int | None = None
     #: What the plan takes the rollup to skip in its table.
     skipped: Boundary | None = None
+    warning: LateRowWarning | None = None
 
 
 def build_placeholder(function: str, time: Expression, slot: int) -> Call:

@@ -35,7 +35,7 @@ from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 from cratepy.server.views.refresh import ViewRefresher
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.types.data_types import BIGINT, BOOLEAN
-from cratepy.types.time_spans import EARLIEST, END
+from cratepy.types.time_spans import ALL_TIMES, EARLIEST, END
 
 #: Runs a write as the statement's user.
 _Write = Callable[[InsertPlan | DeletePlan], Awaitable[Result]]
@@ -80,9 +80,8 @@ class ViewHistory:
             self._refresher.claim_rollup(plan.view_oid, added=plan.added, revises=True) as (view, claim),
             aclosing(MaintenanceSession(self._services, view, view.uuid)) as session,
         ):
-            progress = (
-                await IncrementalRefresh(self._cluster, self._services, session, view).write(ExpiringRows())
-            ).progress
+            refresh = IncrementalRefresh(self._cluster, self._services, session, view)
+            progress = (await refresh.write(ExpiringRows())).progress
             end = EndRefresh(view_oid=view.oid, claim_id=claim.id, ended_ms=0)
             assert view.rollup is not None
             outcome: Result | CrateError | StaleRouting
@@ -105,6 +104,7 @@ class ViewHistory:
             except (CrateError, StaleRouting) as error:
                 outcome = error  # The statement has failed, not the view, so the refresh still ends well.
                 await session.refresh_tables((view.uuid,))
+            progress = await refresh.note_incomplete_groups(progress, ALL_TIMES)
             end = replace(end, ended_ms=self._services.clock.wall_ms(), progress=progress)
             if plan.dump_uuid and isinstance(outcome, Result):
                 await self._cluster.submit(

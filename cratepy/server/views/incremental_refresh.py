@@ -7,7 +7,7 @@ refresh can stop at any point.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Literal
 
 from msgspec.structs import replace
@@ -44,7 +44,7 @@ from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 from cratepy.shards.primary.primary_routing import wait_until_opened
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.plan.rollups.definition import COUNT_ALL, Rollup, canonical_key
-from cratepy.sql.plan.rollups.group_parts import list_unmergeable
+from cratepy.sql.plan.rollups.group_parts import list_unmergeable, may_leave_out_parts
 from cratepy.types.time_spans import (
     ALL_TIMES,
     EARLIEST,
@@ -53,6 +53,7 @@ from cratepy.types.time_spans import (
     Spans,
     between,
     complement,
+    cover,
     intersect,
     subtract,
     unite,
@@ -162,7 +163,27 @@ class IncrementalRefresh:
         )
         if changed and self._progress.generation:
             completed = completed.with_replaced(changed, self._services.clock.wall_ms())
+        completed = await self.note_incomplete_groups(completed, changed)
         return Generation(progress=completed, rows=rows, expired_marks=expired_marks)
+
+    async def note_incomplete_groups(self, progress: RollupProgress, changed: Spans) -> RollupProgress:
+        """Return an unpublished progress that notes the changed buckets with parts that cannot be merged."""
+        if not changed or not progress.has_expired_rows or not may_leave_out_parts(rollup := self._describe()):
+            return progress
+        parameters: list[Any] = []
+        counted = _describe_rows(ObsoleteRows(0, progress.generation, changed, "all"), parameters)
+        for rows in progress.list_obsolete_rows(progress.aborted):
+            counted += f" AND ({_describe_rows(rows, parameters)}) IS NOT TRUE"
+        keys = ", ".join(value.column_name for value in rollup.stored_keys.values())
+        whole = WHOLE_COLUMN if rollup.table.column(WHOLE_COLUMN) else "NULL::bigint"
+        count = rollup.stored_aggregates[canonical_key(COUNT_ALL)].column_name
+        found = await self._find_buckets(
+            f"(SELECT {BUCKET_COLUMN} FROM {MAINTAINED_SQL} WHERE {counted} GROUP BY {keys} "
+            f"HAVING count(*) - count({whole}) > 1 AND (count({count}) + count({whole}) < count(*) "
+            f"OR sum({count}) IS DISTINCT FROM max({whole}))) AS split_groups",
+            parameters,
+        )
+        return replace(progress, incomplete=cover((*subtract(progress.incomplete, changed), *found)))
 
     def _find_start(self) -> int:
         """Return the start of the view, which is earlier than before if its retention period has been lengthened."""
@@ -233,9 +254,13 @@ class IncrementalRefresh:
 
     async def find_written_buckets(self) -> Spans:
         """Return buckets that contain all rows of the generation that is being written."""
+        return await self._find_buckets(f"{MAINTAINED_SQL} WHERE {GENERATION_COLUMN} = {self._progress.started}", ())
+
+    async def _find_buckets(self, rows: str, parameters: Sequence[Any]) -> Spans:
+        """Return buckets that contain all rows of the view which a FROM clause gives."""
         ((first, last, has_null),) = await self._session.fetch(
-            f"SELECT min({BUCKET_COLUMN}), max({BUCKET_COLUMN}), bool_or({BUCKET_COLUMN} IS NULL) "
-            f"FROM {MAINTAINED_SQL} WHERE {GENERATION_COLUMN} = {self._progress.started}"
+            f"SELECT min({BUCKET_COLUMN}), max({BUCKET_COLUMN}), bool_or({BUCKET_COLUMN} IS NULL) FROM {rows}",
+            parameters,
         )
         spans = [(NULL_TIME, EARLIEST)] * bool(has_null) + ([] if first is None else [between(first, last)])
         return self._describe().bucketing.widen(unite(spans))

@@ -127,22 +127,17 @@ class ChangeTracker:
 
     def find_removals(self, snapshot: Snapshot, source: str, mark: ShardMark) -> list[Span] | None:
         """Return spans with the times of the rows that were removed after a mark, or None if they are not known."""
-        if _has_only_added(mark, snapshot.seq_no, snapshot.rows):
+        if mark.has_only_added(snapshot.seq_no, snapshot.rows):
             return []
         with self.lock:
             log = self._logs[source]
-            if log.seq_no > mark.seq_no and not _has_only_added(mark, log.seq_no, log.rows):
+            if log.seq_no > mark.seq_no and not mark.has_only_added(log.seq_no, log.rows):
                 return None
             return [span for seq_no, times in log.entries if seq_no > mark.seq_no for span in times]
 
 
 def _count_rows(segments: Sequence[LiveSegment]) -> int:
     return sum(live.live_count for live in segments)
-
-
-def _has_only_added(mark: ShardMark, seq_no: int, rows: int) -> bool:
-    """Return True if each operation from the mark up to ``seq_no`` added a row, so that none removed one."""
-    return seq_no - mark.seq_no == rows - mark.rows
 
 
 def _cover_removed_rows(segments: Sequence[LiveSegment], frozen: WriteBuffer, source: str) -> Iterator[Spans]:

@@ -118,6 +118,12 @@ class Rollup:
         return self.table.rollup or RollupProgress()
 
     @property
+    def expired_end(self) -> int | None:
+        """The view's boundary in the ticks of its buckets, or None unless it has one in that column."""
+        boundary, time = self.progress.expired, self.bucketing.column
+        return boundary.to_ticks(time.type.unit) if boundary is not None and boundary.column == time.name else None
+
+    @property
     def stored_values(self) -> list[StoredValue]:
         return [*self.stored_keys.values(), *self.stored_aggregates.values()]
 

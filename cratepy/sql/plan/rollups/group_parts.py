@@ -1,19 +1,33 @@
 """Merges the parts of a rollup's groups: their expired rows, and the row for what is still in the source.
 
-An aggregate is merged from its partial results. A value that the parts do not determine is NULL, never a wrong number.
+An aggregate is merged from its partial results. One that has none keeps the value of the group's largest part, so that
+a late row does not cost the group its history. The reader is warned of that.
 """
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
-from cratepy.model.catalog.rollups import IMPORTED_COLUMN, WHOLE_COLUMN, name_given_column, name_unknown_column
+from cratepy.model.catalog.rollups import (
+    GENERATION_COLUMN,
+    GIVEN_PREFIX,
+    IMPORTED_COLUMN,
+    WHOLE_COLUMN,
+    name_given_column,
+    name_unknown_column,
+)
 from cratepy.model.plan.expressions import Aggregate, Branch, Call, Case, Column, Expression, Literal
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import conjunction, disjunction, item_reference
 from cratepy.sql.plan.rollups.definition import COUNT_ALL, Rollup, cast_if_needed
 from cratepy.sql.plan.rollups.matching import GroupInputs
-from cratepy.types.data_types import BIGINT, BOOLEAN, DataType
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, array_of
+
+#: The ranges of the row count and of the generation in the bigint by which the parts of a group are ranked.
+_RANKED_ROWS: Final = 2**30
+_RANKED_GENERATIONS: Final = 2**32
 
 
 def list_unmergeable(rollup: Rollup) -> list[Aggregate]:
@@ -21,6 +35,11 @@ def list_unmergeable(rollup: Rollup) -> list[Aggregate]:
     inputs = GroupInputs(rollup, int)
     aggregates = (item.expression for item in rollup.groups.aggregates)
     return [one for one in aggregates if isinstance(one, Aggregate) and inputs.merge(one) is None]
+
+
+def may_leave_out_parts(rollup: Rollup) -> bool:
+    """Return True if a rollup has values that cannot be merged: such aggregates, or values that were inserted."""
+    return any(one.name.startswith(GIVEN_PREFIX) for one in rollup.table.columns) or bool(list_unmergeable(rollup))
 
 
 class GroupParts:
@@ -31,6 +50,8 @@ class GroupParts:
         self.merges: list[Item] = []
         #: The hidden columns that only expired rows fill and that the merges read, by name.
         self.history: dict[str, Column] = {}
+        #: True once a value has been asked for that may come from only one of several parts.
+        self.may_leave_out = False
         self._whole = self._read(WHOLE_COLUMN)
         self._is_part = None if self._whole is None else Call("op_isnull", (self._whole,), BOOLEAN)
 
@@ -39,30 +60,35 @@ class GroupParts:
         if (merged := self._inputs.merge(aggregate)) is not None:
             self.merges += (replace(item, expression=self._over_parts(item.expression)) for item in merged[0])
             return merged[1]
-        value, rows = self._inputs.find(aggregate), self._inputs.find(COUNT_ALL)
+        value = self._inputs.find(aggregate)
         assert value is not None
-        assert rows is not None
+        several: Expression = self._take_from_largest(value, with_whole=True)
         branches = [Branch(self._has_one_part(), self._add_over_parts("any_value", value))]
-        if self._whole is not None:
-            # The value of a whole row holds as long as the group has as many rows as it was computed from.
-            same_rows = _equal(self._add_over_parts("sum", rows), self._add(Aggregate("max", (self._whole,), BIGINT)))
-            all_counted = _equal(self._add_over_parts("count", rows, BIGINT), self._count_parts())
-            whole = self._add(Aggregate("max_by", (value, self._whole), value.type))
-            branches.append(Branch(conjunction([same_rows, all_counted]), whole))
-        return Case(tuple(branches), Literal(None, value.type), value.type)
+        if _is_summary(aggregate) and self._inputs.rollup.merges_counters:
+            if self._whole is not None:
+                branches.append(Branch(self._is_whole_current(), several))
+            several = Call("coalesce", (self._add_over_parts("_merge_summary_parts", value), several), value.type)
+        return Case(tuple(branches), several, value.type)
 
     def complete_output(self, position: int, computed: Expression) -> Expression:
         """Return a column of the view, given its value from the merged aggregates.
 
-        A value that the owner has inserted stands while its row is the only part.
+        A value that the owner has inserted stands if its row is the only part. If it cannot be merged, being the
+        largest part is enough.
         """
         kind, branches = computed.type, []
+        unmerged: Expression = Literal(None, kind)
         for name in (one.name for one in self._table.columns if one.name.startswith(name_given_column(position))):
-            given = self._add_over_parts("any_value", self._read(name))
+            column = self._read(name)
+            assert column is not None
+            given = self._add_over_parts("any_value", column)
             is_given = Call("op_not", (Call("op_isnull", (given,), BOOLEAN),), BOOLEAN)
             branches.append(Branch(conjunction([self._has_one_part(), is_given]), cast_if_needed(given, kind)))
+            if self._table.column(name_unknown_column(position)) is not None:
+                largest = cast_if_needed(self._take_from_largest(column, with_whole=False), kind)
+                unmerged = Call("coalesce", (largest, unmerged), kind)
         if (unknown := self._read(name_unknown_column(position))) is not None:
-            branches.append(Branch(self._add_over_parts("bool_or", unknown), Literal(None, kind)))
+            branches.append(Branch(self._add_over_parts("bool_or", unknown), unmerged))
         return Case(tuple(branches), computed, kind) if branches else computed
 
     def complete_conditions(self, having: list[Expression]) -> list[Expression]:
@@ -78,15 +104,37 @@ class GroupParts:
             self.history[name] = Column(self._inputs.new_id(), name, column.type)
         return self.history.get(name)
 
+    def _take_from_largest(self, value: Column, *, with_whole: bool) -> Column:
+        """Return the value in the part with the most rows, which is the oldest of equal ones.
+
+        An inserted row without a count is the largest. ``with_whole``, a whole row competes as well.
+        """
+        self.may_leave_out = True
+        most, last = Literal(_RANKED_ROWS, BIGINT), Literal(_RANKED_GENERATIONS - 1, BIGINT)
+        counts = (one for one in (self._whole, self._inputs.find(COUNT_ALL)) if one is not None)
+        rows = Call("least", (Call("coalesce", (*counts, most), BIGINT), most), BIGINT)
+        generation = self._read(GENERATION_COLUMN)
+        assert generation is not None
+        age = Call("least", (Call("coalesce", (generation, last), BIGINT), last), BIGINT)
+        rank = Call("op_-", (Call("op_*", (rows, Literal(_RANKED_GENERATIONS, BIGINT)), BIGINT), age), BIGINT)
+        largest = Aggregate("max_by", (value, rank), value.type)
+        return self._add(largest if with_whole else self._over_parts(largest))
+
+    def _is_whole_current(self) -> Expression:
+        """Return the condition that the group still has as many rows as its whole row was computed from."""
+        assert self._whole is not None
+        rows = self._add_over_parts("sum", self._inputs.find(COUNT_ALL))
+        return _equal(rows, self._add(Aggregate("max", (self._whole,), BIGINT)))
+
     def _has_one_part(self) -> Expression:
         return _equal(self._count_parts(), Literal(1, BIGINT))
 
     def _count_parts(self) -> Column:
         return self._add(self._over_parts(COUNT_ALL))
 
-    def _add_over_parts(self, function: str, argument: Column | None, kind: DataType | None = None) -> Column:
+    def _add_over_parts(self, function: str, argument: Column | None) -> Column:
         assert argument is not None
-        return self._add(self._over_parts(Aggregate(function, (argument,), kind or argument.type)))
+        return self._add(self._over_parts(Aggregate(function, (argument,), argument.type)))
 
     def _over_parts(self, aggregate: Expression) -> Aggregate:
         """Return an aggregate that leaves out the whole rows."""
@@ -99,6 +147,10 @@ class GroupParts:
         if item is None:
             self.merges.append(item := Item(self._inputs.new_id(), aggregate.function, aggregate))
         return item_reference(item)
+
+
+def _is_summary(aggregate: Aggregate) -> bool:
+    return aggregate.function in ("counter_agg", "time_weight", "rollup") and aggregate.type == array_of(DOUBLE)
 
 
 def _equal(left: Expression, right: Expression) -> Expression:

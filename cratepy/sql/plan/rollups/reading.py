@@ -45,7 +45,14 @@ from cratepy.model.plan.relations import (
     children,
     with_children,
 )
-from cratepy.model.plan.rollup_reads import IS_RECOMPUTED, IS_SELECTED, RollupRead, as_placeholder, build_placeholder
+from cratepy.model.plan.rollup_reads import (
+    IS_RECOMPUTED,
+    IS_SELECTED,
+    LateRowWarning,
+    RollupRead,
+    as_placeholder,
+    build_placeholder,
+)
 from cratepy.model.plan.walk import (
     column_ids,
     conjunction,
@@ -174,6 +181,8 @@ class _Rewriter:
             usable_from = progress.start if progress.start > progress.kept_from else NULL_TIME
             wanted = _list_times_from(progress.kept_from)
             self.reads[-1] = replace(read, reader=reader, wanted=wanted, usable_from=usable_from)
+        if parts is not None and parts.may_leave_out and rollup.progress.has_expired_rows:
+            self.reads[-1] = replace(self.reads[-1], warning=self._describe_warning(rollup))
         history = {} if parts is None else parts.history
         groups = self._read_groups(inputs, read, rollup.groups.scan, self._exclude_skipped(rollup), history)
         if parts is not None and join is not None:
@@ -183,6 +192,18 @@ class _Rewriter:
             groups = Aggregation(groups, tuple(keys), tuple(parts.merges))
         items = tuple(Item(to.id, to.name, result) for to, result in zip(scan.columns, results, strict=True))
         return Project(_filter(groups, having), items)
+
+    def _describe_warning(self, rollup: Rollup) -> LateRowWarning:
+        """Return the warning for a read of values that cannot be merged."""
+        name, progress = rollup.table.name, rollup.progress
+        view = f"materialized view '{name}'" if self._catalog.access.sees(name.schema, name.name) else "a view"
+        text = (
+            f"Some groups of {view} have changed after they had begun to expire. "
+            "Their values that cannot be merged may leave out the late rows"
+        )
+        end = rollup.expired_end
+        times = () if end is None or progress.skipped is not None else unite([(EARLIEST, end)])
+        return LateRowWarning(text=text, is_due=bool(progress.incomplete), expired_times=times)
 
     def _exclude_skipped(self, rollup: Rollup) -> list[Expression]:
         """Return the condition, if one is needed, that a row of the table has not been counted as expired."""
