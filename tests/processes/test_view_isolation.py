@@ -69,6 +69,20 @@ def test_only_a_privilege_on_the_table_lets_a_view_hold_back_retention(users, cl
     assert "it has lost them" in reader.run(describe(reader, "failing", "last_notice"))[0][0]
 
 
+def test_a_rollup_keeps_expiring_rows_while_its_owner_may_not_read_a_joined_table(users, cluster):
+    admin, owner, reader = users
+    table, names = f"{owner.schema}.t", f"{owner.schema}.names"
+    owner.run(f"CREATE TABLE names (v INT, name TEXT) {ONE_SHARD}", "INSERT INTO names VALUES (1, 'a'), (2, 'b')")
+    create_rollup(reader, "joined", f"{names} JOIN {table} USING (v)", "max(name)")
+    admin.run(f"DENY DQL ON TABLE {names} TO {reader.schema}", "SET GLOBAL cluster.retention.interval = '200ms'")
+    owner.run(RETENTION)
+    wait_for(cluster.nodes[1], f"SELECT count(*) FROM {table}", [[1]])
+    with pytest.raises(errors.UndefinedTable, match="names"):
+        reader.run("SELECT x FROM joined")
+    admin.run(f"GRANT DQL ON TABLE {names} TO {reader.schema}")
+    assert reader.run("SELECT x FROM joined") == [("a",), ("b",)]
+
+
 @pytest.mark.parametrize(
     ("change", "notice"),
     [

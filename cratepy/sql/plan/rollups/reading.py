@@ -144,7 +144,7 @@ class _Rewriter:
         if table is None or table.definition.rollup is None:
             return scan
         if scan.table == RECOMPUTED:
-            return self._recompute(scan, self._describe_for_owner(table.definition))
+            return self._recompute(scan, self._describe_for_owner(table.definition, reads_joined=False))
         if scan.table == name_history_table(table.definition.name):
             rollup = self._catalog.describe(table.definition)
             return StoredRows(rollup, rollup.table.name, self._new_id).build_expired(scan.columns)
@@ -155,7 +155,7 @@ class _Rewriter:
             raise ViewNotPopulated(f'materialized view "{scan.table}" has not been populated')
         rollup = self._catalog.describe(table.definition)
         if self._is_fresh or rollup.join is not None:
-            self._describe_for_owner(table.definition)
+            self._describe_for_owner(table.definition, reads_joined=True)
         inputs = GroupInputs(rollup, self._new_id)
         keys = [Item(self._new_id(), key.name, _find(inputs, key.expression)) for key in rollup.groups.keys]
         outputs = [_find_output(rollup, column) for column in scan.columns]
@@ -220,11 +220,14 @@ class _Rewriter:
             raise TypeMismatch(f"'{table.name}' has lost the timestamp column '{boundary.column}' while rows expired")
         return Column(column.oid, column.name, column.type)
 
-    def _describe_for_owner(self, table: TableDefinition) -> Rollup:
-        """Describe a rollup whose source is about to be read, after checking that its owner may still read that."""
+    def _describe_for_owner(self, table: TableDefinition, *, reads_joined: bool) -> Rollup:
+        """Describe a rollup whose source is about to be read, after checking that its owner may still read that.
+
+        A refresh does not read the joined tables, so it can take over expiring rows without a privilege on those.
+        """
         assert table.materialized is not None
         rollup = self._catalog.describe(table)
-        for source in table.materialized.sources:
+        for source in table.materialized.sources[: None if reads_joined else 1]:
             Access(self._state.roles, table.materialized.owner).require("DQL", source.name.schema, source.name.name)
         return rollup
 
