@@ -177,7 +177,9 @@ class PlanExecutor:
         if self.history is not None and (refilled := _list_refilled_tables(plan)):
             await self.history.keep_late_rows(refilled)
         match plan:
-            case InsertPlan(query=QueryPlan()) if self.history is not None and _copies_rows_back(state, plan):
+            case InsertPlan(query=QueryPlan()) if self.history is not None and _reads_older_copy(
+                state, plan, plan.table
+            ):
                 return await self.history.copy_back(plan.table, partial(self._writes.insert, plan, context))
             case InsertPlan():
                 return await self._writes.insert(plan, context)
@@ -190,7 +192,10 @@ class PlanExecutor:
             case DeletePlan():
                 return await (self._truncate if plan.refreshes else self._writes.delete)(plan, context)
             case MultiStepPlan():
-                return await self._run_multi_step(plan, compiled, context)
+                run_steps = partial(self._run_multi_step, plan, compiled, context)
+                if self.history is not None and (target := _find_copied_back_target(state, plan)) is not None:
+                    return await self.history.copy_back(target, run_steps)
+                return await run_steps()
             case CopyFromPlan():
                 return await self._readers.copy_from(plan, compiled, context)
             case CopyToPlan():
@@ -362,10 +367,18 @@ def _conflict_if_stale(compiled: CompiledStatement) -> Iterator[None]:
         raise VersionConflict(str(stale)) from stale
 
 
-def _copies_rows_back(state: ClusterState, plan: InsertPlan) -> bool:
-    """Return True if an INSERT reads a restored copy of its table, from before rows expired into a rollup."""
+def _find_copied_back_target(state: ClusterState, plan: MultiStepPlan) -> RelationName | None:
+    """Return the table into which a step inserts what another step has read from a restored copy of it, or None."""
+    inserts = [step for step in plan.steps if isinstance(step, InsertPlan)]
+    seen = {step.table for step in inserts if _reads_older_copy(state, step, step.table)}
+    targets = (step.table for step in inserts if step.table not in seen)
+    return next((name for name in targets if _reads_older_copy(state, plan, name)), None)
+
+
+def _reads_older_copy(state: ClusterState, plan: Plan, name: RelationName) -> bool:
+    """Return True if a plan reads a restored copy of a table, from before rows expired into a rollup."""
     sources = filter(None, (state.tables.get(uuid) for uuid, _ in find_scanned_tables(plan)))
-    return any(is_older_copy(state, source.definition, plan.table) for source in sources)
+    return any(is_older_copy(state, source.definition, name) for source in sources)
 
 
 def _list_refilled_tables(plan: Plan) -> Sequence[RelationName]:

@@ -308,7 +308,16 @@ def test_a_partition_or_a_view_that_is_restored_alone_counts_each_row_once(db):
     assert db.run("SELECT sum(total) FROM hourly") == [(3,)]
 
 
-def test_rows_that_are_copied_back_from_a_backup_count_once(db):
+@pytest.mark.parametrize(
+    "copy",
+    [
+        "INSERT INTO readings SELECT * FROM old_readings ON CONFLICT DO NOTHING",
+        "MERGE INTO readings r USING old_readings o ON r.ts = o.ts "
+        "WHEN NOT MATCHED THEN INSERT VALUES (o.ts, o.host, o.v)",
+    ],
+    ids=["insert", "merge"],
+)
+def test_rows_that_are_copied_back_from_a_backup_count_once(db, copy):
     db.run(f"CREATE TABLE readings (ts TIMESTAMPTZ PRIMARY KEY, host TEXT, v DOUBLE PRECISION) {ONE_SHARD}")
     db.insert(("2020-01-01", "a", 1), ("2200-01-01", "a", 2), ("2200-01-02", "a", 4))
     db.run(
@@ -325,7 +334,7 @@ def test_rows_that_are_copied_back_from_a_backup_count_once(db):
     with pytest.raises(psycopg.errors.DivisionByZero):
         db.run("INSERT INTO readings SELECT ts, host, 1 / (v::integer - 1) FROM old_readings WHERE v = 1")
     for _ in range(2):
-        db.run("INSERT INTO readings SELECT * FROM old_readings ON CONFLICT DO NOTHING")
+        db.run(copy)
         assert db.run("SELECT sum(total) FROM hourly") == db.run("SELECT sum(v) FROM readings") == [(15,)]
     db.run("DROP TABLE old_readings")
     db.expire()
