@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import shutil
 import subprocess
@@ -306,6 +307,29 @@ def test_a_partition_or_a_view_that_is_restored_alone_counts_each_row_once(db):
     assert db.run("SELECT sum(total) FROM hourly") == [(3,)]
     db.expire()
     assert db.run("SELECT sum(total) FROM hourly") == [(3,)]
+
+
+def test_a_closed_partition_is_not_opened_into_the_times_that_a_rollup_skips(db):
+    db.create_table(partition="date_trunc('year', ts)")
+    db.insert(("2019-01-01", "a", 1), ("2020-01-01", "a", 2))
+    first, second = (f"readings PARTITION (part = '{year}-01-01')" for year in (2019, 2020))
+    wait = "WITH (wait_for_completion = true)"
+    db.run(
+        f"CREATE MATERIALIZED VIEW hourly {ONE_SHARD} AS {HOURLY}",
+        f"CREATE SNAPSHOT store.{db.schema} TABLE readings {wait}",
+        f"ALTER TABLE {first} CLOSE",
+    )
+    db.expire()
+    db.run(f"RESTORE SNAPSHOT store.{db.schema} TABLE {second} {wait}")
+    for change in (f"{first} OPEN", f"{second} CLOSE"):
+        with pytest.raises(psycopg.Error, match="Cannot open or close a partition"):
+            db.run(f"ALTER TABLE {change}")
+    db.expire()
+    for _ in polls(60, interval_s=0.2):
+        with contextlib.suppress(psycopg.errors.DependentObjectsStillExist):
+            db.run(f"ALTER TABLE {first} OPEN")
+            break
+    db.wait("SELECT sum(total) FROM hourly", [(3,)])
 
 
 @pytest.mark.parametrize(

@@ -163,6 +163,7 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return table_commands.add_columns(state, command)
         case ChangeTable():
             altered = table_commands.change_table(state, command)
+            expiry.check_closing(state, altered, command.definition.uuid)
             return expiry.follow_column_changes(state, altered, command.definition.uuid)
         case EndVerification():
             return end_verification(state, command)

@@ -180,6 +180,24 @@ def follow_swap(state: ClusterState, names: Collection[RelationName]) -> Cluster
     return state
 
 
+def check_closing(before: ClusterState, after: ClusterState, uuid: str) -> None:
+    """Raise a CrateError if an ALTER has opened or closed a partition of a sealed table.
+
+    No query sees the rows of a closed partition, so they would be deleted uncounted, or counted and left behind.
+    """
+    old, new = before.current(uuid), after.current(uuid)
+    if old is None or new is None or old.definition.is_closed == new.definition.is_closed:
+        return
+    table = None if old.definition.partition is None else before.current(old.definition.partition.table_uuid)
+    if table is not None and (seal := table.definition.seal) is not None:
+        refusal = f"Cannot open or close a partition of '{table.definition.name}'"
+        if not seal.is_lasting:
+            raise VersionConflict(f"{refusal} while its rows expire")
+        raise DependentObjects(
+            f"{refusal} while it has rows that a materialized view has counted as expired. Delete those rows first"
+        )
+
+
 def follow_column_changes(before: ClusterState, after: ClusterState, table_uuid: str) -> ClusterState:
     """Return the state after an ALTER of a table, with the boundaries of its rollups under the new names of columns.
 
