@@ -309,6 +309,25 @@ def test_a_partition_or_a_view_that_is_restored_alone_counts_each_row_once(db):
     assert db.run("SELECT sum(total) FROM hourly") == [(3,)]
 
 
+def test_a_rollup_is_not_restored_above_an_older_one_whose_buckets_it_has_taken_over(db):
+    db.fill()
+    older, newer = (f"SNAPSHOT store.{db.schema}_{name} TABLE" for name in ("older", "newer"))
+    wait = "WITH (wait_for_completion = true)"
+    db.run(
+        f"CREATE MATERIALIZED VIEW daily {ONE_SHARD} AS "
+        "SELECT date_trunc('day', hour) AS day, sum(total) AS total FROM hourly GROUP BY 1",
+        f"CREATE {older} hourly {wait}",
+        set_period("hourly", "30 days", "hour"),
+    )
+    db.wait("SELECT count(*) FROM hourly", [(1,)])
+    db.run(f"CREATE {newer} hourly, daily {wait}", "DROP MATERIALIZED VIEW hourly CASCADE")
+    db.run(f"RESTORE {older} hourly {wait}")
+    with pytest.raises(psycopg.Error, match="from the same snapshot"):
+        db.run(f"RESTORE {newer} daily {wait}")
+    db.run("DROP MATERIALIZED VIEW hourly", f"RESTORE {newer} hourly {wait}", f"RESTORE {newer} daily {wait}")
+    assert db.run("SELECT sum(total) FROM daily") == [(15,)]
+
+
 def test_a_closed_partition_is_not_opened_into_the_times_that_a_rollup_skips(db):
     db.create_table(partition="date_trunc('year', ts)")
     db.insert(("2019-01-01", "a", 1), ("2020-01-01", "a", 2))

@@ -107,6 +107,8 @@ def _record_expiry(
         if command.removal is not None:
             record = replace(record, last=command.removal, due=None, due_partitions=())
         changed.append(replace(source, expiry=record))
+    else:
+        changed.append(replace(source, expiry=TableExpiry(clean_ms=at_ms)))
     return with_definitions(state, changed)
 
 
@@ -157,6 +159,18 @@ def skip_counted_rows(state: ClusterState, name: RelationName, views: Collection
     seal = Seal(id=f"{table.uuid}/{table.version}", boundary=skipped)
     record = replace(table.expiry or TableExpiry(), seal=seal, clean_ms=0)
     return with_definitions(state, (replace(table, expiry=record),))
+
+
+def check_not_handed_over(state: ClusterState, lower: TableDefinition, view: TableDefinition) -> None:
+    """Raise DependentObjects if a rollup is from before the one above it took over its expired rows."""
+    if lower.rollup is None or view.rollup is None or not may_hold_back(state, view, lower.name):
+        return
+    known_ms = max(lower.rollup.expired_ms, lower.expiry.clean_ms if lower.expiry else 0)
+    if lower.rollup.has_expired_rows and view.rollup.has_expired_rows and view.rollup.expired_ms > known_ms:
+        raise DependentObjects(
+            f"Materialized view '{view.name}' has taken over expired buckets that '{lower.name}' still has, and would "
+            "count them twice. Restore both views from the same snapshot"
+        )
 
 
 def restore_history(state: ClusterState, command: RestoreHistory) -> ClusterState:

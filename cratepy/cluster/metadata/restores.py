@@ -16,7 +16,7 @@ from cratepy import limits
 from cratepy.cluster.allocation import allocation
 from cratepy.cluster.metadata import table_commands
 from cratepy.cluster.metadata.catalog_objects import put_objects
-from cratepy.cluster.metadata.expiry import skip_counted_rows
+from cratepy.cluster.metadata.expiry import check_not_handed_over, skip_counted_rows
 from cratepy.cluster.metadata.restored_partitions import adopt_missing_values, check_partition_fits
 from cratepy.cluster.metadata.snapshots import get_repository, trim_finished
 from cratepy.errors import OperationOnInaccessibleRelation, PartitionAlreadyExists, RelationAlreadyExists
@@ -131,6 +131,7 @@ def _skip_counted_rows(state: ClusterState, restored: Collection[str], joined: C
             is_alone = (view.uuid in restored) != (table.uuid in restored)
             if is_alone:
                 check_not_expired(view, partitions_of(state, table.uuid).by_values)
+                check_not_handed_over(state, table, view)
             is_newer = record.rollup.expired_ms > (table.expiry.clean_ms if table.expiry else 0)
             if table.uuid in joined or (is_alone and is_newer):
                 views.append(view)

@@ -58,7 +58,7 @@ class TableExpiry(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defa
 
     seal: Seal | None = None
     last: Removal | None = None
-    #: The table has no row that a rollup had counted as expired by this time.
+    #: The table, or the rollup, has no row that a rollup above had counted as expired by this time.
     clean_ms: int = 0
     #: For a table that was restored under another name, the name that it had in the snapshot.
     copy_of: RelationName | None = None
