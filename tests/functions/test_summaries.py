@@ -10,7 +10,13 @@ import pytest
 
 from cratepy.errors import SQLParseError
 from cratepy.functions.registry import declaration_of
-from cratepy.functions.time_series.summaries import Field, merge_summaries, summarize_counters, summarize_time_weights
+from cratepy.functions.time_series.summaries import (
+    Field,
+    merge_summaries,
+    merge_summary_parts,
+    summarize_counters,
+    summarize_time_weights,
+)
 
 WIDTH_MS = 10_000
 TIME = pa.timestamp("ms")
@@ -93,3 +99,23 @@ def test_what_cannot_be_merged_or_interpolated_is_refused():
     }.items():
         with pytest.raises(SQLParseError, match=message):
             attempt()
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_the_parts_of_a_growing_counter_give_its_whole_growth_however_they_overlap(seed):
+    chance = random.Random(seed)
+    series = [sorted(chance.sample(range(50), chance.randrange(9))) for _ in range(6)]
+    groups = []
+    for times in series:
+        places = [chance.randrange(4) for _ in times]
+        parts = [[(t, t * t) for t, place in zip(times, places, strict=True) if place == part] for part in range(4)]
+        groups.append(summarize("counter", parts))
+    merged = merge_summary_parts(pa.array(groups, pa.list_(SUMMARY))).to_pylist()
+    assert [one and one[Field.DELTA] for one in merged] == [t[-1] ** 2 - t[0] ** 2 if t else None for t in series]
+
+
+def test_parts_that_are_no_summaries_of_one_kind_give_null_and_no_error():
+    (counter,), (weight,) = summarize("counter", [[(1, 1), (2, 5)]]), summarize("locf", [[(3, 1)]])
+    groups = [[counter, counter[:7]], [counter, weight], [[1.0] * 15 + [None], []], None, [counter, counter]]
+    assert merge_summary_parts(pa.array(groups, pa.list_(SUMMARY))).to_pylist() == [None] * 4 + [counter]
+    assert merge_summary_parts(pa.array([[None]], pa.list_(SUMMARY))).to_pylist() == [None]
