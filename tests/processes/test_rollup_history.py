@@ -501,6 +501,46 @@ def test_the_rollups_of_the_release_without_boundaries_keep_their_history(tmp_pa
 
 
 @pytest.mark.skipif(not effort.is_long, reason="runs with --long")
+def test_a_backfill_passes_a_rollup_whose_retention_began_in_the_release_without_boundaries(tmp_path):
+    cluster = Cluster(tmp_path / "data", size=1)
+    (node,) = cluster.nodes
+    node.prefix = checked_out(BEFORE_BOUNDARIES, tmp_path / "old")
+    total = "SELECT sum(total) FROM daily"
+    with cluster:
+        db = Owner(node, "doc")
+        db.run("SET GLOBAL PERSISTENT cluster.retention.interval = '1s'")
+        db.fill(partition="date_trunc('month', ts)")
+        db.run(
+            f"CREATE MATERIALIZED VIEW daily {ONE_SHARD} AS "
+            "SELECT date_trunc('day', hour) AS day, sum(total) AS total FROM hourly GROUP BY 1",
+            set_period("hourly", "30 days", "hour"),
+        )
+        db.wait("SELECT count(*) FROM hourly", [(1,)])
+        db.connection.close()
+        node.stop()
+        node.prefix = ()
+        node.start()
+        cluster.wait_ready()
+        wait_until_green(node)
+
+        db = Owner(node, "doc")
+        db.create_table("ticks")
+        db.run(set_period("ticks", "1 day"))
+        for _ in range(2):  # A whole round of retention lies between these.
+            db.run("INSERT INTO ticks (ts) VALUES (0)")
+            db.wait("SELECT count(*) FROM ticks", [(0,)])
+        assert db.run(total) == [(15,)]
+        db.insert(("2020-01-01", "a", 16), ("2018-01-01", "a", 32))
+        assert db.run(total) == [(63,)]
+        db.create_table("saved")
+        db.run("INSERT INTO saved VALUES ('2020-01-02', 'b', 4), ('2200-01-01', 'a', 8)", "REFRESH TABLE saved")
+        assert db.run("ALTER CLUSTER SWAP TABLE saved TO readings", total) == [(63,)]
+        db.expire()
+        assert db.run(total) == db.run("REFRESH MATERIALIZED VIEW daily", total) == [(63,)]
+        db.connection.close()
+
+
+@pytest.mark.skipif(not effort.is_long, reason="runs with --long")
 def test_single_rows_wait_for_the_end_of_an_upgrade_and_partitions_do_not(tmp_path):
     cluster = Cluster(tmp_path / "data")
     new, other, old = cluster.nodes

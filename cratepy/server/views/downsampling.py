@@ -27,6 +27,7 @@ from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.rollups import BUCKET_COLUMN, EXPIRED_COLUMN, RollupProgress
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.cluster.commands import AlterTableSettings, DropPartitions, ExpireRows, SealRows
+from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.rollup_sources import find_direct_rollups, find_relation, find_skipped, reads_directly
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_rollups_above, list_materialized_views, may_hold_back
@@ -39,6 +40,7 @@ from cratepy.server.views.incremental_refresh import ExpiringRows
 from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 from cratepy.server.views.refresh import ViewRefresher
 from cratepy.sql.analyze.query.rollups import describe_rollup
+from cratepy.sql.plan.rollups.definition import Rollup
 from cratepy.types.temporal import MICROS, MILLIS
 from cratepy.types.time_spans import EARLIEST, unite
 
@@ -171,6 +173,8 @@ class Downsampler:
             ((last,),) = await session.fetch(
                 f"SELECT max({BUCKET_COLUMN}) FROM {MAINTAINED_SQL} WHERE {EXPIRED_COLUMN}"
             )
+        if last is None and view.rollup is not None and view.rollup.start > EARLIEST:
+            last = view.rollup.start - 1  # The rollups above have the expired rows.
         if last is None or not time.type.is_timestamp:
             return None
         async with aclosing(MaintenanceSession(self._services, table, table.uuid)) as session:
@@ -290,28 +294,49 @@ class Downsampler:
         progress, start = rollup.progress, find_view_start(rollup, self._services.clock.wall_ms())
         end = find_handover_end(self._cluster.state, rollup, start)
         is_handed = progress.has_expired_rows and not progress.removed and await self._has_expired_before(view, end)
-        if is_handed or start > progress.start:
-            await self._move_start(view, start, end if is_handed else EARLIEST)
+        passes_all = await self._may_pass_earlier_rows(rollup)
+        if is_handed or passes_all or start > progress.start:
+            await self._move_start(view, start, end if is_handed else EARLIEST, passes_all=passes_all)
         elif start < progress.start or progress.removed or any(one[0][0] == EARLIEST for _, one in progress.replaced):
             await self._refresher.refresh(view.oid)  # This also deletes the rows that the last round has removed.
+
+    async def _may_pass_earlier_rows(self, rollup: Rollup) -> bool:
+        """Return True if the rollups above can begin to read the times that an earlier version has closed to them.
+
+        That version gave them the table's rows of those times as expired rows, so the table must have none left. Only
+        a view with expired rows would skip them if they came back.
+        """
+        progress, time = rollup.progress, rollup.bucketing.column
+        if progress.kept_from == EARLIEST or rollup.lower is not None or not progress.has_expired_rows:
+            return False
+        table = self._cluster.state.tables[rollup.groups.scan.table_uuid].definition
+        partitions = (self._cluster.state.tables[uuid] for uuid in tables_with_shards(self._cluster.state, table.uuid))
+        if any(one.definition.is_closed for one in partitions):
+            return False
+        return not await self.has_rows_before(table, Boundary(time.name, progress.kept_from * time.type.unit.micros))
 
     async def _has_expired_before(self, view: TableDefinition, end: int) -> bool:
         async with aclosing(MaintenanceSession(self._services, view, view.uuid)) as session:
             text = f"SELECT 1 FROM {MAINTAINED_SQL} WHERE {EXPIRED_COLUMN} AND {BUCKET_COLUMN} < $1 LIMIT 1"
             return end > EARLIEST and bool(await session.fetch(text, (end,)))
 
-    async def _move_start(self, view: TableDefinition, start: int, end: int) -> None:
-        """Make a rollup show only the buckets from ``start`` on, and hand over its expired rows before ``end``."""
+    async def _move_start(self, view: TableDefinition, start: int, end: int, *, passes_all: bool) -> None:
+        """Make a rollup show only the buckets from ``start`` on, and hand over its expired rows before ``end``.
+
+        With ``passes_all``, the rollups above read the table's rows of all times from now on.
+        """
         rollup, handed = describe_rollup(view, self._cluster.state, fold), unite([(EARLIEST, end)])
         now_ms, is_top = self._services.clock.wall_ms(), not find_rollups_above(self._cluster.state, view.name)
+        opened = unite([(EARLIEST, rollup.progress.kept_from)]) if passes_all else ()
 
         def move(one: TableDefinition, progress: RollupProgress) -> RollupProgress:
             if one.oid != view.oid:
                 # A late row can make a value unknown as it is handed over, which no shard of the table shows.
-                return progress if reads_directly(one, view.name) else replace(progress, pending=handed)
+                pending = opened if reads_directly(one, view.name) else unite((*handed, *opened))
+                return replace(progress, pending=pending)
             moved = progress.with_start(start).without_buckets_before(start, now_ms)
             removed = (*moved.removed, (moved.generation, end)) if handed else moved.removed
-            return replace(moved, removed=removed, kept_from=EARLIEST if is_top else moved.kept_from)
+            return replace(moved, removed=removed, kept_from=EARLIEST if is_top or passes_all else moved.kept_from)
 
         command = ExpireRows(source_oid=view.oid, ends=(), drop=None)
         if handed and not is_top:
