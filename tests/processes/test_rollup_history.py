@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 
 import psycopg
 import pytest
@@ -146,7 +147,7 @@ def test_a_late_row_does_not_cost_a_group_the_values_that_cannot_be_merged(db, p
     db.run(
         f"CREATE MATERIALIZED VIEW hourly {ONE_SHARD} AS SELECT date_trunc('hour', ts) AS hour, count(*) AS n, "
         "counter_agg(ts, v) AS counter, time_weight('locf', ts, v) AS weight, count(DISTINCT v) AS kinds, "
-        "median(v) AS middle FROM readings GROUP BY 1",
+        "median(v) AS middle, sum(v * INTERVAL '1 second') AS spent FROM readings GROUP BY 1",
         f"CREATE MATERIALIZED VIEW daily {ONE_SHARD} AS SELECT date_trunc('day', hour) AS day, "
         "rollup(counter) AS counter, sum(kinds) AS kinds FROM hourly GROUP BY 1",
     )
@@ -162,7 +163,7 @@ def test_a_late_row_does_not_cost_a_group_the_values_that_cannot_be_merged(db, p
         step()
         assert read(hours) == ([(4, 20, 35, 3, 40), (4, 30, 0, 3, 10), (4, 35, 70, 3, 70)], True)
         assert read(days) == ([(105, 9)], True)
-        assert read("SELECT sum(n) FROM hourly") == ([(12,)], False)
+        assert read("SELECT sum(n), sum(spent) FROM hourly") == ([(12, timedelta(seconds=480))], False)
 
     db.run(set_period("hourly", "30 days", "hour"))
     db.wait("SELECT count(*) FROM hourly", [(0,)])
