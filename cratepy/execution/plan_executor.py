@@ -71,7 +71,6 @@ from cratepy.model.plan.plans import (
     ReadPublicationPlan,
     RefreshPlan,
     RefreshViewPlan,
-    Renaming,
     ResetPlan,
     ResizePlan,
     RestoreSnapshotPlan,
@@ -154,7 +153,9 @@ class PlanExecutor:
         self._killer = killer
         self._profiles = profiles
         self._alter_cluster = alter_cluster
-        self._snapshots = SnapshotStatements(cluster=cluster, snapshots=snapshots, clock=clock)
+        self._snapshots = SnapshotStatements(
+            cluster=cluster, snapshots=snapshots, clock=clock, keep_late_rows=self._keep_late_rows
+        )
         self._mirrors = mirrors
         self._run_query = run_query
         self._count = count
@@ -174,8 +175,8 @@ class PlanExecutor:
         state = self._cluster.state
         if state.version > compiled.state_version:  # A privilege may have been revoked since the plan was made.
             authorize_plan(plan, state, Access(state.roles, context.user, is_ingest=compiled.is_ingest))
-        if self.history is not None and (refilled := _list_refilled_tables(plan)):
-            await self.history.keep_late_rows(refilled)
+        if isinstance(plan, CommandPlan) and isinstance(plan.command, SwapTables):
+            await self._keep_late_rows((plan.command.source, plan.command.target))
         match plan:
             case InsertPlan(query=QueryPlan()) if self.history is not None and _reads_older_copy(
                 state, plan, plan.table
@@ -310,6 +311,10 @@ class PlanExecutor:
         await self._writes.refresh(RefreshPlan(tables=(plan.insert.table_uuid,)))
         return result
 
+    async def _keep_late_rows(self, names: Sequence[RelationName]) -> None:
+        if self.history is not None:
+            await self.history.keep_late_rows(names)
+
     async def _run_multi_step(
         self, plan: MultiStepPlan, compiled: CompiledStatement, context: StatementContext
     ) -> Result:
@@ -379,12 +384,3 @@ def _reads_older_copy(state: ClusterState, plan: Plan, name: RelationName) -> bo
     """Return True if a plan reads a restored copy of a table, from before rows expired into a rollup."""
     sources = filter(None, (state.tables.get(uuid) for uuid, _ in find_scanned_tables(plan)))
     return any(is_older_copy(state, source.definition, name) for source in sources)
-
-
-def _list_refilled_tables(plan: Plan) -> Sequence[RelationName]:
-    """Return the names of the tables that a swap replaces, or that a restore may add partitions to."""
-    if isinstance(plan, CommandPlan) and isinstance(plan.command, SwapTables):
-        return plan.command.source, plan.command.target
-    if isinstance(plan, RestoreSnapshotPlan) and (plan.schemas, plan.names) == (Renaming(), Renaming()):
-        return [table.name for table in plan.tables or () if table.partition]
-    return ()

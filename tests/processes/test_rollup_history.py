@@ -329,6 +329,21 @@ def test_a_rollup_is_not_restored_above_an_older_one_whose_buckets_it_has_taken_
     assert db.run("SELECT sum(total) FROM daily") == [(15,)]
 
 
+def test_a_partition_from_after_the_last_expiry_comes_back_with_its_late_rows(db):
+    db.fill(partition="date_trunc('year', ts)")
+    db.insert(("2018-01-01", "a", 16), ("2019-01-01", "a", 32))
+    wait = "WITH (wait_for_completion = true)"
+    db.run(
+        f"CREATE SNAPSHOT store.{db.schema} TABLE readings {wait}",
+        "DELETE FROM readings WHERE part = '2019-01-01'",
+        f"RESTORE SNAPSHOT store.{db.schema} TABLE readings PARTITION (part = '2019-01-01') {wait}",
+    )
+    assert db.run("SELECT sum(total) FROM hourly") == [(63,)]
+    db.insert(("2018-01-01", "a", 64))
+    db.expire()
+    assert db.run("SELECT sum(total) FROM hourly") == [(127,)]
+
+
 def test_a_closed_partition_is_not_opened_into_the_times_that_a_rollup_skips(db):
     db.create_table(partition="date_trunc('year', ts)")
     db.insert(("2019-01-01", "a", 1), ("2020-01-01", "a", 2))

@@ -25,6 +25,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_replication
 from cratepy.model.cluster.commands import BeginRestore, RestoredTable
 from cratepy.model.cluster.partitions import partition_ident, partitions_of
+from cratepy.model.cluster.rollup_sources import may_bring_counted_rows
 from cratepy.model.cluster.snapshots import RunningRestore
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
 from cratepy.model.cluster.view_dependencies import (
@@ -80,6 +81,7 @@ def _add_restored_tables(
     joined: dict[str, str] = {}
     made: dict[str, TableDefinition] = {}
     names = set[str]()
+    refilled = {table.definition.name for table in tables if may_bring_counted_rows(state, table)}
     for table in tables:
         definition = replace(table.definition, oid=state.next_oid + len(made))
         if definition.partition is not None:
@@ -109,12 +111,14 @@ def _add_restored_tables(
         next_oid=state.next_oid + len(made),
     )
     relations = tuple(uuid for uuid, definition in made.items() if definition.partition is None)
-    state = _skip_counted_rows(state, relations, joined.values())
+    state = _skip_counted_rows(state, relations, refilled)
     return state, replace(restore, relations=relations)
 
 
-def _skip_counted_rows(state: ClusterState, restored: Collection[str], joined: Collection[str]) -> ClusterState:
-    """Make the rollups skip the rows that they may have counted, in the restored tables and those that get partitions.
+def _skip_counted_rows(
+    state: ClusterState, restored: Collection[str], refilled: Collection[RelationName]
+) -> ClusterState:
+    """Make the rollups skip the rows that they may have counted, in the restored tables and the ``refilled`` ones.
 
     A rollup that is restored with its table skips what it did in the snapshot. If only one of them is restored, the
     table's old rows are late ones unless the rollup is the newer. Raises DependentObjects for a rollup of an earlier
@@ -126,14 +130,14 @@ def _skip_counted_rows(state: ClusterState, restored: Collection[str], joined: C
         if source is None or record.rollup is None:
             continue
         table = source.definition
-        if view.uuid in restored or table.uuid in restored or table.uuid in joined:
+        if view.uuid in restored or table.uuid in restored or table.name in refilled:
             views = skipping.setdefault(table.name, [])
             is_alone = (view.uuid in restored) != (table.uuid in restored)
             if is_alone:
                 check_not_expired(view, partitions_of(state, table.uuid).by_values)
                 check_not_handed_over(state, table, view)
             is_newer = record.rollup.expired_ms > (table.expiry.clean_ms if table.expiry else 0)
-            if table.uuid in joined or (is_alone and is_newer):
+            if table.name in refilled or (is_alone and is_newer):
                 views.append(view)
     for name, views in skipping.items():
         state = skip_counted_rows(state, name, views)

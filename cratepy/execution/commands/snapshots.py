@@ -8,6 +8,7 @@ for them.
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING
 
 from cratepy.clock import Clock
@@ -25,10 +26,12 @@ from cratepy.errors import (
     upgrade_needed,
 )
 from cratepy.execution.results import Result
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.catalog.schema import has_missing_values
 from cratepy.model.cluster.commands import AbortSnapshot, BeginRestore, BeginSnapshot, EndSnapshot, PutRepository
 from cratepy.model.cluster.repositories import REPOSITORY_TYPES
+from cratepy.model.cluster.rollup_sources import may_bring_counted_rows
 from cratepy.model.cluster.snapshots import RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import (
@@ -55,7 +58,16 @@ SnapshotPlan = PutRepositoryPlan | CreateSnapshotPlan | DropSnapshotPlan | Verif
 class SnapshotStatements:
     """Executes CREATE and ALTER REPOSITORY, and CREATE, DROP, VERIFY and RESTORE SNAPSHOT."""
 
-    def __init__(self, *, cluster: ClusterService, snapshots: SnapshotService, clock: Clock) -> None:
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        snapshots: SnapshotService,
+        clock: Clock,
+        keep_late_rows: Callable[[Sequence[RelationName]], Awaitable[None]],
+    ) -> None:
+        #: Prepares the rollups of tables that are about to get rows which they may have counted.
+        self._keep_late_rows = keep_late_rows
         self._cluster = cluster
         self._snapshots = snapshots
         self._repositories = snapshots.repositories
@@ -198,6 +210,10 @@ class SnapshotStatements:
             snapshot_key=key,
             started_ms=self._clock.wall_ms(),
             new_id=self._clock.new_id,
+        )
+        state = self._cluster.state
+        await self._keep_late_rows(
+            [one.definition.name for one in command.tables if may_bring_counted_rows(state, one)]
         )
         if has_agent_credentials(command.roles) and lowest_protocol_level(self._cluster) < Capability.AGENT_CREDENTIALS:
             raise upgrade_needed("The tokens, limits and privileges of the snapshot's users")

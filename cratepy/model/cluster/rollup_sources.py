@@ -11,6 +11,7 @@ from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.rollup_history import build_history_table
 from cratepy.model.catalog.rollups import HISTORY_PREFIX
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.commands import RestoredTable
 from cratepy.model.cluster.state import ClusterState, relation_oid
 from cratepy.model.cluster.view_dependencies import find_rollups_above, list_materialized_views
 
@@ -49,8 +50,21 @@ def is_older_copy(state: ClusterState, copy: TableDefinition, name: RelationName
     """Return True for a restored copy of a table that may have rows which a rollup of the table has counted since."""
     if copy.expiry is None or copy.expiry.copy_of != name or copy.name == name:
         return False
+    return _has_expired_since(state, copy, name)
+
+
+def may_bring_counted_rows(state: ClusterState, restored: RestoredTable) -> bool:
+    """Return True if a restore adds partitions to a table, unless no rows have expired since the snapshot."""
+    name = restored.definition.name
+    if not restored.may_join or (existing := state.table(name)) is None:
+        return False
+    return restored.saved_uuid != existing.definition.uuid or _has_expired_since(state, restored.definition, name)
+
+
+def _has_expired_since(state: ClusterState, copy: TableDefinition, name: RelationName) -> bool:
+    clean_ms = copy.expiry.clean_ms if copy.expiry else 0
     progresses = (view.rollup for view in find_direct_rollups(state, name) if view.rollup)
-    return any(one.expired_partitions or one.expired_ms > copy.expiry.clean_ms for one in progresses)
+    return any(one.expired_partitions or one.expired_ms > clean_ms for one in progresses)
 
 
 def has_new_history(table: TableDefinition) -> bool:
