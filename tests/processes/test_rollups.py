@@ -291,7 +291,8 @@ def test_buckets_outlive_raw_partitions_and_the_views_below(client, retention):
     client.run("ALTER CLUSTER SWAP TABLE backup TO readings WITH (drop_source = true)")
     client.run(f"INSERT INTO {table} (id, ts, host, v) VALUES (-1, {start_ms}, 'h1', 100)", "REFRESH TABLE readings")
     first = f"SELECT n, total, middle FROM hourly WHERE hour = {start_ms}::timestamptz AND host = 'h1'"
-    assert client.run(first) == [(2, 101, None)]
+    assert client.run(first) == [(2, 101, 1)]
+    assert "may leave out the late rows" in client.notices[-1]
     client.run("DELETE FROM readings WHERE id = 199", "REFRESH TABLE readings")
     assert client.run("SELECT sum(n) FROM yearly") == [(205,)]
 
