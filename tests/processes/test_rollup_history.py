@@ -5,11 +5,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import shutil
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 
 import psycopg
 import pytest
@@ -27,6 +29,7 @@ HOURLY = (
 )
 #: The release whose rollups had no boundaries.
 BEFORE_BOUNDARIES = "08eecb55"
+LATE_ROWS = "may leave out the late rows"
 _SCHEMAS = itertools.count()
 
 
@@ -108,7 +111,9 @@ def test_the_owner_imports_corrects_and_deletes_expired_buckets(db):
     assert db.run("SELECT date_trunc('year', ts), count(*) FROM readings GROUP BY 1")[0][1:] == (1,)
 
     db.insert(("2015-01-01 00:30", "a", 11))
-    assert db.run(imported)[0] == ("a", 11, 61, None, 11)
+    db.run("REFRESH MATERIALIZED VIEW hourly")
+    assert db.run(imported)[0] == ("a", 11, 61, 5.25, 11)
+    assert LATE_ROWS in db.notices[-1]
     assert db.connection.execute("DELETE FROM hourly h WHERE h.hour < '2020-01-02' AND host = 'a'").rowcount == 2
     db.run("DELETE FROM yearly WHERE year < '2011-01-01'")
     assert db.run("SELECT host, n FROM hourly") == [("a", 1), ("a", 1), ("b", 1), ("c", None), (None, 20)]
@@ -129,6 +134,44 @@ def test_an_imported_mean_is_merged_by_its_count(db, compatibility):
         "INSERT INTO readings VALUES ('2015-01-01', 5)",
     )
     assert db.run("SELECT n, mean::double precision FROM daily") == [(4, 1.5)]
+
+
+@pytest.mark.parametrize("partition", effort.choose(short=[""], long=["", "date_trunc('month', ts)"]))
+def test_a_late_row_does_not_cost_a_group_the_values_that_cannot_be_merged(db, partition):
+    def read(query):
+        db.notices.clear()
+        return db.run(query), any(LATE_ROWS in notice for notice in db.notices)
+
+    db.create_table(partition=partition)
+    db.insert(*((f"2020-01-01 0{step // 3}:{10 + step % 3 * 10}", "a", 10 * step) for step in range(9)))
+    db.run(
+        f"CREATE MATERIALIZED VIEW hourly {ONE_SHARD} AS SELECT date_trunc('hour', ts) AS hour, count(*) AS n, "
+        "counter_agg(ts, v) AS counter, time_weight('locf', ts, v) AS weight, count(DISTINCT v) AS kinds, "
+        "median(v) AS middle, sum(v * INTERVAL '1 second') AS spent FROM readings GROUP BY 1",
+        f"CREATE MATERIALIZED VIEW daily {ONE_SHARD} AS SELECT date_trunc('day', hour) AS day, "
+        "rollup(counter) AS counter, sum(kinds) AS kinds FROM hourly GROUP BY 1",
+    )
+    db.expire()
+    hours = "SELECT n, delta(counter), average(weight), kinds, middle FROM hourly"
+    days = "SELECT delta(counter), kinds FROM daily"
+    assert read(days) == ([(80, 9)], False)
+    db.run("REFRESH MATERIALIZED VIEW hourly")
+
+    # These are before, between and after the expired readings of their hours.
+    db.insert(("2020-01-01 00:00", "a", -10), ("2020-01-01 01:15", "a", 35), ("2020-01-01 02:40", "a", 95))
+    for step in (lambda: None, lambda: db.run("REFRESH MATERIALIZED VIEW hourly"), db.expire):
+        step()
+        assert read(hours) == ([(4, 20, 35, 3, 40), (4, 30, 0, 3, 10), (4, 35, 70, 3, 70)], True)
+        assert read(days) == ([(105, 9)], True)
+        assert read("SELECT sum(n), sum(spent) FROM hourly") == ([(12, timedelta(seconds=480))], False)
+
+    db.run(set_period("hourly", "30 days", "hour"))
+    db.wait("SELECT count(*) FROM hourly", [(0,)])
+    db.insert(("2020-01-01 01:25", "a", 45), ("2020-01-01 05:00", "a", 100))
+    db.run("REFRESH MATERIALIZED VIEW daily")
+    assert read("SELECT delta(counter) FROM daily") == ([(110,)], True)
+    db.run("DELETE FROM hourly", "DELETE FROM daily")
+    assert read(days) == ([(55, 2)], False)
 
 
 def test_a_refused_change_of_history_changes_nothing(db):
@@ -267,7 +310,73 @@ def test_a_partition_or_a_view_that_is_restored_alone_counts_each_row_once(db):
     assert db.run("SELECT sum(total) FROM hourly") == [(3,)]
 
 
-def test_rows_that_are_copied_back_from_a_backup_count_once(db):
+def test_a_rollup_is_not_restored_above_an_older_one_whose_buckets_it_has_taken_over(db):
+    db.fill()
+    older, newer = (f"SNAPSHOT store.{db.schema}_{name} TABLE" for name in ("older", "newer"))
+    wait = "WITH (wait_for_completion = true)"
+    db.run(
+        f"CREATE MATERIALIZED VIEW daily {ONE_SHARD} AS "
+        "SELECT date_trunc('day', hour) AS day, sum(total) AS total FROM hourly GROUP BY 1",
+        f"CREATE {older} hourly {wait}",
+        set_period("hourly", "30 days", "hour"),
+    )
+    db.wait("SELECT count(*) FROM hourly", [(1,)])
+    db.run(f"CREATE {newer} hourly, daily {wait}", "DROP MATERIALIZED VIEW hourly CASCADE")
+    db.run(f"RESTORE {older} hourly {wait}")
+    with pytest.raises(psycopg.Error, match="from the same snapshot"):
+        db.run(f"RESTORE {newer} daily {wait}")
+    db.run("DROP MATERIALIZED VIEW hourly", f"RESTORE {newer} hourly {wait}", f"RESTORE {newer} daily {wait}")
+    assert db.run("SELECT sum(total) FROM daily") == [(15,)]
+
+
+def test_a_partition_from_after_the_last_expiry_comes_back_with_its_late_rows(db):
+    db.fill(partition="date_trunc('year', ts)")
+    db.insert(("2018-01-01", "a", 16), ("2019-01-01", "a", 32))
+    wait = "WITH (wait_for_completion = true)"
+    db.run(
+        f"CREATE SNAPSHOT store.{db.schema} TABLE readings {wait}",
+        "DELETE FROM readings WHERE part = '2019-01-01'",
+        f"RESTORE SNAPSHOT store.{db.schema} TABLE readings PARTITION (part = '2019-01-01') {wait}",
+    )
+    assert db.run("SELECT sum(total) FROM hourly") == [(63,)]
+    db.insert(("2018-01-01", "a", 64))
+    db.expire()
+    assert db.run("SELECT sum(total) FROM hourly") == [(127,)]
+
+
+def test_a_closed_partition_is_not_opened_into_the_times_that_a_rollup_skips(db):
+    db.create_table(partition="date_trunc('year', ts)")
+    db.insert(("2019-01-01", "a", 1), ("2020-01-01", "a", 2))
+    first, second = (f"readings PARTITION (part = '{year}-01-01')" for year in (2019, 2020))
+    wait = "WITH (wait_for_completion = true)"
+    db.run(
+        f"CREATE MATERIALIZED VIEW hourly {ONE_SHARD} AS {HOURLY}",
+        f"CREATE SNAPSHOT store.{db.schema} TABLE readings {wait}",
+        f"ALTER TABLE {first} CLOSE",
+    )
+    db.expire()
+    db.run(f"RESTORE SNAPSHOT store.{db.schema} TABLE {second} {wait}")
+    for change in (f"{first} OPEN", f"{second} CLOSE"):
+        with pytest.raises(psycopg.Error, match="Cannot open or close a partition"):
+            db.run(f"ALTER TABLE {change}")
+    db.expire()
+    for _ in polls(60, interval_s=0.2):
+        with contextlib.suppress(psycopg.errors.DependentObjectsStillExist):
+            db.run(f"ALTER TABLE {first} OPEN")
+            break
+    db.wait("SELECT sum(total) FROM hourly", [(3,)])
+
+
+@pytest.mark.parametrize(
+    "copy",
+    [
+        "INSERT INTO readings SELECT * FROM old_readings ON CONFLICT DO NOTHING",
+        "MERGE INTO readings r USING old_readings o ON r.ts = o.ts "
+        "WHEN NOT MATCHED THEN INSERT VALUES (o.ts, o.host, o.v)",
+    ],
+    ids=["insert", "merge"],
+)
+def test_rows_that_are_copied_back_from_a_backup_count_once(db, copy):
     db.run(f"CREATE TABLE readings (ts TIMESTAMPTZ PRIMARY KEY, host TEXT, v DOUBLE PRECISION) {ONE_SHARD}")
     db.insert(("2020-01-01", "a", 1), ("2200-01-01", "a", 2), ("2200-01-02", "a", 4))
     db.run(
@@ -284,7 +393,7 @@ def test_rows_that_are_copied_back_from_a_backup_count_once(db):
     with pytest.raises(psycopg.errors.DivisionByZero):
         db.run("INSERT INTO readings SELECT ts, host, 1 / (v::integer - 1) FROM old_readings WHERE v = 1")
     for _ in range(2):
-        db.run("INSERT INTO readings SELECT * FROM old_readings ON CONFLICT DO NOTHING")
+        db.run(copy)
         assert db.run("SELECT sum(total) FROM hourly") == db.run("SELECT sum(v) FROM readings") == [(15,)]
     db.run("DROP TABLE old_readings")
     db.expire()
@@ -404,6 +513,46 @@ def test_the_rollups_of_the_release_without_boundaries_keep_their_history(tmp_pa
         assert db.run(totals) == [(14, 15)]
         db.run("ALTER CLUSTER SWAP TABLE saved TO readings")
         assert db.run(totals) == [(14, 15)]
+        db.connection.close()
+
+
+@pytest.mark.skipif(not effort.is_long, reason="runs with --long")
+def test_a_backfill_passes_a_rollup_whose_retention_began_in_the_release_without_boundaries(tmp_path):
+    cluster = Cluster(tmp_path / "data", size=1)
+    (node,) = cluster.nodes
+    node.prefix = checked_out(BEFORE_BOUNDARIES, tmp_path / "old")
+    total = "SELECT sum(total) FROM daily"
+    with cluster:
+        db = Owner(node, "doc")
+        db.run("SET GLOBAL PERSISTENT cluster.retention.interval = '1s'")
+        db.fill(partition="date_trunc('month', ts)")
+        db.run(
+            f"CREATE MATERIALIZED VIEW daily {ONE_SHARD} AS "
+            "SELECT date_trunc('day', hour) AS day, sum(total) AS total FROM hourly GROUP BY 1",
+            set_period("hourly", "30 days", "hour"),
+        )
+        db.wait("SELECT count(*) FROM hourly", [(1,)])
+        db.connection.close()
+        node.stop()
+        node.prefix = ()
+        node.start()
+        cluster.wait_ready()
+        wait_until_green(node)
+
+        db = Owner(node, "doc")
+        db.create_table("ticks")
+        db.run(set_period("ticks", "1 day"))
+        for _ in range(2):  # A whole round of retention lies between these.
+            db.run("INSERT INTO ticks (ts) VALUES (0)")
+            db.wait("SELECT count(*) FROM ticks", [(0,)])
+        assert db.run(total) == [(15,)]
+        db.insert(("2020-01-01", "a", 16), ("2018-01-01", "a", 32))
+        assert db.run(total) == [(63,)]
+        db.create_table("saved")
+        db.run("INSERT INTO saved VALUES ('2020-01-02', 'b', 4), ('2200-01-01', 'a', 8)", "REFRESH TABLE saved")
+        assert db.run("ALTER CLUSTER SWAP TABLE saved TO readings", total) == [(63,)]
+        db.expire()
+        assert db.run(total) == db.run("REFRESH MATERIALIZED VIEW daily", total) == [(63,)]
         db.connection.close()
 
 

@@ -107,6 +107,8 @@ def _record_expiry(
         if command.removal is not None:
             record = replace(record, last=command.removal, due=None, due_partitions=())
         changed.append(replace(source, expiry=record))
+    else:
+        changed.append(replace(source, expiry=TableExpiry(clean_ms=at_ms)))
     return with_definitions(state, changed)
 
 
@@ -159,6 +161,18 @@ def skip_counted_rows(state: ClusterState, name: RelationName, views: Collection
     return with_definitions(state, (replace(table, expiry=record),))
 
 
+def check_not_handed_over(state: ClusterState, lower: TableDefinition, view: TableDefinition) -> None:
+    """Raise DependentObjects if a rollup is from before the one above it took over its expired rows."""
+    if lower.rollup is None or view.rollup is None or not may_hold_back(state, view, lower.name):
+        return
+    known_ms = max(lower.rollup.expired_ms, lower.expiry.clean_ms if lower.expiry else 0)
+    if lower.rollup.has_expired_rows and view.rollup.has_expired_rows and view.rollup.expired_ms > known_ms:
+        raise DependentObjects(
+            f"Materialized view '{view.name}' has taken over expired buckets that '{lower.name}' still has, and would "
+            "count them twice. Restore both views from the same snapshot"
+        )
+
+
 def restore_history(state: ClusterState, command: RestoreHistory) -> ClusterState:
     """Publish the expired rows that a rollup has got from a dump, with their boundary, and drop the dump's table."""
     if command.table_uuid not in state.tables:
@@ -178,6 +192,24 @@ def follow_swap(state: ClusterState, names: Collection[RelationName]) -> Cluster
     for name in names:
         state = skip_counted_rows(state, name, find_direct_rollups(state, name))
     return state
+
+
+def check_closing(before: ClusterState, after: ClusterState, uuid: str) -> None:
+    """Raise a CrateError if an ALTER has opened or closed a partition of a sealed table.
+
+    No query sees the rows of a closed partition, so they would be deleted uncounted, or counted and left behind.
+    """
+    old, new = before.current(uuid), after.current(uuid)
+    if old is None or new is None or old.definition.is_closed == new.definition.is_closed:
+        return
+    table = None if old.definition.partition is None else before.current(old.definition.partition.table_uuid)
+    if table is not None and (seal := table.definition.seal) is not None:
+        refusal = f"Cannot open or close a partition of '{table.definition.name}'"
+        if not seal.is_lasting:
+            raise VersionConflict(f"{refusal} while its rows expire")
+        raise DependentObjects(
+            f"{refusal} while it has rows that a materialized view has counted as expired. Delete those rows first"
+        )
 
 
 def follow_column_changes(before: ClusterState, after: ClusterState, table_uuid: str) -> ClusterState:
