@@ -74,7 +74,7 @@ def cast_bytes(value: Any, target: DataType) -> tuple[int, int]:
     """Predict the bytes of the result of a cast, and the bytes of the objects that parsing its source needs."""
     leaf = innermost(target)
     is_parsed = target.element is not None or leaf.named is not None or leaf.kind in _DOCUMENT_KINDS - {TypeKind.JSON}
-    is_parsed = is_parsed or leaf.kind in (TypeKind.GEO_POINT, TypeKind.INTERVAL)
+    is_parsed = is_parsed or leaf.kind in (TypeKind.GEO_POINT, TypeKind.INTERVAL, TypeKind.FLOAT_VECTOR)
     work = parsed_bytes(value) if is_parsed and isinstance(value, str) else 0
     if leaf.kind not in (TypeKind.CHARACTER, TypeKind.BIT) or leaf.length is None:
         size = len(value) if isinstance(value, str) and has_variable_size(target) else 0
