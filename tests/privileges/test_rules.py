@@ -43,7 +43,7 @@ async def test_drop_follows_the_privileges_on_its_objects(node: LocalNode) -> No
     await node.run("DROP TABLE IF EXISTS vault.wages; DROP TABLE IF EXISTS vault.none", "ann")
     assert await node.run(
         "SELECT table_name FROM information_schema.tables WHERE table_schema IN ('spare', 'vault') ORDER BY 1"
-    ) == [("abroad",), ("digest",), ("shifts",), ("wages",)]
+    ) == [("abroad",), ("digest",), ("shifts",), ("tally",), ("wages",)]
 
 
 @with_node("GRANT DDL")
