@@ -17,6 +17,8 @@ All fixtures were made by killing the nodes.
   finished and a running rewrite; columns and SQL of ``compatibility = postgres``; and a snapshot with the views.
 - ``nodes_12``: users with the privilege INSERT, named tokens and limits, and a snapshot of them in format 3.
 - ``nodes_13``: a disabled snapshot policy, and its repository with one verified snapshot.
+- ``nodes_14``: a default that ADD COLUMN gave to old rows, a widened numeric, rounded timestamps, a bound view, rollups
+  with a join, summaries, expired and imported buckets and an added aggregate; and a snapshot of them in format 5.
 """
 
 from __future__ import annotations
@@ -165,7 +167,7 @@ def test_guessed_types_stay_guessed_and_widened_columns_keep_their_integers(tmp_
         wait_until_green(node)
         node.sql("INSERT INTO t (id, o) VALUES (4, {whole = 0.5, declared = 0.5})")
         node.sql('INSERT INTO logs VALUES (3, {"http.status" = false})')
-        for column, value in (("large", "0.5"), ("s", "5")):
+        for column, value in (("large", "0.5"), ("s", "{a = 1}")):
             with pytest.raises(SqlError, match=f"the type of column {column} was guessed"):
                 node.sql(f"INSERT INTO t (id, {column}) VALUES (5, {value})")
         node.sql("REFRESH TABLE t, logs")
@@ -313,3 +315,37 @@ def test_a_snapshot_policy_still_knows_its_snapshots_after_an_upgrade(tmp_path: 
         node.sql("ALTER SNAPSHOT POLICY daily SET (enabled = true)")
         node.sql("ALTER SNAPSHOT POLICY daily RUN")
         wait_for(node, f"SELECT name = '{name}', state FROM sys.snapshots", [[False, "SUCCESS"]])
+
+
+def test_added_defaults_and_the_history_of_rollups_survive_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_14.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    node.settings = (*node.settings, f"path.repo={tmp_path / 'node-1/repos'}")
+    answers = {
+        "SELECT id, level, price::double FROM filled ORDER BY id": [[1, 7, 9.99], [2, None, 10.125]],
+        "SELECT whole::text, ms::text FROM rounded": [["2026-01-01 00:00:01", "2026-01-01 00:00:00.001"]],
+        "SELECT extract(year FROM bucket), n FROM bound": [[2200, 1]],
+        "SELECT n, total, devices, peak FROM hourly ORDER BY hour": [
+            [60, 100, 3, None],
+            [2, 5, 1, None],
+            [1, 5, 1, None],
+            [1, 8, 1, 8],
+        ],
+        "SELECT n FROM daily ORDER BY day": [[60], [3], [1]],
+        "SELECT site, total FROM sites ORDER BY day": [["north", 10], ["north", 8]],
+        "SELECT delta(rollup(c)), last_val(rollup(w)), rollup(h) FROM summaries": [[7, 8, [0, 2, 2, 0]]],
+    }
+
+    def check() -> None:
+        wait_until_green(node)
+        node.sql("REFRESH TABLE filled, rounded, readings")
+        assert {query: node.sql(query)["rows"] for query in answers} == answers
+
+    with cluster:
+        check()
+        node.sql("DROP VIEW bound")
+        for table in ("filled", "rounded", "readings", "devices"):
+            node.sql(f"DROP TABLE {table} CASCADE")
+        node.sql("RESTORE SNAPSHOT store.everything ALL WITH (wait_for_completion = true)")
+        check()
