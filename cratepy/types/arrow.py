@@ -13,9 +13,11 @@ import decimal
 from collections.abc import Callable, Iterable
 from typing import Any, Final, Protocol
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import NumericOverflow
+from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind, decimal_digits, innermost
 from cratepy.types.definition import JSON_STRING
 from cratepy.types.registry import DEFINITIONS
@@ -168,6 +170,12 @@ def from_arrow(array: pa.Array | pa.ChunkedArray, data_type: DataType) -> list[A
     if decimal_digits(data_type) is None:
         return [None if value is None else decode_sortable(value) for value in array.to_pylist()]
     return [None if value is None else decimal_text(value, data_type) for value in array.to_pylist()]
+
+
+def with_elements(lists: pa.Array, elements: pa.Array) -> pa.Array:
+    """Return lists with the lengths and NULLs of ``lists``, in which ``elements`` replace ``lists.flatten()``."""
+    ends = np.cumsum(pc.list_value_length(lists).fill_null(0).to_numpy())
+    return pa.ListArray.from_arrays(np.append(0, ends).astype(np.int32), elements, mask=lists.is_null())
 
 
 def decimal_text(value: decimal.Decimal, data_type: DataType) -> str:

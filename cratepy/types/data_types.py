@@ -322,9 +322,7 @@ def is_undetermined(data_type: DataType) -> bool:
     """Return True if the type, or its element type, is still undefined, as for a column that has only
     ever held ``[]``.
     """
-    while data_type.element is not None:
-        data_type = data_type.element
-    return data_type.kind == TypeKind.UNDEFINED
+    return innermost(data_type).kind == TypeKind.UNDEFINED
 
 
 def numeric(precision: int, scale: int = 0) -> DataType:

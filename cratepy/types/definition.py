@@ -53,8 +53,31 @@ class Codec(NamedTuple):
     encode: Callable[[Any], bytes]
     #: Reads the text of a parameter, if that has spellings which a cast lacks. None if the cast reads it.
     parse: Callable[[str], Any] | None = None
-    #: The array form of ``format``. It gives NULL for the values that it leaves to ``format``.
-    format_array: Kernel | None = None
+    #: The array form of ``format``. It gives NULL for the values that it leaves to ``format``, or None for all.
+    format_array: Callable[[pa.Array], pa.Array | None] | None = None
+    #: The bytes of both formats are those of the value's string in Arrow.
+    is_verbatim: bool = False
+
+
+class NumberForm(NamedTuple):
+    """The binary format of a type whose values are sent as one number each, for whole columns."""
+
+    dtype: str
+    #: Converts an Arrow array to NumPy numbers, with any number for a NULL.
+    encode: Callable[[pa.Array], Any] = lambda array: array.fill_null(0).to_numpy()
+    #: Converts NumPy numbers to SQL values, or gives None if they have to be decoded one by one.
+    decode: Callable[[Any], Any] = lambda numbers: numbers
+    #: False if parameters are always decoded one by one.
+    is_read_by_column: bool = True
+
+
+class ExportForm(NamedTuple):
+    """The Arrow type in which values leave the database, and the conversions that it needs beyond Arrow's cast."""
+
+    type: pa.DataType
+    #: Converts a SQL value to the object that ``pa.array`` takes.
+    convert: Callable[[Any], Any] | None = None
+    convert_array: Kernel | None = None
 
 
 class CastRule(enum.Enum):
@@ -85,8 +108,10 @@ class TypeDefinition(msgspec.Struct, frozen=True, kw_only=True):
     arrow: ArrowForm | None
     #: None if values consist of values of other types, which ``protocols.postgres`` frames.
     codec: Codec | None
-    #: The NumPy type of the binary format, if that is one number. Large results are then encoded by column.
-    binary_dtype: str | None = None
+    number: NumberForm | None = None
+    #: The forms in Arrow results and in Parquet files with ``native_types``. None if that is the stored form.
+    in_results: ExportForm | None = None
+    in_parquet: ExportForm | None = None
     #: Prepares a value for orjson, for an HTTP reply. None if the value needs no change.
     to_json: Callable[[Any], Any] | None = None
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import UNDEFINED, DataType, TypeKind
 from cratepy.types.float_format import float_text
 from cratepy.types.time_formatting import epoch_millis_text, interval_text
 
@@ -26,10 +26,6 @@ def literal_text(value: Any, data_type: DataType) -> str:
     kind = data_type.kind
     if isinstance(value, bool):
         return "true" if value else "false"
-    if kind == TypeKind.ARRAY:
-        assert data_type.element is not None
-        element = data_type.element
-        return "[" + ", ".join(literal_text(item, element) for item in value) + "]"
     if kind == TypeKind.BIGINT:
         return f"{value}::bigint"
     if kind == TypeKind.INTERVAL:
@@ -43,18 +39,7 @@ def literal_text(value: Any, data_type: DataType) -> str:
     if kind == TypeKind.BIT:
         return f"B'{value}'"
     if isinstance(value, dict):
-        return "{" + ", ".join(f'"{name}"={_format_nested_value(part)}' for name, part in value.items()) + "}"
+        return "{" + ", ".join(f'"{name}"={literal_text(part, UNDEFINED)}' for name, part in value.items()) + "}"
     if isinstance(value, list):
-        return "[" + ", ".join(_format_nested_value(part) for part in value) + "]"
+        return "[" + ", ".join(literal_text(item, data_type.element or UNDEFINED) for item in value) + "]"
     return "'" + str(value).replace("'", "''") + "'"
-
-
-def _format_nested_value(value: Any) -> str:
-    """Format an untyped value inside an object or a list as a literal."""
-    if isinstance(value, dict):
-        return literal_text(value, DataType(TypeKind.OBJECT))
-    if isinstance(value, list):
-        return "[" + ", ".join(_format_nested_value(part) for part in value) + "]"
-    if isinstance(value, str):
-        return "'" + value.replace("'", "''") + "'"
-    return literal_text(value, DataType(TypeKind.DOUBLE if isinstance(value, float) else TypeKind.INTEGER))

@@ -18,7 +18,7 @@ import orjson
 import pyarrow as pa
 from msgspec.structs import replace
 
-from cratepy.types import array_casts, intervals, parsing, scalar_casts, time_formatting
+from cratepy.types import array_casts, intervals, parsing, scalar_casts, time_formatting, wire_columns
 from cratepy.types import canonical_strings as strings
 from cratepy.types import lazy_compute as pc
 from cratepy.types import wire_formats as wire
@@ -70,15 +70,21 @@ from cratepy.types.data_types import (
     row_of,
     with_micros,
 )
-from cratepy.types.definition import JSON_STRING, STRING, ArrowForm, CastRule, Codec, PostgresType, TypeDefinition
+from cratepy.types.definition import (
+    JSON_STRING,
+    STRING,
+    ArrowForm,
+    CastRule,
+    Codec,
+    ExportForm,
+    NumberForm,
+    PostgresType,
+    TypeDefinition,
+)
 from cratepy.types.float_format import double_text, real_text
 from cratepy.types.ip_addresses import address_sort_key
 from cratepy.types.pg_types import procedure_text
-from cratepy.types.temporal import (
-    MICROS,
-    MILLIS,
-    TICKS_PER_DAY,
-)
+from cratepy.types.temporal import MICROS, MILLIS, TICKS_PER_DAY, TimeUnit
 from cratepy.types.values import float_sort_key, json_sort_key
 
 _NEVER, _EXPLICIT, _IMPLICIT = CastRule.NEVER, CastRule.EXPLICIT, CastRule.IMPLICIT
@@ -89,7 +95,8 @@ _PG_INT2: Final = PostgresType("int2", 21, 1005, 2)
 _PG_VARCHAR: Final = PostgresType("varchar", 1043, 1015, -1)
 _PG_JSON: Final = PostgresType("json", 114, 199, -1)
 _PG_RECORD: Final = PostgresType("record", RECORD_OID, 2287, -1)
-_STRING_CODEC: Final = Codec(str.encode, bytes.decode, str.encode)
+_STRING_CODEC: Final = Codec(str.encode, bytes.decode, str.encode, is_verbatim=True)
+_AS_JSON: Final = ExportForm(pa.json_())
 _OID_OID: Final = 26
 _FLOAT4_OID: Final = 700
 _TEXT_OID: Final = 25
@@ -131,7 +138,13 @@ def _timestamp_codec(data_type: DataType) -> Codec:
         partial(wire.decode_timestamp, unit=unit),
         partial(wire.encode_timestamp, unit=unit),
         lambda text: parsing.parse_timestamp(text.strip(), keeps_zone=keeps_zone, is_lenient=True, unit=unit),
+        partial(time_formatting.timestamp_texts, data_type=data_type),
     )
+
+
+def _timestamp_number(unit: TimeUnit) -> NumberForm:
+    encode, decode = wire_columns.encode_timestamps, wire_columns.decode_timestamps
+    return NumberForm(">i8", partial(encode, unit=unit), partial(decode, unit=unit))
 
 
 def _to_ticks(timestamps: pa.Array | pa.ChunkedArray) -> list[int | None]:
@@ -175,7 +188,9 @@ _BOOLEAN: Final = TypeDefinition(
         ">?", lambda truth: b"t" if truth else b"f", format_array=lambda array: pc.if_else(array, "t", "f")
     ),
     value_types={bool},
-    binary_dtype="u1",
+    number=NumberForm(
+        "u1", lambda truths: truths.fill_null(False).to_numpy(zero_copy_only=False), lambda numbers: numbers != 0
+    ),
     cast=scalar_casts.to_boolean,
     cast_from_text=_IMPLICIT,
     cast_to_text=_IMPLICIT,
@@ -188,7 +203,7 @@ _INTEGER: Final = TypeDefinition(
     postgres=PostgresType("int4", 23, 1007, 4),
     arrow=ArrowForm(pa.int32()),
     codec=_arithmetic_codec(INTEGER, ">i"),
-    binary_dtype=">i4",
+    number=NumberForm(">i4"),
     cast=scalar_casts.to_integer,
     find_array_cast=array_casts.find_integer_cast,
     value_types={int},
@@ -205,7 +220,7 @@ _SMALLINT: Final = replace(
     postgres=_PG_INT2,
     arrow=ArrowForm(pa.int16()),
     codec=_arithmetic_codec(SMALLINT, ">h"),
-    binary_dtype=">i2",
+    number=NumberForm(">i2"),
 )
 _BYTE: Final = replace(
     _SMALLINT,
@@ -216,6 +231,7 @@ _BYTE: Final = replace(
     owns_oid=False,
     arrow=ArrowForm(pa.int8()),
     codec=_arithmetic_codec(BYTE, ">h")._replace(decode=wire.decode_byte),
+    number=NumberForm(">i2", is_read_by_column=False),
 )
 _BIGINT: Final = replace(
     _INTEGER,
@@ -226,7 +242,7 @@ _BIGINT: Final = replace(
     postgres=PostgresType("int8", 20, 1016, 8),
     arrow=ArrowForm(pa.int64()),
     codec=_arithmetic_codec(BIGINT, ">q"),
-    binary_dtype=">i8",
+    number=NumberForm(">i8"),
 )
 _DOUBLE: Final = TypeDefinition(
     type=DOUBLE,
@@ -236,7 +252,7 @@ _DOUBLE: Final = TypeDefinition(
     postgres=PostgresType("float8", 701, 1022, 8),
     arrow=ArrowForm(pa.float64()),
     codec=_arithmetic_codec(DOUBLE, ">d", double_text),
-    binary_dtype=">f8",
+    number=NumberForm(">f8"),
     to_json=wire.double_to_json,
     sort_key=float_sort_key,
     cast=scalar_casts.to_float,
@@ -256,7 +272,7 @@ _REAL: Final = replace(
     arrow=ArrowForm(pa.float32()),
     codec=_arithmetic_codec(REAL, ">f", real_text),
     value_types=frozenset(),  # Arrow would turn a large double into infinity.
-    binary_dtype=">f4",
+    number=NumberForm(">f4"),
     to_json=wire.real_to_json,
 )
 _NUMERIC: Final = TypeDefinition(
@@ -303,7 +319,7 @@ _CHARACTER: Final = replace(
     value_types=frozenset(),
     explicit_targets=frozenset(),
 )
-_IP_CODEC: Final = Codec(str.encode, wire.decode_address, str.encode, format_array=_as_strings)
+_IP_CODEC: Final = Codec(str.encode, wire.decode_address, str.encode, format_array=_as_strings, is_verbatim=True)
 _IP: Final = TypeDefinition(
     type=IP,
     names=("ip",),
@@ -331,6 +347,7 @@ _UUID: Final = TypeDefinition(
         decode=lambda data: str(uuid.UUID(bytes=data)),
         encode=lambda value: uuid.UUID(value).bytes,
     ),
+    in_parquet=ExportForm(pa.uuid(), lambda value: uuid.UUID(value).bytes),
     is_ordered_as_text=True,
     cast=scalar_casts.cast_from_parser(parsing.parse_uuid),
     cast_from_text=_IMPLICIT,
@@ -344,6 +361,8 @@ _BYTEA: Final = TypeDefinition(
     postgres=PostgresType("bytea", 17, 1001, -1),
     arrow=STRING,
     codec=Codec(str.encode, strings.bytea_text, strings.bytea_bytes, format_array=_as_strings),
+    in_results=ExportForm(pa.binary(), convert_array=wire_columns.decode_byteas),
+    in_parquet=ExportForm(pa.binary(), strings.bytea_bytes),
     is_ordered_as_text=True,
     cast=scalar_casts.cast_from_parser(strings.parse_bytea),
     cast_from_text=_IMPLICIT,
@@ -379,7 +398,7 @@ _TIMESTAMP: Final = TypeDefinition(
     postgres=PostgresType("timestamp", 1114, 1115, 8),
     arrow=ArrowForm(MILLIS.arrow, to_values=_to_ticks),
     codec=_timestamp_codec(TIMESTAMP),
-    binary_dtype=">i8",
+    number=_timestamp_number(MILLIS),
     cast=scalar_casts.to_timestamp,
     find_array_cast=array_casts.find_time_cast,
     value_types={int},
@@ -398,6 +417,7 @@ _TIMESTAMPTZ: Final = replace(
     postgres=PostgresType("timestamptz", 1184, 1185, 8),
     explicit_targets={TypeKind.TIME, TypeKind.TIMETZ},
     codec=_timestamp_codec(TIMESTAMPTZ),
+    in_results=ExportForm(MILLIS.arrow_utc),
 )
 _DATE: Final = TypeDefinition(
     type=DATE,
@@ -410,8 +430,14 @@ _DATE: Final = TypeDefinition(
         lambda values: [None if value is None else value // TICKS_PER_DAY for value in values],
         lambda array: [None if days is None else days * TICKS_PER_DAY for days in array.cast(pa.int32()).to_pylist()],
     ),
-    codec=Codec(_as_bytes(time_formatting.date_text), wire.decode_date, wire.encode_date, wire.parse_date),
-    binary_dtype=">i4",
+    codec=Codec(
+        _as_bytes(time_formatting.date_text),
+        wire.decode_date,
+        wire.encode_date,
+        wire.parse_date,
+        time_formatting.iso_timestamp_texts,
+    ),
+    number=NumberForm(">i4", wire_columns.encode_dates, is_read_by_column=False),
     cast=scalar_casts.to_date,
     find_array_cast=array_casts.find_time_cast,
     value_types={int},
@@ -433,6 +459,8 @@ _TIME: Final = TypeDefinition(
         decode=lambda data: strings.time_text(wire.unpack_one(">q", data)),
         encode=lambda value: wire.pack_int8(strings.time_micros(value)),
     ),
+    in_results=ExportForm(pa.time64("us"), convert_array=wire_columns.parse_times),
+    in_parquet=ExportForm(pa.time64("us"), strings.time_micros),
     is_ordered_as_text=True,
     cast=scalar_casts.to_time,
     cast_from_text=_IMPLICIT,
@@ -453,6 +481,7 @@ _TIMETZ: Final = TypeDefinition(
         decode=wire.decode_timetz,
         encode=wire.encode_timetz,
     ),
+    in_results=ExportForm(pa.string(), time_formatting.timetz_text),
     cast=scalar_casts.to_timetz,
     value_types={list},
     to_text=time_formatting.timetz_text,
@@ -489,6 +518,7 @@ _INTERVAL: Final = TypeDefinition(
 
 # --- documents, shapes and vectors -----------------------------------------------------------------------------------
 
+_DOCUMENT_CODEC: Final = Codec(wire.json_bytes, msgspec.json.decode, wire.json_bytes, msgspec.json.decode)
 _OBJECT: Final = TypeDefinition(
     type=OBJECT,
     names=("object",),
@@ -496,7 +526,8 @@ _OBJECT: Final = TypeDefinition(
     http_id=12,
     postgres=_PG_JSON,
     arrow=JSON_STRING,
-    codec=Codec(wire.json_bytes, msgspec.json.decode, wire.json_bytes, msgspec.json.decode),
+    codec=_DOCUMENT_CODEC._replace(is_verbatim=True),
+    in_results=_AS_JSON,
     to_json=wire.document_to_json,
     sort_key=json_sort_key,
     cast=None,
@@ -512,7 +543,8 @@ _JSON: Final = TypeDefinition(
     postgres=_PG_JSON,
     owns_oid=False,
     arrow=STRING,
-    codec=_json_codec(strings.parse_json, str.encode),
+    codec=_json_codec(strings.parse_json, str.encode)._replace(is_verbatim=True),
+    in_results=_AS_JSON,
     cast=None,
     cast_from_text=_IMPLICIT,
     cast_to_text=_EXPLICIT,
@@ -536,7 +568,13 @@ _GEO_SHAPE: Final = replace(
     precedence=27,
     http_id=14,
     owns_oid=False,
-    codec=Codec(wire.json_bytes, lambda data: wire.parse_shape(data.decode()), wire.json_bytes, wire.parse_shape),
+    codec=Codec(
+        wire.json_bytes,
+        lambda data: wire.parse_shape(data.decode()),
+        wire.json_bytes,
+        wire.parse_shape,
+        is_verbatim=True,
+    ),
     cast_to_text=_NEVER,
     implicit_targets={TypeKind.OBJECT},
 )
@@ -591,7 +629,7 @@ _REGCLASS: Final = TypeDefinition(
     is_storable=False,
     arrow=ArrowForm(pa.int32()),
     codec=_number_codec(">i", _as_bytes(str), parse=wire.parse_oid, format_array=_as_strings),
-    binary_dtype=">i4",
+    number=NumberForm(">i4", is_read_by_column=False),
     cast=None,
     cast_from_text=_IMPLICIT,
     cast_to_text=_IMPLICIT,
@@ -605,6 +643,7 @@ _REGPROC: Final = replace(
     http_id=19,
     postgres=PostgresType("regproc", 24, 1008, 4),
     codec=_number_codec(">i", _as_bytes(procedure_text), parse=wire.parse_oid),
+    in_results=ExportForm(pa.string(), procedure_text),
     to_json=procedure_text,
     to_text=procedure_text,
 )
@@ -616,6 +655,7 @@ _REGTYPE: Final = replace(
     http_id=30,
     postgres=PostgresType("regtype", 2206, 2211, 4),
     codec=_number_codec(">i", _as_bytes(_regtype_text), parse=wire.parse_oid),
+    in_results=ExportForm(pa.string(), _regtype_text),
     to_json=_regtype_text,
 )
 _OIDVECTOR: Final = TypeDefinition(
@@ -675,6 +715,7 @@ _RECORD: Final = TypeDefinition(
     is_storable=False,
     arrow=JSON_STRING,
     codec=None,
+    in_results=_AS_JSON,
     sort_key=json_sort_key,
     cast=scalar_casts.keep_value,
     cast_from_text=_NEVER,
@@ -728,12 +769,19 @@ VARIANTS: Final[dict[tuple[TypeKind, str], TypeDefinition]] = {
             type=INET,
             names=("inet",),
             postgres=PostgresType("inet", 869, 1041, -1),
-            codec=_IP_CODEC._replace(encode=wire.encode_inet),
+            codec=_IP_CODEC._replace(encode=wire.encode_inet, is_verbatim=False),
         ),
         replace(_CHARACTER, type=CATALOG_CHAR, names=(), postgres=PostgresType("char", 18, 1002, -1)),
         replace(_TEXT, type=CATALOG_NAME_TYPE, names=(), postgres=PostgresType("name", 19, 1003, -1)),
         replace(_ARRAY, type=INT2VECTOR, postgres=PostgresType("int2vector", 22, 1006, -1)),
-        replace(_OBJECT, type=ANY_JSON, names=(), http_id=_UNDEFINED.http_id, postgres=_UNDEFINED.postgres),
+        replace(
+            _OBJECT,
+            type=ANY_JSON,
+            names=(),
+            http_id=_UNDEFINED.http_id,
+            postgres=_UNDEFINED.postgres,
+            codec=_DOCUMENT_CODEC,
+        ),
     )
 }
 #: The definitions of ``timestamp(4)`` to ``timestamp(6)``, by kind.
@@ -744,6 +792,8 @@ MICROSECOND_DEFINITIONS: Final[dict[TypeKind, TypeDefinition]] = {
         names=(),
         arrow=ArrowForm(MICROS.arrow, to_values=_to_ticks),
         codec=_timestamp_codec(with_micros(one.type)),
+        number=_timestamp_number(MICROS),
+        in_results=one.in_results and ExportForm(MICROS.arrow_utc),
         to_json=wire.micros_to_json,
         to_document=wire.micros_to_document,
         to_text=partial(time_formatting.iso_timestamp_text, unit=MICROS),
@@ -797,6 +847,11 @@ def postgres_type_oid(data_type: DataType) -> int:
     return _TEXT_OID if data_type == TEXT else type_oid(data_type)
 
 
+def is_json_array(data_type: DataType) -> bool:
+    """Return True for an array that PostgreSQL clients get as one JSON value."""
+    return data_type.element is not None and data_type.element.kind in (TypeKind.ARRAY, TypeKind.GEO_SHAPE)
+
+
 def type_oid(data_type: DataType) -> int:
     """Return the type's PostgreSQL OID.
 
@@ -806,7 +861,7 @@ def type_oid(data_type: DataType) -> int:
     element = data_type.element
     if element is None or data_type == INT2VECTOR:
         return definition_of(data_type).postgres.oid if data_type.named is None else data_type.named.oid
-    if element.kind in (TypeKind.ARRAY, TypeKind.GEO_SHAPE):
+    if is_json_array(data_type):
         return _PG_JSON.oid
     if element.kind == TypeKind.OBJECT:
         return _PG_JSON.array_oid

@@ -34,8 +34,6 @@ from cratepy.types.time_zones import UTC, TimeZone, offset_text
 
 _EPOCH_ORDINAL: Final = date(1970, 1, 1).toordinal()
 _CLIENT_TIMESTAMP: Final = "%s %02d:%02d:%02d.%03d%s"
-#: Trailing zeros of a fraction, together with the point if nothing else follows it.
-_ZEROS: Final = r"\.0+$|(\.\d*[1-9])0+$"
 
 
 def timestamp_text(timestamp: int, unit: TimeUnit = MILLIS) -> str:
@@ -110,14 +108,33 @@ def iso_8601_text(value: int, data_type: DataType, zone: TimeZone = UTC) -> str:
     return iso_timestamp_text(value, unit).replace(" ", "T") + offset
 
 
-def iso_timestamp_texts(array: Any) -> Any:
-    """Cast an Arrow array of timestamps or dates to text. Return None if a year would need a sign."""
+def iso_timestamp_texts(array: Any, *, is_trimmed: bool = True) -> Any:
+    """Cast an Arrow array of timestamps or dates to text. Return None if a year would need a sign.
+
+    Without ``is_trimmed``, fractions keep their trailing zeros.
+    """
     unit = unit_of_arrow(array.type)
     ends = pc.min_max(array.cast(unit.arrow).cast(pa.int64())).as_py()
     if ends["min"] is not None and not unit.year_1 <= ends["min"] <= ends["max"] < unit.year_10000:
         return None
     texts = array.cast(pa.string())
-    return texts if pa.types.is_date(array.type) else pc.replace_substring_regex(texts, _ZEROS, r"\1")
+    if pa.types.is_date(array.type) or not is_trimmed:
+        return texts
+    return pc.utf8_rtrim(pc.utf8_rtrim(texts, characters="0"), characters=".")
+
+
+def timestamp_texts(array: Any, data_type: DataType, zone: TimeZone | None = None, *, is_trimmed: bool = False) -> Any:
+    """Format an Arrow array of timestamps for clients, or return None if one lies outside the years 1 to 9999.
+
+    With ``is_trimmed``, milliseconds lose their trailing zeros, as microseconds always do.
+    """
+    offsets_s, has_zone = 0, data_type.kind == TypeKind.TIMESTAMPTZ
+    if has_zone and zone is not None and len(array):
+        moments = array.cast(pa.int64()).fill_null(0).to_numpy()
+        offsets_s = zone.offset_s(moments, data_type.unit)
+        array = pc.add(array, pa.array(0 * moments + offsets_s, pa.duration("s")))
+    texts = iso_timestamp_texts(array, is_trimmed=is_trimmed or data_type.has_micros)
+    return append_offsets(texts, offsets_s) if has_zone and texts is not None else texts
 
 
 def interval_text(value: list[int]) -> str:

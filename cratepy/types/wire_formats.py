@@ -215,19 +215,15 @@ def encode_interval(value: list[int]) -> bytes:
     return _INTERVAL(micros, days, months)
 
 
-def out_of_range(value: int) -> ConversionError:
-    """Build the error for a timestamp that the binary format cannot represent. The text format has no such limit."""
-    return ConversionError(f"Cannot send timestamp `{value}` in binary format, it is out of range")
-
-
 def encode_timestamp(value: int, unit: TimeUnit = MILLIS) -> bytes:
     """Encode ticks since 1970 in PostgreSQL's binary timestamp format.
 
-    Raises ConversionError if the value is outside that format's range.
+    Raises ConversionError if the value is outside that format's range. The text format has no such limit.
     """
     micros = value * unit.micros - MICROS.postgres_epoch
     if not -(2**63) < micros < 2**63:
-        raise out_of_range(value // unit.per_millisecond)
+        millis = value // unit.per_millisecond
+        raise ConversionError(f"Cannot send timestamp `{millis}` in binary format, it is out of range")
     return pack_int8(micros)
 
 
@@ -277,16 +273,9 @@ def encode_numeric(text: str) -> bytes:
 
 def encode_array(values: list[Any], encode: Callable[[Any], bytes], element_oid: int, *, lower_bound: int = 1) -> bytes:
     """Encode a one-dimensional array in binary format. An empty one has one dimension of length 0, as in CrateDB."""
-    has_nulls = int(None in values)
-    parts = [struct.pack(">iiIii", 1, has_nulls, element_oid, len(values), lower_bound)]
-    for value in values:
-        if value is None:
-            parts.append(NULL_LENGTH)
-        else:
-            item = encode(value)
-            parts.append(pack_int4(len(item)))
-            parts.append(item)
-    return b"".join(parts)
+    header = struct.pack(">iiIii", 1, None in values, element_oid, len(values), lower_bound)
+    items = [NULL_LENGTH if value is None else pack_int4(len(item := encode(value))) + item for value in values]
+    return header + b"".join(items)
 
 
 # --- JSON of HTTP replies --------------------------------------------------------------------------------------------

@@ -16,10 +16,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.kernel_utils import as_large_string, to_mask, to_numbers
+from cratepy.functions.kernel_utils import as_large_string, to_mask
 from cratepy.functions.scalar.engine_casts import arrow_cast
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.plan.expressions import (
@@ -29,6 +28,7 @@ from cratepy.model.plan.expressions import (
     Literal,
 )
 from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import with_elements
 from cratepy.types.data_types import (
     CONSTRUCTED_KINDS,
     LONG_INTEGER,
@@ -116,9 +116,7 @@ def comparison_keys_of_array(array: pa.Array, data_type: DataType) -> pa.Array:
     if pa.types.is_floating(array.type):
         return pc.if_else(pc.is_nan(array), pa.scalar(math.nan, array.type), pc.add(array, pa.scalar(0.0, array.type)))
     if pa.types.is_list(array.type):
-        offsets = pa.array(np.append(0, to_numbers(pc.list_value_length(array)).cumsum()), pa.int32())
-        elements = comparison_keys_of_array(array.flatten(), data_type.element or data_type)
-        return pa.ListArray.from_arrays(offsets, elements, type=array.type, mask=array.is_null())
+        return with_elements(array, comparison_keys_of_array(array.flatten(), data_type.element or data_type))
     # Objects and composite values are strings, in which NaN has only one spelling.
     strings = as_large_string(array)
     is_suspect = pc.match_substring_regex(strings, _MAY_DIFFER_FROM_KEY)

@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from cratepy.types.arrow import TEXT_KINDS, arrow_type, decimal_name
 from cratepy.types.cast_rules import common_type, keeps_ticks
-from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind, decimal_digits
+from cratepy.types.data_types import DATETIME_KINDS, FLOAT_KINDS, DataType, TypeKind, decimal_digits
 from cratepy.types.temporal import MICROS, MILLIS
 
 _NAMES: Final[dict[Any, str]] = {
@@ -57,20 +57,16 @@ def native_cast(sql: str, source: DataType, target: DataType) -> str | None:
     """
     if source == target:
         return sql
-    if source.kind == TypeKind.UNDEFINED:
+    if _is_arrow_cast_exact(source, target):
         return arrow_cast(sql, target)
-    if source.is_integer:
-        return _from_integer(sql, source, target)
+    if source.is_integer and target.kind == TypeKind.BOOLEAN:
+        return f"({sql} > 0)"
+    if source.is_integer and target.is_timestamp and not target.has_micros:
+        return arrow_cast(f"CAST({sql} AS BIGINT)", target)
     if source.kind in DATETIME_KINDS:
         return _from_time(sql, source, target)
-    if source.kind == TypeKind.REAL and target.kind == TypeKind.DOUBLE:
-        return arrow_cast(sql, target)
     if source.kind == TypeKind.BOOLEAN and target.kind == TypeKind.TEXT and target.length is None:
         return arrow_cast(f"CASE WHEN {sql} THEN 't' WHEN NOT {sql} THEN 'f' END", target)
-    if source.kind == TypeKind.NUMERIC and target.kind == TypeKind.NUMERIC:
-        return arrow_cast(sql, target) if _holds_all_values(target, source) else None
-    if source.kind == TypeKind.NUMERIC and target.kind == TypeKind.DOUBLE:
-        return arrow_cast(sql, target) if decimal_digits(source) is not None else None
     if source.kind == target.kind and target.kind in (TypeKind.BIT, TypeKind.IP) and target.length is None:
         return sql
     if source.kind in TEXT_KINDS and target.kind in (TypeKind.TEXT, TypeKind.JSON) and target.length is None:
@@ -81,22 +77,17 @@ def native_cast(sql: str, source: DataType, target: DataType) -> str | None:
     return None
 
 
-def _from_integer(sql: str, source: DataType, target: DataType) -> str | None:
-    """Return engine SQL that casts an integer expression, or None if the cast needs a kernel."""
+def _is_arrow_cast_exact(source: DataType, target: DataType) -> bool:
+    """Return True if the source is NULL's type or a number, and a plain ``arrow_cast`` converts it as our cast does."""
     kind = target.kind
-    if target.is_integer:
-        return arrow_cast(sql, target) if common_type(source, target).kind != source.kind else None
-    if kind in (TypeKind.REAL, TypeKind.DOUBLE):
-        return arrow_cast(sql, target)
-    if kind == TypeKind.NUMERIC:
-        return arrow_cast(sql, target) if _holds_all_values(target, source) else None
-    if kind == TypeKind.TEXT and target.length is None:
-        return arrow_cast(sql, target)
-    if kind == TypeKind.BOOLEAN:
-        return f"({sql} > 0)"
-    if target.is_timestamp and not target.has_micros:
-        return arrow_cast(f"CAST({sql} AS BIGINT)", target)
-    return None
+    if kind == TypeKind.NUMERIC and (source.is_integer or source.kind == kind):
+        return decimal_digits(target) is not None and common_type(target, source) == target
+    if source.is_integer and target.is_integer:
+        return common_type(source, target).kind != source.kind
+    if source.is_integer:
+        return kind in FLOAT_KINDS or (kind == TypeKind.TEXT and target.length is None)
+    is_bounded = source.kind == TypeKind.REAL or decimal_digits(source) is not None
+    return source.kind == TypeKind.UNDEFINED or (is_bounded and kind == TypeKind.DOUBLE)
 
 
 def _from_time(sql: str, source: DataType, target: DataType) -> str | None:
@@ -111,8 +102,3 @@ def _from_time(sql: str, source: DataType, target: DataType) -> str | None:
     if target.kind in (TypeKind.BIGINT, TypeKind.DOUBLE):
         return arrow_cast(milliseconds, target)
     return None
-
-
-def _holds_all_values(target: DataType, source: DataType) -> bool:
-    """Return True if ``target`` is an Arrow decimal that holds every value of ``source`` exactly."""
-    return decimal_digits(target) is not None and common_type(target, source) == target

@@ -19,7 +19,7 @@ from cratepy.errors import CrateError
 from cratepy.functions.stored_keys import read_stored_value
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.types.arrow import from_arrow
-from cratepy.types.casts import to_json_value
+from cratepy.types.casts import has_time_form, to_json_value
 from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind, innermost
 from cratepy.types.float_format import double_text
 from cratepy.types.registry import definition_of, http_type_id
@@ -257,7 +257,7 @@ class JsonLines:
 
 def _json_column(array: pa.Array, data_type: DataType, convert: Convert | None) -> list[Any]:
     """Convert an Arrow column to a list of values that orjson serializes correctly."""
-    if data_type.kind in (TypeKind.OBJECT, TypeKind.GEO_SHAPE) and convert is document_to_json:
+    if convert is document_to_json:
         # Already JSON text, which orjson copies.
         return [None if text is None else orjson.Fragment(text) for text in array.cast(pa.string()).to_pylist()]
     values = from_arrow(array, data_type)
@@ -268,7 +268,7 @@ def _json_column(array: pa.Array, data_type: DataType, convert: Convert | None) 
 
 def _export_converter(data_type: DataType) -> Convert | None:
     """Return the converter for a file, whose values an import must read back: bare bits, and times as in objects."""
-    if innermost(data_type).has_micros:
+    if has_time_form(data_type):
         return partial(to_json_value, data_type=data_type)
     return None if data_type.kind == TypeKind.BIT else _converter(data_type)
 
@@ -279,8 +279,7 @@ def _converter(data_type: DataType, *, iso_zone: TimeZone | None = None) -> Conv
         return partial(iso_8601_text, data_type=data_type, zone=iso_zone)
     if iso_zone is not None and data_type.kind == TypeKind.OBJECT and _has_times(data_type):
         return lambda value: document_to_json(_with_iso_times(value, data_type, iso_zone))
-    if data_type.kind == TypeKind.ARRAY:
-        assert data_type.element is not None
+    if data_type.element is not None:
         convert = _converter(data_type.element, iso_zone=iso_zone)
         return None if convert is None else lambda value: [None if v is None else convert(v) for v in value]
     if data_type.kind == TypeKind.RECORD:

@@ -177,20 +177,14 @@ def column_type(values: Sequence[Any], *, depth: int = 0) -> DataType | None:
     kinds.discard(type(None))
     if not kinds:
         return None
-    if kinds == {str}:
-        return TEXT
+    if len(kinds) == 1 and (scalar := _SCALAR_TYPES.get(*kinds)) is not None:
+        return scalar
     if kinds == {int}:
         present = [value for value in values if value is not None]
         smallest, largest = _integer_type(min(present)), _integer_type(max(present))
         return INTEGER if smallest == largest == INTEGER else common_type(smallest, largest)
-    if kinds == {bool}:
-        return BOOLEAN
-    if kinds == {dict}:
-        return OBJECT
-    if kinds == {int, float} and has_large_integer(list(values)):
-        return NUMERIC  # A double would round the integer.
-    if kinds in ({float}, {int, float}):
-        return DOUBLE
+    if kinds == {int, float}:
+        return NUMERIC if has_large_integer(list(values)) else DOUBLE  # A double would round a large integer.
     if Decimal in kinds and kinds <= {int, float, Decimal}:
         return NUMERIC
     if len(kinds) > 1:

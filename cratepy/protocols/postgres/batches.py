@@ -12,7 +12,7 @@ arrays, records) are encoded value by value.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -25,21 +25,10 @@ from cratepy.protocols.postgres.text import text_encoder
 from cratepy.protocols.postgres.transcoding import convert_column
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, is_text
-from cratepy.types.data_types import ANY_JSON, DATETIME_KINDS, FLOAT_KINDS, INET, DataType, TypeKind
+from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.float_format import postgres_float_texts
 from cratepy.types.registry import definition_of
-from cratepy.types.temporal import (
-    POSTGRES_EPOCH_DAYS,
-    TICKS_PER_DAY,
-)
-from cratepy.types.time_formatting import append_offsets
-from cratepy.types.time_zones import TimeZone
-from cratepy.types.wire_formats import encode_timestamp
-
-#: The kinds whose wire bytes, in both formats, are their string in Arrow.
-_PLAIN_TEXT: Final = frozenset(
-    {TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.IP, TypeKind.JSON, TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.ENUM}
-)
+from cratepy.types.time_formatting import timestamp_texts
 
 
 def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"D") -> bytes | memoryview:
@@ -98,39 +87,21 @@ def _pack_rows(encoder: RowEncoder, batch: pa.RecordBatch, kind: bytes) -> bytes
     fixed-width and non-NULL.
     """
     fields: list[tuple[str, str]] = [("kind", "S1"), ("length", ">i4"), ("columns", ">u2")]
+    forms = []
     for position, column in enumerate(encoder.columns):
-        code = definition_of(column.type).binary_dtype
-        if code is None or not encoder.formats[position] or batch.column(position).null_count:
+        form = definition_of(column.type).number
+        if form is None or not encoder.formats[position] or batch.column(position).null_count:
             return None
-        fields += [(f"length{position}", ">i4"), (f"value{position}", code)]
+        forms.append(form)
+        fields += [(f"length{position}", ">i4"), (f"value{position}", form.dtype)]
     rows = np.empty(batch.num_rows, dtype=fields)
     rows["kind"] = kind
     rows["length"] = rows.dtype.itemsize - 1
     rows["columns"] = len(encoder.columns)
-    for position, column in enumerate(encoder.columns):
+    for position, form in enumerate(forms):
         rows[f"length{position}"] = rows.dtype[f"value{position}"].itemsize
-        rows[f"value{position}"] = _fixed_values(batch.column(position), column.type)
+        rows[f"value{position}"] = form.encode(batch.column(position))
     return rows.tobytes()
-
-
-def _fixed_values(array: pa.Array, data_type: DataType) -> Any:
-    """Return a fixed-width column as a NumPy array of the numbers that PostgreSQL's binary format uses.
-
-    Timestamps become microseconds and dates become days, both since 2000-01-01. Values at NULL positions are
-    placeholders. Raises an error if a timestamp is out of range.
-    """
-    if data_type.kind == TypeKind.BOOLEAN:
-        return pc.fill_null(array, False).to_numpy(zero_copy_only=False)
-    if data_type.is_timestamp:
-        ticks, unit = pc.fill_null(array.cast(pa.int64()), 0).to_numpy(zero_copy_only=False), data_type.unit
-        if len(ticks):
-            for bound in (int(ticks.min()), int(ticks.max())):
-                encode_timestamp(bound, unit)  # Raises if it is out of range.
-        return (ticks - unit.postgres_epoch) * unit.micros
-    if data_type.kind == TypeKind.DATE:
-        days = pc.fill_null(array.cast(pa.int32()), 0).to_numpy(zero_copy_only=False)
-        return days - POSTGRES_EPOCH_DAYS
-    return pc.fill_null(array, 0).to_numpy(zero_copy_only=False)
 
 
 def fixed_array(data: bytes, count: int, width: int) -> pa.Array:
@@ -141,24 +112,22 @@ def fixed_array(data: bytes, count: int, width: int) -> pa.Array:
 
 def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool, styles: Styles | None = None) -> pa.Array:
     """Encode a column as an Arrow binary array of its wire bytes. NULLs stay NULL."""
-    kind = data_type.kind
-    if kind in _PLAIN_TEXT and data_type not in (ANY_JSON, INET):
+    definition = definition_of(data_type)
+    if definition.codec is not None and definition.codec.is_verbatim:
         return array.cast(pa.string()).cast(pa.binary())
     if is_binary:
-        code = definition_of(data_type).binary_dtype
-        if code is not None:
-            fixed = _fixed_values(array, data_type).astype(code)
+        if (form := definition.number) is not None:
+            fixed = form.encode(array).astype(form.dtype)
             wire = fixed_array(fixed.tobytes(), len(array), fixed.dtype.itemsize)
             return wire if array.null_count == 0 else pc.if_else(pc.is_valid(array), wire, pa.scalar(None, pa.binary()))
         return _encode_each_value(array, data_type, binary_encoder(data_type))
     if styles is None or styles.writer(data_type) is None:
         text = _text_column(array, data_type)
-    elif kind in FLOAT_KINDS:
+    elif data_type.kind in FLOAT_KINDS:
         text = postgres_float_texts(array)
     else:
         is_iso = styles.date == "ISO" and data_type.is_timestamp
-        zone = styles.zone if kind == TypeKind.TIMESTAMPTZ else None
-        text = _temporal_text(array, data_type, zone, is_trimmed=styles.is_postgres) if is_iso else None
+        text = timestamp_texts(array, data_type, styles.zone, is_trimmed=styles.is_postgres) if is_iso else None
     if text is None:
         return _encode_each_value(array, data_type, text_encoder(data_type, styles))
     return text.cast(pa.binary())
@@ -175,38 +144,8 @@ def _text_column(array: pa.Array, data_type: DataType) -> pa.Array | None:
     codec = definition_of(data_type).codec
     if codec is not None and codec.format_array is not None:
         texts = codec.format_array(array)
-        return texts if texts.null_count == array.null_count else None
-    if data_type.kind in DATETIME_KINDS:
-        return _temporal_text(array, data_type)
+        return texts if texts is not None and texts.null_count == array.null_count else None
     return _numeric_text(array, data_type) if data_type.kind == TypeKind.NUMERIC else None
-
-
-def _temporal_text(
-    array: pa.Array, data_type: DataType, zone: TimeZone | None = None, *, is_trimmed: bool = False
-) -> pa.Array | None:
-    """Format dates or timestamps with Arrow, or return None if one lies outside the years 1 to 9999.
-
-    With ``is_trimmed``, milliseconds lose their trailing zeros, as microseconds always do.
-    """
-    offsets_s = 0
-    if zone is not None and len(array):
-        moments = array.cast(pa.int64()).fill_null(0).to_numpy()
-        offsets_s = zone.offset_s(moments, data_type.unit)
-        array = pc.add(array, pa.array(0 * moments + offsets_s, pa.duration("s")))
-    ticks = (
-        array.cast(pa.int64())
-        if data_type.is_timestamp
-        else pc.multiply(array.cast(pa.int32()).cast(pa.int64()), TICKS_PER_DAY)
-    )
-    bounds, unit = pc.min_max(ticks).as_py(), data_type.unit
-    if bounds["min"] is not None and not (bounds["min"] >= unit.year_1 and bounds["max"] < unit.year_10000):
-        return None
-    text = array.cast(pa.string())
-    if data_type.has_micros or is_trimmed:
-        text = pc.utf8_rtrim(pc.utf8_rtrim(text, characters="0"), characters=".")
-    if data_type.kind != TypeKind.TIMESTAMPTZ:
-        return text
-    return append_offsets(text, offsets_s)
 
 
 def _numeric_text(array: pa.Array, data_type: DataType) -> pa.Array | None:

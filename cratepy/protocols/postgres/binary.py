@@ -11,7 +11,7 @@ from typing import Any
 
 from cratepy.protocols.postgres.text import json_array_encoder
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.registry import codec_of, postgres_type_oid, type_oid
+from cratepy.types.registry import codec_of, is_json_array, postgres_type_oid, type_oid
 from cratepy.types.user_type_values import Bounds, parse_composite, parse_range
 from cratepy.types.wire_formats import (
     NULL_LENGTH,
@@ -21,18 +21,15 @@ from cratepy.types.wire_formats import (
 
 BinaryEncoder = Callable[[Any], bytes]
 
-#: Arrays of text are ``_text``, so their elements are ``text``.
 #: The flags of a range (PostgreSQL's rangetypes.h).
 RANGE_EMPTY, LOWER_INCLUDED, UPPER_INCLUDED, LOWER_INFINITE, UPPER_INFINITE = 1, 2, 4, 8, 16
 
 
 def binary_encoder(data_type: DataType) -> BinaryEncoder:
     """Return the function that encodes a non-NULL value of the type in binary format."""
-    if data_type.kind == TypeKind.ARRAY:
-        element = data_type.element
-        assert element is not None
-        if element.kind in (TypeKind.ARRAY, TypeKind.GEO_SHAPE):
-            return json_array_encoder(data_type)
+    if is_json_array(data_type):
+        return json_array_encoder(data_type)
+    if (element := data_type.element) is not None:
         encode = binary_encoder(element)
         oid = postgres_type_oid(element)
         return lambda value: encode_array(value, encode, oid)
@@ -52,13 +49,7 @@ def _encode_record(values: list[Any], fields: list[tuple[int, BinaryEncoder]]) -
     """Encode a record in binary format. ``fields`` holds the type oid and encoder of each field."""
     parts = [pack_int4(len(fields))]
     for value, (oid, encode) in zip(values, fields, strict=False):
-        parts.append(struct.pack(">I", oid))
-        if value is None:
-            parts.append(NULL_LENGTH)
-        else:
-            item = encode(value)
-            parts.append(pack_int4(len(item)))
-            parts.append(item)
+        parts += struct.pack(">I", oid), NULL_LENGTH if value is None else _with_length(encode(value))
     return b"".join(parts)
 
 
@@ -68,5 +59,8 @@ def _encode_range(bounds: Bounds | None, encode: BinaryEncoder) -> bytes:
         return bytes([RANGE_EMPTY])
     flags = LOWER_INFINITE if bounds.lower is None else LOWER_INCLUDED * bounds.includes_lower
     flags |= UPPER_INFINITE if bounds.upper is None else UPPER_INCLUDED * bounds.includes_upper
-    items = (encode(bound) for bound in bounds[:2] if bound is not None)
-    return bytes([flags]) + b"".join(pack_int4(len(item)) + item for item in items)
+    return bytes([flags]) + b"".join(_with_length(encode(bound)) for bound in bounds[:2] if bound is not None)
+
+
+def _with_length(item: bytes) -> bytes:
+    return pack_int4(len(item)) + item

@@ -40,7 +40,6 @@ from cratepy.protocols.postgres.messages import (
 from cratepy.protocols.postgres.repeated_binds import RepeatedBinds, find_repeated_binds, locate_parameters
 
 _INT4 = struct.Struct(">i").unpack_from
-_INT2 = struct.Struct(">h").unpack_from
 _COUNT = struct.Struct(">H").unpack_from
 _CANCEL_CODE: Final = 80_877_102
 _SSL_CODE: Final = 80_877_103

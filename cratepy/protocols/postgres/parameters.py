@@ -35,12 +35,10 @@ from cratepy.protocols.postgres.oids import BYTEA_OID, JSONB_OID, PARAMETER_TYPE
 from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.types.arrow import JSON_KINDS, from_arrow
 from cratepy.types.data_types import CATALOG_ID_KINDS, JSON_TEXT_KINDS, TEXT, DataType, TypeKind, array_of, with_micros
+from cratepy.types.definition import NumberForm
 from cratepy.types.input_casts import make_text_reader, read_argument, refusal, try_cast_column
 from cratepy.types.memory_checks import reserve_for_parsing
-from cratepy.types.registry import DEFINITIONS, definition_of, type_oid
-from cratepy.types.temporal import (
-    MICROS,
-)
+from cratepy.types.registry import definition_of, type_oid
 from cratepy.types.time_zones import TimeZone
 from cratepy.types.user_type_values import EMPTY, Bounds, cast_to_user_type, format_composite, format_range
 from cratepy.types.values import INTEGER_RANGES
@@ -56,12 +54,6 @@ _BARE_ITEM: Final = rb"[!#-+\--\[\]-z|~]++(?> ++[!#-+\--\[\]-z|~]++)*+"
 _BARE_ITEMS: Final = re.compile(rb"\{%s(?>,%s)*+\}" % (_BARE_ITEM, _BARE_ITEM))
 _QUOTED_ITEMS: Final = re.compile(rb'\{"[^"\\]*+"(?>,"[^"\\]*+")*+\}')
 _SIZE_AT: Final = struct.Struct(">i").unpack_from
-#: The kinds whose binary format is read by column. A byte and a date have other forms too.
-_COLUMN_DTYPES: Final[dict[TypeKind, str]] = {
-    kind: one.binary_dtype
-    for kind, one in DEFINITIONS.items()
-    if one.binary_dtype is not None and one.is_storable and kind not in (TypeKind.BYTE, TypeKind.DATE)
-}
 #: The kinds whose values are themselves objects or lists.
 _JSON_LIKE: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR})
 
@@ -94,7 +86,7 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
     """
     decode = _items_decoder(data_type, declared_oid, is_binary=is_binary)
     kind = data_type.kind
-    dtype = _COLUMN_DTYPES.get(kind) if is_binary else None
+    form = _column_form(data_type) if is_binary else None
     if kind == TypeKind.OBJECT:
         one = parameter_decoder(data_type, declared_oid, is_binary=is_binary)
         return lambda column: _decode_objects(column.items() if isinstance(column, RepeatedColumn) else column, one)
@@ -106,8 +98,8 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
         if is_text:
             texts = column.texts()
             return decode(column.items()) if texts is None else texts
-        numbers = None if dtype is None else column.numbers(dtype)
-        if numbers is None or (numbers := _sql_numbers(numbers, data_type)) is None:
+        numbers = None if form is None else column.numbers(form.dtype)
+        if form is None or numbers is None or (numbers := form.decode(numbers)) is None:
             return decode(column.items())
         # A real is represented by the equal double, which the conversion to Python floats provides.
         return numbers.tolist() if kind == TypeKind.REAL else numbers
@@ -162,7 +154,7 @@ def is_vectorized_column(data_type: DataType, declared_oid: int, column: Repeate
     """
     if data_type.kind == TypeKind.TEXT:
         return declared_oid not in (BYTEA_OID, JSONB_OID)
-    return is_binary and data_type.kind in _COLUMN_DTYPES and not column.has_null
+    return is_binary and _column_form(data_type) is not None and not column.has_null
 
 
 def _items_decoder(
@@ -171,22 +163,23 @@ def _items_decoder(
     """Return the function that decodes a list of byte strings and Nones into a list of SQL values."""
     one = parameter_decoder(data_type, declared_oid, is_binary=is_binary)
     is_plain = declared_oid not in (BYTEA_OID, JSONB_OID)
-    dtype = _COLUMN_DTYPES.get(data_type.kind)
+    form = _column_form(data_type)
     exact = with_micros(data_type) if data_type.has_micros else data_type  # A later cast rounds a parameter.
 
     def decode_all(column: Sequence[Any]) -> Any:
         """Decode all values in one step. Return None or raise if they have to be decoded one by one."""
         if data_type.kind == TypeKind.TEXT:
             return [None if item is None else item.decode() for item in column]
-        if dtype is None:
+        if form is None:
             return None
         if is_binary:
-            fits = set(map(len, column)) == {np.dtype(dtype).itemsize}
-            wire = _sql_numbers(np.frombuffer(b"".join(column), dtype), data_type) if fits else None
+            fits = set(map(len, column)) == {np.dtype(form.dtype).itemsize}
+            wire = form.decode(np.frombuffer(b"".join(column), form.dtype)) if fits else None
             return None if wire is None else wire.tolist()
         if data_type.is_numeric and None not in column:
             # Python reads the spellings of parameters, and an array of the type's width checks their range.
-            numbers = array.array(np.dtype(dtype).char, map(int if data_type.is_integer else float, column)).tolist()
+            read = int if data_type.is_integer else float
+            numbers = array.array(np.dtype(form.dtype).char, map(read, column)).tolist()
             return numbers if math.isfinite(sum(numbers)) else None
         if len(column) < limits.CAST_COLUMN_VALUES_MIN:
             return None
@@ -373,22 +366,17 @@ def _fixed_items(data: bytes, position: int, count: int, element: DataType) -> l
     Return None if they must be decoded one by one: the type has no fixed width, or an element is NULL, has another size
     or is an infinite timestamp.
     """
-    dtype = _COLUMN_DTYPES.get(element.kind)
-    if dtype is None or len(data) - position != count * (4 + np.dtype(dtype).itemsize):
+    form = _column_form(element)
+    if form is None or len(data) - position != count * (4 + np.dtype(form.dtype).itemsize):
         return None
-    items = np.frombuffer(data, [("size", ">i4"), ("value", dtype)], count, position)
-    if items["size"].tolist() != [np.dtype(dtype).itemsize] * count:
+    items = np.frombuffer(data, [("size", ">i4"), ("value", form.dtype)], count, position)
+    if items["size"].tolist() != [np.dtype(form.dtype).itemsize] * count:
         return None
-    numbers = _sql_numbers(items["value"], element)
+    numbers = form.decode(items["value"])
     return None if numbers is None else numbers.tolist()
 
 
-def _sql_numbers(numbers: Any, data_type: DataType) -> Any:
-    """Convert a NumPy array of wire values to SQL values. Return None if a timestamp is infinite or nearly so."""
-    if data_type.kind == TypeKind.BOOLEAN:
-        return numbers != 0
-    if not data_type.is_timestamp:
-        return numbers
-    if len(numbers) and not (int(numbers.min()) > -(2**63) and int(numbers.max()) < 2**63 - MICROS.postgres_epoch):
-        return None
-    return numbers // data_type.unit.micros + data_type.unit.postgres_epoch
+def _column_form(data_type: DataType) -> NumberForm | None:
+    """Return the binary format of a type whose parameters are read by column, or None."""
+    form = definition_of(data_type).number
+    return form if form is not None and form.is_read_by_column else None

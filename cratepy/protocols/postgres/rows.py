@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final
+from typing import Any
 
 from cratepy.model.catalog.dump_escapes import escape_for_dump
 from cratepy.model.plan.relations import OutputColumn
@@ -17,10 +17,9 @@ from cratepy.protocols.postgres.encoder import column_formats
 from cratepy.protocols.postgres.styles import Styles
 from cratepy.protocols.postgres.text import text_encoder
 from cratepy.protocols.postgres.transcoding import value_converter
+from cratepy.types.wire_formats import NULL_LENGTH, pack_int4
 
-_INT4 = struct.Struct(">i").pack
 _HEAD = struct.Struct(">ciH").pack
-_NULL: Final = b"\xff\xff\xff\xff"
 
 
 def _make_text_encoder(column: OutputColumn, styles: Styles | None) -> Callable[[Any], bytes]:
@@ -62,12 +61,12 @@ class RowEncoder:
             parts.append(b"")
             for value, encode in zip(row, encoders, strict=True):
                 if value is None:
-                    parts.append(_NULL)
+                    parts.append(NULL_LENGTH)
                 else:
                     data = encode(value)
                     length = len(data)
                     size += length
-                    parts.append(_INT4(length))
+                    parts.append(pack_int4(length))
                     parts.append(data)
             parts[start] = _HEAD(b"D", size, count)
         return b"".join(parts)

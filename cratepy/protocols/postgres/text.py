@@ -12,7 +12,7 @@ from typing import Any
 from cratepy.protocols.postgres.styles import Styles
 from cratepy.types.casts import has_time_form
 from cratepy.types.data_types import INT2VECTOR, DataType, TypeKind
-from cratepy.types.registry import codec_of
+from cratepy.types.registry import codec_of, is_json_array
 from cratepy.types.wire_formats import (
     format_array,
     format_oidvector,
@@ -26,11 +26,9 @@ def text_encoder(data_type: DataType, styles: Styles | None = None) -> TextEncod
     """Return the function that encodes a non-NULL value of the type in text format."""
     if data_type == INT2VECTOR:
         return format_oidvector
-    if data_type.kind == TypeKind.ARRAY:
-        element = data_type.element
-        assert element is not None
-        if element.kind in (TypeKind.ARRAY, TypeKind.GEO_SHAPE):
-            return json_array_encoder(data_type)
+    if is_json_array(data_type):
+        return json_array_encoder(data_type)
+    if (element := data_type.element) is not None:
         encode_element = text_encoder(element, styles)
         is_bare = element.is_numeric or element.kind == TypeKind.BOOLEAN
         return lambda value: format_array(value, encode_element, is_bare=is_bare)

@@ -36,7 +36,7 @@ from cratepy.model.plan.row_conversions import UNCAST_VALUE_ID, KeyChange, RowCo
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.blocks import ID, VERSION
 from cratepy.types import lazy_compute as pc
-from cratepy.types.arrow import from_arrow
+from cratepy.types.arrow import from_arrow, with_elements
 from cratepy.types.casts import format_for_message
 from cratepy.types.data_types import DATETIME_KINDS, DataType
 from cratepy.types.time_formatting import iso_8601_text
@@ -186,9 +186,7 @@ def _change_key(block: RowBlock, change: KeyChange) -> None:
         if not pa.types.is_list(array.type):
             texts = array.cast(pa.binary()).to_pylist()
             return make_string_array([None if text is None else edit(text.lstrip(), change.keys) for text in texts])
-        lengths = pc.fill_null(pc.list_value_length(array), 0).to_numpy()
-        offsets = pa.array(np.concatenate(([0], np.cumsum(lengths))), pa.int32())
-        return pa.ListArray.from_arrays(offsets, edit_all(array.flatten()), type=array.type, mask=array.is_null())
+        return with_elements(array, edit_all(array.flatten()))
 
     block.columns[column.oid] = edit_all(block.columns[column.oid])
 

@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import partial
 from typing import Any, Final
-from uuid import UUID
 
 import pyarrow as pa
 
@@ -19,19 +18,15 @@ from cratepy.errors import ConversionError, UnsupportedFeature
 from cratepy.functions.stored_keys import read_stored_value
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.types.arrow import JSON_KINDS, from_arrow, is_text, stored_type
-from cratepy.types.canonical_strings import bytea_bytes, document_text, time_micros
+from cratepy.types.canonical_strings import document_text
 from cratepy.types.casts import has_time_form, to_json_value
 from cratepy.types.data_types import JSON_TEXT_KINDS, DataType, TypeKind, innermost
 from cratepy.types.input_casts import convert_raw
-from cratepy.types.temporal import (
-    TICKS_PER_DAY,
-)
+from cratepy.types.registry import definition_of
+from cratepy.types.temporal import TICKS_PER_DAY
 
-#: For each type kind, the function that converts a SQL value to the Python value that Arrow needs for the native type.
+#: Converts the SQL values of these kinds, when they are in an object, to what Arrow takes for their stored type.
 _CONVERTERS: Final[dict[TypeKind, Callable[[Any], Any]]] = {
-    TypeKind.UUID: lambda value: UUID(value).bytes,
-    TypeKind.BYTEA: bytea_bytes,
-    TypeKind.TIME: time_micros,
     TypeKind.NUMERIC: Decimal,
     TypeKind.DATE: lambda value: value // TICKS_PER_DAY,
 }
@@ -84,16 +79,10 @@ def _native_type(data_type: DataType, *, is_storage: bool = False) -> pa.DataTyp
     if _is_struct(data_type):
         return pa.struct([(f.name, _native_type(f.type, is_storage=is_storage)) for f in data_type.fields])
     if data_type.kind in JSON_KINDS | JSON_TEXT_KINDS:
-        return pa.string() if is_storage else pa.json_()
-    match data_type.kind:
-        case TypeKind.UUID:
-            return pa.binary(16) if is_storage else pa.uuid()
-        case TypeKind.BYTEA:
-            return pa.binary()
-        case TypeKind.TIME:
-            return pa.time64("us")
-        case _:
-            return _default_type(data_type)
+        native = pa.json_()
+    else:
+        native = _default_type(data_type) if (form := definition_of(data_type).in_parquet) is None else form.type
+    return native.storage_type if is_storage and isinstance(native, pa.BaseExtensionType) else native
 
 
 def _is_struct(data_type: DataType) -> bool:
@@ -103,7 +92,7 @@ def _is_struct(data_type: DataType) -> bool:
 
 def _needs_conversion(data_type: DataType) -> bool:
     """Return True if the type's values must be converted for export as a native Parquet type."""
-    return _is_struct(data_type) or data_type.kind in (TypeKind.UUID, TypeKind.BYTEA, TypeKind.TIME)
+    return _is_struct(data_type) or definition_of(data_type).in_parquet is not None
 
 
 def _native_array(array: pa.Array, column: OutputColumn) -> pa.Array:
@@ -144,7 +133,9 @@ def _native_value(value: Any, data_type: DataType) -> Any:
     is_same = converted == value and isinstance(converted, bool) == isinstance(value, bool)
     if not is_same and str(value) not in ("NaN", "Infinity", "-Infinity") and data_type.kind != TypeKind.NUMERIC:
         raise ConversionError(f"`{document_text(value)}` is not of type `{data_type.name}`")
-    return _CONVERTERS[data_type.kind](converted) if data_type.kind in _CONVERTERS else converted
+    form = definition_of(data_type).in_parquet
+    convert = _CONVERTERS.get(data_type.kind) if form is None else form.convert
+    return converted if convert is None else convert(converted)
 
 
 def _native_time(value: Any, data_type: DataType) -> Any:
