@@ -177,7 +177,7 @@ def column_type(values: Sequence[Any], *, depth: int = 0) -> DataType | None:
     kinds.discard(type(None))
     if not kinds:
         return None
-    if len(kinds) == 1 and (scalar := _SCALAR_TYPES.get(*kinds)) is not None:
+    if len(kinds) == 1 and (scalar := _SCALAR_TYPES.get(next(iter(kinds)))) is not None:
         return scalar
     if kinds == {int}:
         present = [value for value in values if value is not None]
