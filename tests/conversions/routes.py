@@ -132,7 +132,7 @@ async def by_literals(to: Sending) -> None:
 
 
 async def by_query(to: Sending) -> None:
-    """Cast a stored column, as a rewrite does too."""
+    """Cast a stored column."""
 
     async def send(rows: Rows) -> None:
         keys = f"= {rows[0][0]}" if len(rows) == 1 else f"BETWEEN {rows[0][0]} AND {rows[-1][0]}"
@@ -141,6 +141,17 @@ async def by_query(to: Sending) -> None:
 
     staged = await _stage(to)
     await _isolate(send, to.rows)
+
+
+async def by_rewrite(to: Sending, column: str) -> None:
+    """Create the table with a column of the values' own type, and change that to ``column``.
+
+    Unlike the other routes, this raises the error of a refused value, and leaves the old values in the table.
+    """
+    columns = f"k BIGINT PRIMARY KEY, v {_type_sql(to.source)}"
+    await run(to.session, f"CREATE TABLE {to.table} ({columns}) CLUSTERED INTO 1 SHARDS")
+    await by_literals(to)
+    await run(to.session, f"ALTER TABLE {to.table} ALTER COLUMN v TYPE {column} USING v::{column}")
 
 
 async def by_http_arguments(to: Sending) -> None:

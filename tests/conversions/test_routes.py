@@ -16,18 +16,21 @@ import pytest
 import trio
 
 from cratepy import limits
+from cratepy.errors import CrateError, InternalError
 from cratepy.server.session.session import Session
-from cratepy.types.data_types import TEXT
+from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT
 from cratepy.types.registry import DEFINITIONS
 from tests import effort
 from tests.conversions.differences import DIFFERENCES, Difference
-from tests.conversions.routes import ROUTES, Sending, by_arrow, open_session, run
+from tests.conversions.routes import ROUTES, Sending, by_arrow, by_literals, by_rewrite, open_session, run
 from tests.conversions.samples import DECLARED, GUESSED, USER_TYPES, Values
 
 REFUSED = "refused"
 PAGE_ROWS = 20_000
 #: The short form sends edge values alone only to these columns, which are the ones that Arrow's readers parse.
 PARSED = ("integer", "bigint", "real", "double precision", "timestamptz")
+#: The columns and sources for which a written cast, as in USING, takes more: it cuts strings, and makes true 1.
+CAST_ONLY = (("varchar(3)", TEXT), ("varchar(3)", BIGINT), ("char(3)", TEXT), ("integer", BOOLEAN))
 NOT_IN_OBJECTS = ("json", "jsonb", "mood", "pair", "int4range")
 
 
@@ -123,6 +126,58 @@ def test_a_value_has_the_same_outcome_on_every_route(tmp_path: Path) -> None:
     assert not faults, "\n".join(list(dict.fromkeys(faults))[:100])
     assert [one.what for one in DIFFERENCES if one not in used] == []
     assert next(keys) > effort.choose(short=10_000, long=1_000_000)
+
+
+async def read_values(session: Session, table: str) -> dict[int, str]:
+    await run(session, f"REFRESH TABLE {table}")
+    return {key: repr(value) for key, value in await run(session, f"SELECT k, v FROM {table}")}
+
+
+async def compare_rewrites(session: Session, folder: Path, column: str, values: Values) -> list[str]:
+    """Rewrite a column of values to a type, and describe the outcomes that differ from those of literals."""
+    chance = Random(column)
+    given = [*values.edges, *(values.draw(chance) for _ in range(effort.choose(short=20, long=200)))]
+    to = Sending(session, folder, "inserted", values.source, list(enumerate(given)))
+    await create_table(session, "inserted", column)
+    await by_literals(to)
+    expected = await read_values(session, "inserted")
+    await run(session, "DROP TABLE inserted")
+    accepted = [row for row in to.rows if row[0] in expected]
+    refused = [] if (column, values.source) in CAST_ONLY else [[row] for row in to.rows if row[0] not in expected]
+    faults = []
+    for rows in filter(None, (accepted, *refused[: effort.choose(short=1, long=20)])):
+        try:
+            await by_rewrite(to._replace(table="rewritten", rows=rows), column)
+            stored = await read_values(session, "rewritten")
+        except InternalError:
+            raise
+        except CrateError:
+            stored = {}
+        await run(session, "DROP TABLE rewritten")
+        faults += [
+            f"{to.source.name} {value!r} into {column}: {stored.get(key, REFUSED)}, not {expected.get(key, REFUSED)}"
+            for key, value in rows
+            if stored.get(key) != expected.get(key)
+        ]
+    return faults
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(effort.choose(short=300, long=3600))
+def test_a_rewrite_converts_values_as_an_insert_does(tmp_path: Path) -> None:
+    """This route is compared by itself, because each of its statements builds a new table."""
+    faults = list[str]()
+
+    async def main() -> None:
+        async with open_session(tmp_path) as session:
+            for statement in USER_TYPES:
+                await run(session, statement)
+            for column in DECLARED if effort.is_long else PARSED:
+                for values in DECLARED[column]:
+                    faults.extend(await compare_rewrites(session, tmp_path, column, values))
+
+    trio.run(main)
+    assert not faults, "\n".join(faults[:100])
 
 
 def test_every_type_of_column_is_sampled() -> None:
