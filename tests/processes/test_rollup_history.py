@@ -96,6 +96,18 @@ def test_the_steps_of_the_guide_work(db):
     assert db.run(*change, *extend) == [(1, 5, 5, 5), (2, 2, None, 4), (60, 2.5, None, None)]
 
 
+@pytest.mark.parametrize("deleted", ["v = 2", "v < 4"])
+def test_rows_that_were_deleted_since_the_last_refresh_do_not_expire_into_the_view(db, deleted):
+    db.create_table(partition="date_trunc('day', ts)")
+    db.insert(("2020-01-01 00:10", "a", 1), ("2020-01-01 23:10", "a", 2), ("2020-01-02", "b", 4))
+    db.run(f"""CREATE MATERIALIZED VIEW hourly {ONE_SHARD} WITH ("refresh.every" = 'never') AS {HOURLY}""")
+    # After the merge, the partition's statistics no longer cover the deleted rows.
+    db.run(f"DELETE FROM readings WHERE {deleted}", "OPTIMIZE TABLE readings WITH (max_num_segments = 1)")
+    expected = db.run("SELECT host, total FROM hourly")
+    db.expire()
+    assert db.run("SELECT host, total FROM hourly") == expected == [("a", 1), ("b", 4)][deleted == "v < 4" :]
+
+
 def test_the_owner_imports_corrects_and_deletes_expired_buckets(db):
     db.fill()
     db.run(

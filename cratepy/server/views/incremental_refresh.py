@@ -207,7 +207,9 @@ class IncrementalRefresh:
         times = subtract(bucketings[-1].widen(expiring.buckets) or ALL_TIMES, unite([(EARLIEST, self._find_floor())]))
         rows = await self._insert(prepared, times, self._select(prepared, expiring, is_expired=True))
         if expiring.partitions:
-            return rows, to_buckets(bucketings, (span for mark in marks.values() for span in mark.extent)), marks
+            # The stored buckets also have the rows that were deleted since the last refresh, which no extent shows.
+            present = to_buckets(bucketings, (span for mark in marks.values() for span in mark.extent))
+            return rows, unite((*present, *prepared.changes.buckets[prepared.slot])), marks
         return rows, await self.find_written_buckets() if rows else (), {}
 
     def _find_floor(self) -> int:
