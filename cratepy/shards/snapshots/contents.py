@@ -74,6 +74,11 @@ def gather_contents(
     sent = {(manifest.table_uuid, manifest.shard) for manifest in manifests}
     kept: dict[str, TableDefinition] = {}
     failures: list[str] = []
+    # A master of release 0.1.0 records no columns.
+    first_columns = snapshot.columns or {
+        uuid: {column.oid: column.name for column in history.first.tables[uuid].definition.columns}
+        for uuid in history.first.tables.keys() & snapshot.relations
+    }
     for uuid in dict.fromkeys((*snapshot.relations, *snapshot.entries)):
         definition = history.find_definition(uuid, state)
         if definition is None or (uuid not in state.tables and not _is_complete(definition, sent)):
@@ -83,7 +88,7 @@ def gather_contents(
         oids = {column.oid for column in definition.columns}
         failures += [
             f"{history.describe(uuid)}: column {name} was dropped while the snapshot was made"
-            for oid, name in snapshot.columns.get(uuid, {}).items()
+            for oid, name in first_columns.get(uuid, {}).items()
             if oid not in oids
         ]
     contents = SnapshotContents(
