@@ -26,7 +26,6 @@ import os
 import signal
 import socket
 import sys
-import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import field
 from multiprocessing.connection import Connection, wait
@@ -125,7 +124,8 @@ class _Running:
     heartbeat: Heartbeat
     started_s: float
     detector: HangDetector = field(default_factory=HangDetector)
-    #: The time at which the process is killed, once it was found to hang.
+    #: The times at which the process has to print all its stacks and is killed, once it was found to hang.
+    dump_s: float = math.inf
     kill_s: float | None = None
     is_idle: bool = False
     may_exit: bool = False
@@ -281,7 +281,11 @@ class Supervisor:
                 continue
             assert running.process.pid is not None
             if running.kill_s is not None:
-                if now_s >= running.kill_s:
+                if now_s >= running.dump_s:
+                    running.dump_s = math.inf
+                    with contextlib.suppress(ProcessLookupError):
+                        os.kill(running.process.pid, _DUMP_SIGNAL)
+                elif now_s >= running.kill_s:
                     running.process.kill()
             elif not running.detector.observe_heartbeat(running.heartbeat.count):
                 running.detector.observe_silence(read_scheduling(running.process.pid))
@@ -293,13 +297,12 @@ class Supervisor:
         pid, silent_s = running.process.pid, running.detector.silent_s
         assert pid is not None
         log.error("process %d has hung for %d s, so it is ended; the stacks of its threads follow", number, silent_s)
-        running.kill_s = self._clock.monotonic() + limits.PROCESS_STACK_DUMP_S
+        now_s = self._clock.monotonic()
+        running.dump_s, running.kill_s = now_s + limits.PROCESS_OWN_STACK_S, now_s + limits.PROCESS_STACK_DUMP_S
         with contextlib.suppress(ProcessLookupError):
             # Reading the frames of another thread can crash while it runs, so the event loop prints its own first.
             _signal_main_thread(pid, _OWN_STACK_SIGNAL)
             os.kill(pid, signal.SIGCONT)  # A stopped process handles no signal.
-            time.sleep(limits.PROCESS_OWN_STACK_S)
-            os.kill(pid, _DUMP_SIGNAL)
 
     def _on_report(self, slot: _Slot, running: _Running, report: Report | FirstProcess) -> None:
         match report:
