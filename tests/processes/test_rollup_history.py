@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import json
 import shutil
 import subprocess
 import threading
@@ -106,6 +107,41 @@ def test_rows_that_were_deleted_since_the_last_refresh_do_not_expire_into_the_vi
     expected = db.run("SELECT host, total FROM hourly")
     db.expire()
     assert db.run("SELECT host, total FROM hourly") == expected == [("a", 1), ("b", 4)][deleted == "v < 4" :]
+
+
+def test_a_rollup_has_system_columns(db):
+    db.fill()
+    db.insert(("2020-01-01 00:30", "a", 16))
+    db.run("REFRESH TABLE readings")
+    rows = db.run("SELECT total, _id, _doc, _raw, _version, _score FROM hourly")
+    assert [row[0] for row in rows] == [19, 4, 8]
+    assert len({row[1] for row in rows}) == 3
+    assert [(row[2]["total"], json.loads(row[3])["total"], *row[4:]) for row in rows] == [
+        (total, total, 1, 1) for total in (19, 4, 8)
+    ]
+    db.run("REFRESH MATERIALIZED VIEW hourly")
+    assert db.run("SELECT n FROM hourly WHERE _id = %s", parameters=[rows[0][1]]) == [(3,)]
+
+
+@pytest.mark.parametrize(
+    ("block", "undo"), [("CLOSE", "OPEN"), ('SET ("blocks.read" = true)', 'RESET ("blocks.read")')]
+)
+def test_the_stored_rows_are_read_with_a_warning_while_the_table_cannot_be(db, block, undo):
+    db.fill()
+    yearly = "SELECT date_trunc('year', hour) AS year, sum(total) AS total FROM hourly GROUP BY 1"
+    db.run(f"CREATE MATERIALIZED VIEW yearly {ONE_SHARD} AS {yearly}")
+    db.run("""ALTER TABLE hourly SET ("refresh.every" = 'never')""")
+    db.run("""ALTER TABLE yearly SET ("refresh.every" = 'never')""")
+    db.insert(("2200-01-01", "a", 16))
+    db.run("REFRESH TABLE readings", f"ALTER TABLE readings {block}")
+    for view in ("hourly", "yearly"):
+        db.notices.clear()
+        assert db.run(f"SELECT sum(total) FROM {view}") == [(15,)]
+        assert "shows the rows of its last refresh" in db.notices[0]
+        with pytest.raises(psycopg.Error, match="doesn't support or allow READ"):
+            db.run(f"REFRESH MATERIALIZED VIEW {view}")
+    db.run(f"ALTER TABLE readings {undo}")
+    assert db.run("SELECT sum(total) FROM hourly") == db.run("SELECT sum(total) FROM yearly") == [(31,)]
 
 
 def test_the_owner_imports_corrects_and_deletes_expired_buckets(db):

@@ -34,11 +34,11 @@ class TimeBound(msgspec.Struct, frozen=True):
     value: Expression
 
 
-class LateRowWarning(msgspec.Struct, frozen=True, kw_only=True):
-    """What the reader of values that cannot be merged is told if they may leave out rows."""
+class ReadWarning(msgspec.Struct, frozen=True, kw_only=True):
+    """What the reader of a rollup is told if its values may leave out rows."""
 
     text: str
-    #: True if a refresh has found such a value. Otherwise there is one only if the table has new rows at these times.
+    #: True if the plan knows that they do. Otherwise it is so only if the table has rows added at these times.
     is_due: bool
     expired_times: Spans
 
@@ -69,7 +69,7 @@ class RollupRead(msgspec.Struct, frozen=True, kw_only=True):
     reader: int | None = None
     #: What the plan takes the rollup to skip in its table.
     skipped: Boundary | None = None
-    warning: LateRowWarning | None = None
+    warning: ReadWarning | None = None
 
 
 def build_placeholder(function: str, time: Expression, slot: int) -> Call:

@@ -70,6 +70,8 @@ class Context:
         self.integer_buckets: set[str] = set()
         #: True if the statement is DDL.
         self.is_ddl = False
+        #: False while a stored query is only described, so that its tables may be closed or blocked.
+        self.reads_rows = True
         #: The views whose queries are being analyzed, the outermost first.
         self.open_views: list[RelationName] = []
         #: True if the statement stores the rows that it reads. The types of files are then inferred from all their

@@ -203,7 +203,8 @@ def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -
     if isinstance(found, ViewDefinition):
         return _name_derived_source(context, table, found.name, *_expand_view(context, found), schema)
     if isinstance(found, TableDefinition):
-        check_blocks(found, "READ")
+        if context.reads_rows:
+            check_blocks(found, "READ")
         _check_populated(context, found)
         if context.dump_mode == DUMP:
             _refuse_closed_partitions(context, found)

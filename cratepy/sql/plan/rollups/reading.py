@@ -28,6 +28,7 @@ from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.rollup_history import name_history_table
 from cratepy.model.catalog.rollups import table_of_shard
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
+from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal
@@ -48,7 +49,7 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.rollup_reads import (
     IS_RECOMPUTED,
     IS_SELECTED,
-    LateRowWarning,
+    ReadWarning,
     RollupRead,
     as_placeholder,
     build_placeholder,
@@ -70,6 +71,7 @@ from cratepy.sql.plan.rollups.definition import COUNT_ALL, GroupedScan, Rollup, 
 from cratepy.sql.plan.rollups.group_parts import GroupParts
 from cratepy.sql.plan.rollups.matching import INEQUALITIES, GroupInputs, Match, match_rollup
 from cratepy.sql.plan.rollups.stored_rows import StoredRows
+from cratepy.sql.plan.rollups.system_columns import compute_system_columns, has_system_columns
 from cratepy.sql.plan.rules.constants import Fold, fold_constants
 from cratepy.types.data_types import TypeKind
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, NULL_TIME, Spans, subtract, unite
@@ -154,8 +156,13 @@ class _Rewriter:
         if not table.definition.materialized.is_populated:
             raise ViewNotPopulated(f'materialized view "{scan.table}" has not been populated')
         rollup = self._catalog.describe(table.definition)
+        if has_system_columns(scan):
+            return compute_system_columns(scan, rollup, self._new_id, lambda own: self._expand(own, reader))
+        # A refresh must fail if it cannot read the source. A reader still gets what the view has stored.
+        blocked = self._find_blocked_source(rollup) if self._is_fresh and not self._catalog.maintained_uuid else None
+        is_fresh = self._is_fresh and blocked is None
         if self._is_fresh or rollup.join is not None:
-            self._describe_for_owner(table.definition, reads_joined=True)
+            self._describe_for_owner(table.definition, reads_joined=True, reads_first=is_fresh)
         inputs = GroupInputs(rollup, self._new_id)
         keys = [Item(self._new_id(), key.name, _find(inputs, key.expression)) for key in rollup.groups.keys]
         outputs = [_find_output(rollup, column) for column in scan.columns]
@@ -175,7 +182,7 @@ class _Rewriter:
         if parts is not None:
             having = parts.complete_conditions(having)
             results = [parts.complete_output(found[0], result) for found, result in zip(outputs, results, strict=True)]
-        read = self._add_read(rollup, str(rollup.table.name), is_fresh=self._is_fresh)
+        read = self._add_read(rollup, str(rollup.table.name), is_fresh=is_fresh)
         if reader is not None:
             progress = rollup.progress
             usable_from = progress.start if progress.start > progress.kept_from else NULL_TIME
@@ -183,6 +190,9 @@ class _Rewriter:
             self.reads[-1] = replace(read, reader=reader, wanted=wanted, usable_from=usable_from)
         if parts is not None and parts.may_leave_out and rollup.progress.has_expired_rows:
             self.reads[-1] = replace(self.reads[-1], warning=self._describe_warning(rollup))
+        if blocked is not None:
+            text = f"A materialized view shows the rows of its last refresh, because its source is {blocked}"
+            self.reads[-1] = replace(self.reads[-1], warning=ReadWarning(text=text, is_due=True, expired_times=()))
         history = {} if parts is None else parts.history
         groups = self._read_groups(inputs, read, rollup.groups.scan, self._exclude_skipped(rollup), history)
         if parts is not None and join is not None:
@@ -193,7 +203,15 @@ class _Rewriter:
         items = tuple(Item(to.id, to.name, result) for to, result in zip(scan.columns, results, strict=True))
         return Project(_filter(groups, having), items)
 
-    def _describe_warning(self, rollup: Rollup) -> LateRowWarning:
+    def _find_blocked_source(self, rollup: Rollup) -> str | None:
+        """Return why the table or a view below a rollup cannot be read, or None if they all can."""
+        for level in rollup.levels:
+            source = self._state.tables[level.groups.scan.table_uuid].definition
+            if source.is_closed or source.settings.get("blocks.read") is True:
+                return "closed" if source.is_closed else "blocked for reads"
+        return None
+
+    def _describe_warning(self, rollup: Rollup) -> ReadWarning:
         """Return the warning for a read of values that cannot be merged."""
         name, progress = rollup.table.name, rollup.progress
         view = f"materialized view '{name}'" if self._catalog.access.sees(name.schema, name.name) else "a view"
@@ -203,7 +221,7 @@ class _Rewriter:
         )
         end = rollup.expired_end
         times = () if end is None or progress.skipped is not None else unite([(EARLIEST, end)])
-        return LateRowWarning(text=text, is_due=bool(progress.incomplete), expired_times=times)
+        return ReadWarning(text=text, is_due=bool(progress.incomplete), expired_times=times)
 
     def _exclude_skipped(self, rollup: Rollup) -> list[Expression]:
         """Return the condition, if one is needed, that a row of the table has not been counted as expired."""
@@ -220,7 +238,7 @@ class _Rewriter:
             raise TypeMismatch(f"'{table.name}' has lost the timestamp column '{boundary.column}' while rows expired")
         return Column(column.oid, column.name, column.type)
 
-    def _describe_for_owner(self, table: TableDefinition, *, reads_joined: bool) -> Rollup:
+    def _describe_for_owner(self, table: TableDefinition, *, reads_joined: bool, reads_first: bool = True) -> Rollup:
         """Describe a rollup whose source is about to be read, after checking that its owner may still read that.
 
         A refresh does not read the joined tables, so it can take over expiring rows without a privilege on those.
@@ -229,6 +247,9 @@ class _Rewriter:
         rollup = self._catalog.describe(table)
         for source in table.materialized.sources[: None if reads_joined else 1]:
             Access(self._state.roles, table.materialized.owner).require("DQL", source.name.schema, source.name.name)
+        joined = rollup.join.scans if reads_joined and rollup.join is not None else ()
+        for scan in (rollup.groups.scan, *joined) if reads_first else joined:
+            check_blocks(self._state.tables[scan.table_uuid].definition, "READ")
         return rollup
 
     def _recompute(self, scan: Scan, rollup: Rollup) -> Relation:
