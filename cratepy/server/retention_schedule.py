@@ -83,8 +83,9 @@ class RetentionSchedule:
                 continue
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._stop_if_deposed, nursery.cancel_scope)
-                await self._finish_begun_work(is_paused=interval_s <= 0)
-                if 0 < interval_s <= self._clock.monotonic() - last:
+                is_round = 0 < interval_s <= self._clock.monotonic() - last
+                await self._finish_begun_work(is_paused=interval_s <= 0, is_round=is_round)
+                if is_round:
                     await self._run_round()
                     last = self._clock.monotonic()
                 nursery.cancel_scope.cancel()
@@ -94,9 +95,9 @@ class RetentionSchedule:
         await self._cluster.wait_for(lambda _state: not self._cluster.is_master, timeout_s=math.inf)
         scope.cancel()
 
-    async def _finish_begun_work(self, *, is_paused: bool) -> None:
+    async def _finish_begun_work(self, *, is_paused: bool, is_round: bool) -> None:
         """Settle the sealed tables, and repeat in subscribed tables what the retention of their publishers has done."""
-        is_due = self._clock.monotonic() - self._seals_checked_at >= limits.RETENTION_SEAL_CHECK_S
+        is_due = is_round or self._clock.monotonic() - self._seals_checked_at >= limits.RETENTION_SEAL_CHECK_S
         for uuid in list(self._unfinished.update(self._cluster.state.tables)):
             if (entry := self._cluster.state.tables.get(uuid)) is None or (record := entry.definition.expiry) is None:
                 continue
