@@ -304,9 +304,10 @@ class PlanExecutor:
 
         Nothing is inserted if no table was created. If the insert fails, the table remains.
         """
-        created = await run_command(plan.command, self._cluster)
-        if created.rowcount == 0:
-            return created
+        if plan.insert.table_uuid not in self._cluster.state.tables:  # Otherwise an earlier attempt has created it.
+            created = await run_command(plan.command, self._cluster)
+            if created.rowcount == 0:
+                return created
         result = await self._writes.insert(plan.insert, context)
         await self._writes.refresh(RefreshPlan(tables=(plan.insert.table_uuid,)))
         return result

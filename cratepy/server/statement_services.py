@@ -36,6 +36,7 @@ from cratepy.model.plan.plans import CompiledStatement, DeclarePlan, SessionCall
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.server.backups.schedule import BackupSchedule
 from cratepy.server.session.compiling import Compiler
+from cratepy.server.session.created_tables import hide_created, keep_created
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session, SessionServices
 from cratepy.server.views.history import ViewHistory
@@ -197,8 +198,9 @@ class StatementServices:
         if without:
             nodes = {node_id: node for node_id, node in state.nodes.items() if node_id not in without}
             state = msgspec.structs.replace(state, nodes=nodes)
-        work = partial(self._compile, compiled.text, view, compiled.parameter_types, state)
+        work = partial(self._compile, compiled.text, view, compiled.parameter_types, hide_created(compiled.plan, state))
         (again,) = await self.for_sessions.compiler.run(compiled.text, work)
+        again = msgspec.structs.replace(again, plan=keep_created(compiled.plan, again.plan, state))
         if compiled.is_described:
             pairs = zip(compiled.columns or (), again.columns or (), strict=False)
             if any(_differ_on_the_wire(described.type, column.type) for described, column in pairs):

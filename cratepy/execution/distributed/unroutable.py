@@ -45,21 +45,19 @@ def node_lost_error(node_name: str) -> NodeUnavailable:
 
 
 def shard_failure_error(failure: CrateError, phases: Sequence[Phase], state: ClusterState) -> Exception:
-    """Return the exception to raise for a failed shard copy: a retryable Unroutable if other started copies exist,
-    otherwise ``failure``.
+    """Return the exception to raise for a failed or closed shard copy.
 
-    The next cluster state says which copy the retry should read.
+    It is a retryable Unroutable if other started copies exist or a table is gone, and otherwise ``failure``. The next
+    cluster state says which copy the retry should read.
     """
-    tables = state.tables
-    has_others = any(
+    tables, sources = state.tables, [source for phase in phases for source in phase.shards]
+    may_retry = any(source.table_uuid not in tables for source in sources) or any(
         copy.state == "started" and copy.node_id != source.node_id
-        for phase in phases
-        for source in phase.shards
+        for source in sources
         for number in source.shards
-        if source.table_uuid in tables
         for copy in tables[source.table_uuid].routing[number].copies
     )
-    return Unroutable(failure) if has_others else failure
+    return Unroutable(failure) if may_retry else failure
 
 
 def missing_shards_error(node_name: str, missing: Sequence[str], state: ClusterState) -> Unroutable:
