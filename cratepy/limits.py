@@ -1252,6 +1252,8 @@ TRIM_CHANGE_BYTES: Final = 96 * MIB
 TIGHT_MEMORY_BYTES: Final = 4_096 * MIB
 #: Statements for which a node keeps EXPLAIN ANALYZE metrics.
 PROFILES_MAX: Final = 64
+#: The values of ``closed_access_paths`` that a node keeps in parsed form.
+CLOSED_PATH_LISTS_MAX: Final = 256
 #: The engine decodes Parquet files itself if there are at most this many.
 DECODED_FILES_MAX: Final = 1_024
 #: Larger batches are sent uncompressed, because the receiver decompresses on the event loop.

@@ -14,8 +14,7 @@ from cratepy.execution.batches import batch_of
 from cratepy.model.catalog.guessed_types import find_widened
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, ScanColumn, output_columns
-from cratepy.model.settings.access_paths import AccessPath, is_open
-from cratepy.model.settings.session_settings import FORCE_OPTIMIZATIONS
+from cratepy.model.settings.access_paths import AccessPath, is_forced, is_open
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.column_index import IndexSearch
@@ -193,8 +192,7 @@ def forces_optimizations(context: StatementContext) -> bool:
 
     Tests use this to reach them with small tables. Disabling the ``short_fragments`` access path implies it.
     """
-    settings = context.settings
-    return settings.get(FORCE_OPTIMIZATIONS) == "on" or not is_open(AccessPath.SHORT_FRAGMENTS, settings)
+    return is_forced(context)
 
 
 def list_block_rows(

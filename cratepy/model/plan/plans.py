@@ -44,6 +44,7 @@ from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item, KeyRead, Limit, OutputColumn, Project, Relation, RowCount, Sort
 from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.model.plan.row_conversions import RowConversion
+from cratepy.model.settings.access_paths import PathNotes, add_former_names
 from cratepy.types.data_types import DataType, Field
 
 
@@ -810,6 +811,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     is_ingest: bool = False
     #: Notices that are sent with every result.
     notices: tuple[str, ...] = ()
+    #: The access paths that the compiler took or declined. Each execution starts with a copy.
+    path_notes: PathNotes = {}
 
 
 class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
@@ -855,6 +858,12 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes_max: int | None = None
     #: True for the refresh of a materialized view, which gives way to the statements of clients.
     is_background: bool = False
+    #: The access paths that the statement took or declined. All copies of the context on one node share them.
+    path_notes: PathNotes = {}
+
+    def for_other_node(self) -> StatementContext:
+        """Return the context to send to another node, which makes its own notes."""
+        return msgspec.structs.replace(self, settings=add_former_names(self.settings), path_notes={})
 
     def with_parameters(self, parameters: Sequence[Any]) -> StatementContext:
         """Return a copy of the context with other parameters, for one row of a bulk request."""

@@ -1,122 +1,438 @@
-"""Names the access paths and other optimizations that a statement may use, so that a session can disable each of them.
+"""Declares the access paths, which are the shortcuts that a statement may take, and runs them.
 
 Every access path returns the same result as the general path, only faster. ``SET closed_access_paths = 'few_rows,
 top_k'`` (or ``'all'``) disables ("closes") paths for a session: if a result changes, that path has a bug. The setting
-is sent with the statement, so it applies on every node. The code that implements a path calls :func:`is_open` at its
-entry point; docs/architecture/access-paths.md says where each one is.
+is sent with the statement, so it applies on every node.
+
+:func:`run_path` checks that setting, tries the path, and notes for the statement whether the path was taken or why it
+declined. EXPLAIN ANALYZE, sys.jobs_log and the metrics show those notes. The functions here may be called on any
+thread. See docs/architecture/access-paths.md, whose table is generated from :class:`AccessPath`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import functools
+import threading
+import time
+from collections.abc import Awaitable, Callable, Mapping
 from enum import StrEnum
-from typing import Final
+from typing import Final, Protocol, Self, TypeVar, TypeVarTuple
 
+import msgspec
+
+from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.schema import SettingValue
 
+_T = TypeVar("_T")
+_Arguments = TypeVarTuple("_Arguments")
+
 #: The session setting that lists the disabled access paths.
 CLOSED_PATHS: Final = "closed_access_paths"
+#: The session setting that makes paths apply even where they do not pay.
+FORCE_OPTIMIZATIONS: Final = "force_optimizations"
+#: The reason in the note of a path that was taken, and in that of a path that the session has closed.
+TAKEN: Final = ""
+CLOSED: Final = "it is closed"
+
+_READS, _WRITES, _BOTH = ("reads",), ("writes",), ("reads", "writes")
 
 
 class AccessPath(StrEnum):
-    """An optimization that a session can disable. Each value is the name used in ``closed_access_paths``."""
+    """A shortcut that a session can disable. Each value is the name used in ``closed_access_paths``."""
 
-    #: Statements that do not have to wait run inline on the event loop, without a job.
-    EVENT_LOOP = "event_loop"
-    #: A SELECT by primary key asks the primaries for those rows. If closed: a scan, which sees the last refresh.
-    KEY_READS = "key_reads"
-    #: A query reuses the plan of one whose text differs only in the literals that it compares with.
-    PLAN_TEMPLATES = "plan_templates"
-    #: ``SELECT count(*) FROM t`` adds up the row counts that the shards keep.
-    ROW_COUNTS = "row_counts"
-    #: A SELECT without FROM is evaluated directly on the node that receives it.
-    CONSTANT_ROWS = "constant_rows"
-    #: The elements of unnested arrays that come with a statement are used directly as its rows.
-    UNNESTED_ARRAYS = "unnested_arrays"
-    #: Small inputs are filtered, projected and counted in Python.
-    FEW_ROWS = "few_rows"
-    #: Plain groups and sorts of a few thousand rows are computed with NumPy. If closed: by the engine.
-    SMALL_BATCHES = "small_batches"
-    #: The engine runs a fragment with a small input in one call. If closed: small inputs take the paths meant for large
-    #: ones.
-    SHORT_FRAGMENTS = "short_fragments"
-    #: ``ORDER BY _score DESC LIMIT k``: each shard returns only its top k rows.
-    TOP_K = "top_k"
-    #: Text indexes find the rows of a MATCH and of selective ``=``, IN and LIKE. Closed: every row is tested.
-    TEXT_INDEX = "text_index"
-    #: knn_match uses the vector indexes, which may miss a neighbour.
-    VECTOR_INDEX = "vector_index"
-    #: Sub-columns of objects are read from their own columns. If closed: they are extracted from the whole object.
-    OBJECT_PARTS = "object_parts"
-    #: Blocks whose statistics rule out the filter are not read.
-    BLOCK_STATISTICS = "block_statistics"
-    #: Selective comparisons on scalar columns use per-block indexes.
-    COLUMN_INDEX = "column_index"
-    #: A scan applies comparisons with constants itself if few rows pass. If closed: the filter tests those rows.
-    ROW_SELECTION = "row_selection"
-    #: A scan finds the first rows by one column, overall or of each group, from the bounds of shards and blocks.
-    LEADING_ROWS = "leading_rows"
-    #: Predicates are evaluated on dictionary and frame-of-reference codes, before rows are decoded.
-    CODE_FILTERS = "code_filters"
-    #: Strings are grouped by their dictionary codes, and time buckets by their numbers within each block.
-    CODE_GROUPS = "code_groups"
-    #: Late materialization: filters and ORDER BY with LIMIT select their rows before the other columns are read.
-    LATE_READING = "late_reading"
-    #: Runtime filters: the keys of a join's small side restrict the rows that scans of the other side read.
-    JOIN_FILTERS = "join_filters"
-    #: A join whose input turns out to have no repeated key runs like one on a primary key, without cancellation checks.
-    UNDECLARED_KEYS = "undeclared_keys"
-    #: An aggregation that occurs several times in a statement is computed once on each node.
-    SHARED_GROUPS = "shared_groups"
-    #: The groups of ROLLUP, CUBE and GROUPING SETS are merged from the finest ones. If closed: computed from the rows.
-    SUBTOTALS = "subtotals"
-    ROLLUPS = "rollups"
-    #: A scan that fits in memory is read completely before the engine starts. If closed: block by block, on demand.
-    WHOLE_SCANS = "whole_scans"
-    #: Aggregations and joins are tried in memory first. If closed: aggregations spill to files and joins use
-    #: sort-merge.
-    IN_MEMORY = "in_memory"
-    #: Local files whose rows are grouped or sorted are read by the engine's threads. If closed: all rows are read
-    #: first.
-    FILES_IN_ENGINE = "files_in_engine"
-    #: Table sizes determine the exchanges and the join order. If closed: every table is assumed to be possibly large.
-    TABLE_SIZES = "table_sizes"
-    #: A query reads the nearest copy of each shard, or the one that spreads the load. If closed: the primary.
-    REPLICA_READS = "replica_reads"
-    #: A filter on the routing column selects the shards, and so the nodes, that a scan reads.
-    SHARD_PRUNING = "shard_pruning"
-    #: Rows that are grouped or joined by their routing columns stay on their nodes. If closed: they are exchanged.
-    COLOCATION = "colocation"
-    #: The rows of a very frequent join key are spread over all nodes. If closed: one node joins them all.
-    SKEWED_KEYS = "skewed_keys"
-    #: For ORDER BY count DESC with LIMIT, nodes exchange only the groups that may be among the largest.
-    TOP_GROUPS = "top_groups"
-    #: A query that reads few rows gets them from other nodes in the reply to one request. If closed: through streams.
-    SMALL_QUERIES = "small_queries"
-    #: A single row is written as a tuple, without Arrow.
-    SINGLE_WRITES = "single_writes"
-    #: Objects that fit their column as it is are stored without a cast. If closed: every key is cast and fitted.
-    KNOWN_OBJECTS = "known_objects"
-    #: The expressions of a write call their functions' Arrow kernels directly. If closed: Python or the engine.
-    DIRECT_KERNELS = "direct_kernels"
-    #: Generated ids keep a batch on one shard, and are not looked up. If closed: its rows are spread over all shards.
-    ID_POOLS = "id_pools"
-    #: Small bulk inserts that arrive together are written as one batch. If closed: each on its own.
-    COMBINED_INSERTS = "combined_inserts"
-    #: A long VALUES list of literals is read without a syntax tree.
-    LITERAL_ROWS = "literal_rows"
+    #: The statements that it speeds up: "reads", "writes" or both.
+    serves: tuple[str, ...]
+    #: The modules that implement it, separated by commas.
+    modules: str
+    #: What it applies to, and what happens instead if it is closed. Both are Markdown.
+    description: str
+    when_closed: str
+
+    def __new__(cls, name: str, serves: tuple[str, ...], modules: str, description: str, when_closed: str) -> Self:
+        path = str.__new__(cls, name)
+        path._value_ = name
+        path.serves, path.modules, path.description, path.when_closed = serves, modules, description, when_closed
+        return path
+
+    # fmt: off
+    EVENT_LOOP = (
+        "event_loop", _BOTH, "execution.fast_path",
+        "Key lookups, constants, short full-text searches and single-row writes. They finish, or start on the row's "
+        "node, in the socket's read callback.",
+        "The statement runs in a task.",
+    )
+    KEY_READS = (
+        "key_reads", _READS, "sql.plan.direct_reads, execution.scan.key_reads",
+        "A SELECT by primary key, with or without sorting, limits and expressions",
+        "The table is scanned, and **a scan sees only the last refresh**.",
+    )
+    PLAN_TEMPLATES = (
+        "plan_templates", _READS, "server.session.plan_templates",
+        "A query that differs from known ones only in the literals that it compares with.",
+        "Each text is compiled.",
+    )
+    ROW_COUNTS = (
+        "row_counts", _READS, "sql.plan.direct_reads, execution.scan.table_counts",
+        "`SELECT count(*) FROM t`",
+        "A scan counts the rows.",
+    )
+    CONSTANT_ROWS = (
+        "constant_rows", _READS, "execution.rows.constant_rows",
+        "A SELECT of literals and parameters without FROM",
+        "The engine runs it.",
+    )
+    UNNESTED_ARRAYS = (
+        "unnested_arrays", _BOTH, "execution.rows.unnested_arrays",
+        "Arrays that come with the statement, as in `SELECT * FROM unnest($1, $2)` or `SELECT unnest($1), "
+        "unnest($2)`, alone or in an INSERT",
+        "The engine unnests them.",
+    )
+    FEW_ROWS = (
+        "few_rows", _READS, "execution.rows.executor",
+        "Filters, projections, sorts and counts over a few rows, computed in Python",
+        "The engine runs them.",
+    )
+    SMALL_BATCHES = (
+        "small_batches", _READS, "execution.rows.array_executor",
+        "Simple aggregations, sorts, limits and unions over up to 65,536 rows, or twice as many that are only "
+        "grouped, computed with NumPy",
+        "The engine runs them.",
+    )
+    SHORT_FRAGMENTS = (
+        "short_fragments", _READS, "execution.local_operators",
+        "Fragments over few rows, run in one call of the engine",
+        "The engine streams the result.",
+    )
+    TOP_K = (
+        "top_k", _READS, "sql.plan.optimizer, execution.scan.top_k",
+        "`ORDER BY _score DESC LIMIT k`",
+        "All matches are sorted.",
+    )
+    TEXT_INDEX = (
+        "text_index", _READS, "sql.plan.optimizer, execution.scan.index_scans",
+        "MATCH, and selective `=`, IN and LIKE on columns with a text index",
+        "Every row is tested.",
+    )
+    VECTOR_INDEX = (
+        "vector_index", _READS, "storage.read.vectors",
+        "`knn_match` in large segments. **The index may miss a neighbour.**",
+        "All vectors are compared.",
+    )
+    OBJECT_PARTS = (
+        "object_parts", _READS, "sql.plan.optimizer",
+        "Sub-columns of objects, read from their own stored columns",
+        "They are extracted from the whole objects.",
+    )
+    BLOCK_STATISTICS = (
+        "block_statistics", _READS, "execution.scan.pruning, execution.scan.top_k_pruning",
+        "Skipping blocks that cannot pass the filter, or cannot hold the requested `min` or `max`",
+        "All blocks are read.",
+    )
+    COLUMN_INDEX = (
+        "column_index", _READS, "storage.read.column_index",
+        "Selective `=`, IN, ranges and prefixes on scalar columns, and posting lists of dictionary-encoded strings",
+        "Every row of the blocks is tested.",
+    )
+    ROW_SELECTION = (
+        "row_selection", _READS, "execution.scan.row_selection",
+        "Comparisons of numbers and times with constants, and `=` and IN on strings, if few rows pass",
+        "The filter tests those rows.",
+    )
+    LEADING_ROWS = (
+        "leading_rows", _READS, "execution.scan.leading_rows",
+        "The first rows by a number or time, overall or in each group: ORDER BY with LIMIT, `min`, `max`, `min_by`, "
+        "`max_by` and DISTINCT ON",
+        "The rows of all shards and blocks are candidates.",
+    )
+    CODE_FILTERS = (
+        "code_filters", _READS, "execution.scan.dictionary_filters",
+        "Conditions on one low-cardinality column, evaluated on its dictionary if they are expensive or the scan is "
+        "too large for the cache",
+        "The engine tests every row.",
+    )
+    CODE_GROUPS = (
+        "code_groups", _READS, "execution.scan.dictionary_groups, execution.scan.block_groups",
+        "GROUP BY and DISTINCT on long low-cardinality strings and on functions of them, by dictionary code. Simple "
+        "aggregates by time buckets and tags, computed and cached for each block.",
+        "The engine groups the values.",
+    )
+    LATE_READING = (
+        "late_reading", _READS, "execution.scan.late_materialization",
+        "Late materialization for ORDER BY with LIMIT, and for filters on wide rows",
+        "All selected columns of all rows are read.",
+    )
+    JOIN_FILTERS = (
+        "join_filters", _READS, "execution.scan.runtime_filters, execution.distributed.key_summaries",
+        "Runtime filters for scans below a join whose other side is small, and for the larger side of a partitioned "
+        "join before it is sent",
+        "The join drops the rows.",
+    )
+    UNDECLARED_KEYS = (
+        "undeclared_keys", _READS, "execution.scan.undeclared_keys",
+        "A join runs like one on a primary key if the values of an input prove that its key is unique",
+        "The join checks for cancellation.",
+    )
+    SHARED_GROUPS = (
+        "shared_groups", _READS, "sql.plan.distribute.common_subplans, execution.scan.reduction",
+        "The same aggregation of the same tables twice in a statement or its subqueries",
+        "Each one is computed.",
+    )
+    SUBTOTALS = (
+        "subtotals", _READS, "sql.analyze.query.grouping_sets",
+        "ROLLUP, CUBE and GROUPING SETS whose aggregates can be split",
+        "Every row is aggregated once for each set.",
+    )
+    ROLLUPS = (
+        "rollups", _READS, "sql.plan.rollups.matching",
+        "Aggregations of a table that can be computed from one of its [incremental materialized views](rollups.md)",
+        "The table's rows are aggregated.",
+    )
+    WHOLE_SCANS = (
+        "whole_scans", _READS, "execution.engine.input_tables",
+        "Scans that fit in memory, read before the engine starts",
+        "They are streamed block by block.",
+    )
+    IN_MEMORY = (
+        "in_memory", _READS, "execution.engine.engine, execution.distributed.phases",
+        "Aggregations and joins that fit in the memory pool",
+        "They spill whatever their size: groups go through files, and joins use sort-merge.",
+    )
+    FILES_IN_ENGINE = (
+        "files_in_engine", _READS, "execution.engine.parquet, execution.engine.streamed_inputs",
+        "Local files whose rows are grouped or sorted. The engine decodes Parquet itself, and consumes the chunks of "
+        "a query's only file as they are read.",
+        "All rows are read first, into memory and then into a file.",
+    )
+    TABLE_SIZES = (
+        "table_sizes", _READS, "sql.compiler",
+        "Join order by estimated size, and broadcasts of small join inputs",
+        "Joins run in the written order, partitioned by their keys.",
+    )
+    REPLICA_READS = (
+        "replica_reads", _READS, "sql.plan.distribute.placement",
+        "Scans of tables with replicas, which read the nearest copies or those that spread the load",
+        "The primaries are read.",
+    )
+    SHARD_PRUNING = (
+        "shard_pruning", _READS, "functions.shard_pruning",
+        "`=`, IN and `= ANY` on the routing column, with literals or parameters",
+        "All shards are read.",
+    )
+    COLOCATION = (
+        "colocation", _READS, "sql.plan.distribute.locality",
+        "GROUP BY, DISTINCT, windows and joins on the routing columns, which run on the nodes that hold the rows",
+        "Rows or partial groups are exchanged.",
+    )
+    SKEWED_KEYS = (
+        "skewed_keys", _READS, "execution.distributed.key_summaries",
+        "Joins of two partitioned sides. The rows of a very frequent key are spread over all nodes.",
+        "One node joins all rows of a key.",
+    )
+    TOP_GROUPS = (
+        "top_groups", _READS, "execution.distributed.key_summaries",
+        "`ORDER BY count(…) DESC LIMIT k` above groups that are merged on several nodes",
+        "All partial groups are exchanged.",
+    )
+    SMALL_QUERIES = (
+        "small_queries", _READS, "execution.distributed.small_queries",
+        "Queries that read small tables, or look up few rows of large ones, on other nodes. Each node replies to one "
+        "request with its rows.",
+        "The rows travel in streams.",
+    )
+    SINGLE_WRITES = (
+        "single_writes", _WRITES, "execution.writes.rows.program",
+        "INSERT, UPDATE and DELETE of one row by its key",
+        "The row is processed in Arrow columns.",
+    )
+    KNOWN_OBJECTS = (
+        "known_objects", _WRITES, "execution.writes.rows.known_objects",
+        "Written objects that have no new key and whose values already have the right types",
+        "Every key is cast and fitted.",
+    )
+    DIRECT_KERNELS = (
+        "direct_kernels", _WRITES, "execution.engine.direct_kernels",
+        "Generated columns and other expressions of a write, such as `date_trunc('day', ts)`",
+        "They are computed row by row or by the engine.",
+    )
+    ID_POOLS = (
+        "id_pools", _WRITES, "execution.writes.rows.id_pools",
+        "Small batches and consecutive single rows for a table without a primary key, whose generated ids all route "
+        "to one shard",
+        "The rows are spread over all shards.",
+    )
+    COMBINED_INSERTS = (
+        "combined_inserts", _WRITES, "execution.writes.combining",
+        "Small HTTP bulk inserts of one statement that arrive together",
+        "Each request is written on its own.",
+    )
+    LITERAL_ROWS = (
+        "literal_rows", _BOTH, "sql.parse.parser",
+        "Long VALUES lists of literals",
+        "The grammar parses them.",
+    )
+    # fmt: on
 
 
-_ALL: Final = ", ".join(AccessPath)
-#: The names of earlier versions, which are still accepted.
-_FORMER_NAMES: Final = {"key_texts": AccessPath.PLAN_TEMPLATES}
+_BY_NAME: Final = {path.value: path for path in AccessPath}
+#: The names of earlier versions, which are still accepted: each with the path that now does its job, or None.
+FORMER_NAMES: Final[Mapping[str, AccessPath | None]] = {
+    "key_texts": AccessPath.PLAN_TEMPLATES,
+}
+
+
+class PathWork(msgspec.Struct, array_like=True):
+    """What a path did for a statement that is measured, summed over its attempts. None stands for not counted."""
+
+    rows: int | None = None
+    blocks: int | None = None
+    seconds: float | None = None
+
+
+#: The notes of a statement, in the order in which they were first made. A key is the name of a path and its reason for
+#: declining, or TAKEN. A path that is tried several times can have several notes.
+PathNotes = dict[tuple[str, str], PathWork | None]
+_WORK_LOCK: Final = threading.Lock()
+
+
+class PathScope(Protocol):
+    """A statement for which paths are tried: its ``StatementContext``, or its :class:`PlanningScope`."""
+
+    @property
+    def settings(self) -> Mapping[str, SettingValue]: ...
+    @property
+    def path_notes(self) -> PathNotes: ...
+    @property
+    def is_profiled(self) -> bool: ...
+
+
+class PlanningScope(msgspec.Struct, frozen=True):
+    """The scope of a statement that is being compiled. Its notes stay with the plan, and count for every execution."""
+
+    settings: Mapping[str, SettingValue] = {}
+    path_notes: PathNotes = {}
+    is_profiled: bool = False
+
+
+class Declined(msgspec.Struct, frozen=True):
+    """The answer of a path that leaves a statement to the general path.
+
+    Users read the ``reason``, which completes "declined because". It must hold no value or count of a statement, and
+    no name that its user may not see.
+    """
+
+    reason: str
+
+
+def run_path(
+    path: AccessPath, scope: PathScope, attempt: Callable[[*_Arguments], _T | Declined | None], *arguments: *_Arguments
+) -> _T | None:
+    """Call ``attempt`` unless the path is closed, and note the outcome. Return its result if the path was taken.
+
+    ``attempt`` returns None if the statement has nothing to do with the path, which leaves no note.
+    """
+    if not may_try(path, scope):
+        return None
+    started = time.perf_counter() if scope.is_profiled else None
+    return _note_outcome(path, scope, attempt(*arguments), started)
+
+
+async def run_path_async(
+    path: AccessPath,
+    scope: PathScope,
+    attempt: Callable[[*_Arguments], Awaitable[_T | Declined | None]],
+    *arguments: *_Arguments,
+) -> _T | None:
+    """Do what :func:`run_path` does, for an attempt that waits."""
+    if not may_try(path, scope):
+        return None
+    started = time.perf_counter() if scope.is_profiled else None
+    return _note_outcome(path, scope, await attempt(*arguments), started)
+
+
+def take_path(path: AccessPath, scope: PathScope, *, unless: str = TAKEN) -> bool:
+    """Run a path that is only a decision. Return True if it is open and ``unless`` gives no reason to decline."""
+    if not may_try(path, scope):
+        return False
+    scope.path_notes.setdefault((path, unless), None)
+    return not unless
+
+
+def pays(scope: PathScope, is_worthwhile: bool) -> bool:
+    """Return a path's own estimate of whether it pays, or True if paths are forced."""
+    return is_worthwhile or is_forced(scope)
+
+
+def is_forced(scope: PathScope) -> bool:
+    """Return True if paths apply whatever the size of the input, which lets tests reach them with small tables.
+
+    Closing ``short_fragments`` implies it.
+    """
+    settings = scope.settings
+    return settings.get(FORCE_OPTIMIZATIONS) == "on" or not is_open(AccessPath.SHORT_FRAGMENTS, settings)
+
+
+def may_try(path: AccessPath, scope: PathScope) -> bool:
+    """Return True if the path is open, and otherwise note that it is closed.
+
+    A path whose outcome is known only later, or elsewhere, calls this first and then :func:`note_path`.
+    """
+    closed = scope.settings.get(CLOSED_PATHS)
+    if not closed or path not in _parse_closed_paths(closed):
+        return True
+    scope.path_notes[path, CLOSED] = None
+    return False
+
+
+def note_path(
+    path: AccessPath, scope: PathScope, reason: str = TAKEN, *, rows: int | None = None, blocks: int | None = None
+) -> None:
+    """Note that a path was taken, or its reason for declining.
+
+    ``rows`` and ``blocks`` are what the path returned or left to be read. They are kept only under EXPLAIN ANALYZE.
+    """
+    if scope.is_profiled:
+        add_notes(scope.path_notes, {(path, reason): PathWork(rows, blocks)})
+    else:
+        scope.path_notes[path, reason] = None
+
+
+def add_notes(notes: PathNotes, more: PathNotes) -> None:
+    """Add ``more`` to the notes of a statement, summing the work of equal notes."""
+    with _WORK_LOCK:
+        for key, work in more.items():
+            known = notes.get(key)
+            if known is not None and work is not None:
+                pairs = zip(msgspec.structs.astuple(known), msgspec.structs.astuple(work), strict=True)
+                notes[key] = PathWork(*(new if old is None else old + (new or 0) for old, new in pairs))
+            else:
+                notes[key] = known or work
+
+
+def _note_outcome(
+    path: AccessPath, scope: PathScope, outcome: _T | Declined | None, started: float | None
+) -> _T | None:
+    if outcome is None:
+        return None
+    reason, result = (outcome.reason, None) if isinstance(outcome, Declined) else (TAKEN, outcome)
+    if started is None:
+        scope.path_notes[path, reason] = None
+    else:
+        add_notes(scope.path_notes, {(path, reason): PathWork(seconds=time.perf_counter() - started)})
+    return result
 
 
 def is_open(path: AccessPath, settings: Mapping[str, SettingValue]) -> bool:
     """Return True unless the setting ``closed_access_paths`` disables this way of executing statements."""
     closed = settings.get(CLOSED_PATHS)
-    return closed is None or path not in str(closed).split(", ")
+    return not closed or path not in _parse_closed_paths(closed)
+
+
+@functools.lru_cache(maxsize=limits.CLOSED_PATH_LISTS_MAX)
+def _parse_closed_paths(text: SettingValue) -> frozenset[AccessPath]:
+    """Return the paths that a canonical value closes. It may come from a node of another version."""
+    paths = (_BY_NAME.get(name) or FORMER_NAMES.get(name) for name in str(text).split(", "))
+    return frozenset(path for path in paths if path is not None)
 
 
 def close_inline_paths(settings: Mapping[str, SettingValue]) -> dict[str, SettingValue]:
@@ -129,15 +445,24 @@ def close_inline_paths(settings: Mapping[str, SettingValue]) -> dict[str, Settin
     return {**settings, CLOSED_PATHS: normalize_closed_paths(",".join((*paths, str(settings.get(CLOSED_PATHS, "")))))}
 
 
+def add_former_names(settings: dict[str, SettingValue]) -> dict[str, SettingValue]:
+    """Return the settings for another node, which may know a closed path only by one of its former names."""
+    if not (text := settings.get(CLOSED_PATHS)):
+        return settings
+    closed = _parse_closed_paths(text)
+    former = [name for name, path in FORMER_NAMES.items() if path in closed or len(closed) == len(AccessPath)]
+    return {**settings, CLOSED_PATHS: ", ".join((str(text), *former))}
+
+
 def normalize_closed_paths(text: str) -> str:
     """Validate a value of ``closed_access_paths`` and return its canonical form: each name once, with ``all`` expanded.
 
-    Raises SQLParseError for an unknown name.
+    A former name is replaced by its successor, or dropped if it has none. Raises SQLParseError for an unknown name.
     """
     names = {name.strip().lower() for name in text.split(",")} - {""}
-    names = {_FORMER_NAMES.get(name, name) for name in names}
     if names == {"all"}:
-        return _ALL
-    for name in sorted(names.difference(AccessPath)):
-        raise SQLParseError(f'Unknown access path "{name}". Known are: all, {_ALL}')
-    return ", ".join(path for path in AccessPath if path in names)
+        return ", ".join(AccessPath)
+    for name in sorted(names.difference(_BY_NAME, FORMER_NAMES)):
+        raise SQLParseError(f'Unknown access path "{name}". Known are: all, {", ".join(AccessPath)}')
+    closed = _parse_closed_paths(", ".join(names))
+    return ", ".join(path for path in AccessPath if path in closed)

@@ -13,7 +13,7 @@ from typing import Final
 
 from cratepy import CRATEDB_VERSION, POSTGRES_VERSION
 from cratepy.limits import IDENTIFIER_BYTES_MAX
-from cratepy.model.settings.access_paths import CLOSED_PATHS
+from cratepy.model.settings.access_paths import CLOSED_PATHS, FORCE_OPTIMIZATIONS
 from cratepy.settings import Setting, SettingScope
 
 _declare: Final = partial(Setting, SettingScope.SESSION)
@@ -149,7 +149,6 @@ POSTGRES_DEFAULTS: Final = {CATALOG_TYPES: "postgres", TIMESTAMP_PRECISION: "6"}
 DUMP_MODE: Final = "dump_mode"
 DUMP: Final = "dump"
 RESTORE: Final = "restore"
-FORCE_OPTIMIZATIONS: Final = "force_optimizations"
 TIME_ZONE: Final = "timezone"
 SQL_DIALECT: Final = "sql_dialect"
 SQL_DIALECTS: Final = (

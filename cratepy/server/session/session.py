@@ -730,6 +730,7 @@ class Session:
             if compiled.reads_catalog
             else None,
             is_background=bool(self.maintained_uuid),
+            path_notes=compiled.path_notes.copy(),
             duration_ms_max=ceilings.statement_ms_max,
             memory_bytes_max=ceilings.statement_bytes_max,
         )

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
 from cratepy.errors import SQLParseError
 from cratepy.model.settings.access_paths import CLOSED_PATHS, AccessPath, is_open, normalize_closed_paths
 from cratepy.server.session.session_settings import SessionSettings
+from tests.reference.access_paths import PAGE, build_page
 
 
 def test_all_paths_are_open_unless_the_session_names_them() -> None:
@@ -32,6 +31,5 @@ def test_an_unknown_name_is_refused_with_a_list_of_the_known_ones() -> None:
         normalize_closed_paths("top_k, few")
 
 
-def test_the_manual_lists_every_access_path() -> None:
-    manual = (Path(__file__).parents[3] / "docs/architecture/access-paths.md").read_text(encoding="utf-8")
-    assert [line.split("`")[1] for line in manual.splitlines() if line.startswith("| `")] == list(AccessPath)
+def test_the_table_in_the_manual_is_generated_from_the_records() -> None:
+    assert PAGE.read_text(encoding="utf-8") == build_page(), "run `python -m tests.reference.access_paths`"

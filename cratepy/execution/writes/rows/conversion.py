@@ -50,7 +50,8 @@ def encode_conversion(conversion: RowConversion, context: StatementContext) -> b
     """Encode a conversion for the cluster state, with the parts of its statement's context that
     expressions can read.
     """
-    return msgspec.msgpack.encode((conversion, msgspec.structs.replace(context, text="", secrets=(), drawn=None)))
+    kept = msgspec.structs.replace(context, text="", secrets=(), drawn=None, path_notes={})
+    return msgspec.msgpack.encode((conversion, kept))
 
 
 def convert_rows(engine: Engine, table: TableDefinition, rows: pa.RecordBatch) -> pa.RecordBatch:
