@@ -1254,6 +1254,8 @@ TIGHT_MEMORY_BYTES: Final = 4_096 * MIB
 PROFILES_MAX: Final = 64
 #: The values of ``closed_access_paths`` that a node keeps in parsed form.
 CLOSED_PATH_LISTS_MAX: Final = 256
+#: The combinations of access paths that a node counts separately, before it adds them to the total of each path.
+PATH_COMBINATIONS_MAX: Final = 256
 #: The engine decodes Parquet files itself if there are at most this many.
 DECODED_FILES_MAX: Final = 1_024
 #: Larger batches are sent uncompressed, because the receiver decompresses on the event loop.

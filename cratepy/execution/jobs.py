@@ -24,7 +24,7 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import Condition, CrateError, JobKilled, StatementTimeout, TooManyRequests, first_cause
 from cratepy.execution.file_reports import FileReport
-from cratepy.execution.job_metrics import CompletionEvent, DurationHistogram
+from cratepy.execution.job_metrics import CompletionEvent, DurationHistogram, PathCounts, PathOutcomes
 from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, OperationLogEntry
 from cratepy.model.masking import mask_error
 from cratepy.model.plan.plans import StatementContext
@@ -37,6 +37,8 @@ _NEVER: Final = float("inf")
 
 #: The classification of subscribers' polling requests. They arrive many times a second, so only failures are logged.
 REPLICATION: Final = "REPLICATION"
+#: The classification of a query that runs for EXPLAIN ANALYZE.
+_PROFILED: Final = "MANAGEMENT"
 
 
 class Cancellable(Protocol):
@@ -79,7 +81,7 @@ class Job:
         started_ms: int,
     ) -> None:
         self.context = context
-        self.classification = classification
+        self.classification = _PROFILED if context.is_profiled else classification
         self.started = started
         self.started_ms = started_ms
         self.error: CrateError | None = None
@@ -198,9 +200,9 @@ class Operation:
         return dataclasses.replace(self.entry, used_bytes=self.used_bytes)
 
 
-#: A finished statement: id, user, SQL text, session, classification, end time in ms, error, duration in s, row count.
-#: It is a tuple because every read by key creates one and few are ever read.
-_Ended = tuple[str, str, str, int, str, int, str | None, float, int]
+#: A finished statement: id, user, SQL text, session, classification, end time in ms, error, duration in s, row count,
+#: access paths. It is a tuple because every read by key creates one and few are ever read.
+_Ended = tuple[str, str, str, int, str, int, str | None, float, int, PathOutcomes]
 
 
 class _JobsLog:
@@ -227,7 +229,7 @@ class _JobsLog:
 
 def _log_entry(ended: _Ended) -> JobLogEntry:
     """Build the ``sys.jobs_log`` entry from the compact record of a finished job."""
-    job_id, username, statement, session_id, classification, ended_ms, error, took_s, rowcount = ended
+    job_id, username, statement, session_id, classification, ended_ms, error, took_s, rowcount, paths = ended
     job = JobEntry(
         id=job_id,
         username=username,
@@ -236,7 +238,9 @@ def _log_entry(ended: _Ended) -> JobLogEntry:
         session_id=session_id,
         classification=classification,
     )
-    return JobLogEntry(job=job, ended_ms=ended_ms, error=error, duration_ms=took_s * 1000, rowcount=rowcount)
+    return JobLogEntry(
+        job=job, ended_ms=ended_ms, error=error, duration_ms=took_s * 1000, rowcount=rowcount, paths=paths
+    )
 
 
 class JobRegistry:
@@ -257,6 +261,7 @@ class JobRegistry:
         self._jobs_log = _JobsLog()
         #: Duration statistics per statement classification, since the node started.
         self.durations: defaultdict[str, DurationHistogram] = defaultdict(DurationHistogram)
+        self.path_counts = PathCounts()
         #: Callbacks that are invoked on the event loop when a statement or a phase ends.
         self.on_statement: list[Callable[[CompletionEvent], None]] = []
         self.on_phase: list[Callable[[CompletionEvent], None]] = []
@@ -323,15 +328,17 @@ class JobRegistry:
         """
         self.activity_count += 1
         clock, text = self._clock, context.text
+        if context.is_profiled:
+            classification = _PROFILED
         if error is not None:
             error = mask_error(error, context.secrets)
         took_s, ended_ms = clock.monotonic() - started, clock.wall_ms()
         self.durations[classification].add(took_s, error is not None, rowcount)
         for listener in self.on_statement:
             listener(CompletionEvent(context, classification, ended_ms, took_s, error is not None, rowcount))
+        job_id, user, paths = context.job_id, context.user, self.path_counts.add(context.path_notes)
         self._jobs_log.add(
-            text,
-            (context.job_id, context.user, text, context.session_id, classification, ended_ms, error, took_s, rowcount),
+            text, (job_id, user, text, context.session_id, classification, ended_ms, error, took_s, rowcount, paths)
         )
 
     def list_written(self, before_version: int) -> set[str]:

@@ -14,6 +14,7 @@ from dataclasses import field
 from typing import TYPE_CHECKING
 
 from cratepy.execution.ingest_counts import IngestCount
+from cratepy.execution.job_metrics import PathOutcomes
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.plan.plans import PreparePlan
 from cratepy.records import dataclass
@@ -52,6 +53,7 @@ class JobLogEntry:
     duration_ms: float
     #: Rows returned or affected; negative if unknown.
     rowcount: int
+    paths: PathOutcomes = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

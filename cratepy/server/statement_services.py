@@ -33,6 +33,7 @@ from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.compile_budget import CompileBudget
 from cratepy.model.plan.plans import CompiledStatement, DeclarePlan, SessionCallsPlan, StatementContext
+from cratepy.model.settings.access_paths import add_notes
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.server.backups.schedule import BackupSchedule
 from cratepy.server.session.compiling import Compiler
@@ -199,6 +200,9 @@ class StatementServices:
             state = msgspec.structs.replace(state, nodes=nodes)
         work = partial(self._compile, compiled.text, view, compiled.parameter_types, state)
         (again,) = await self.for_sessions.compiler.run(compiled.text, work)
+        for outdated in compiled.path_notes:
+            context.path_notes.pop(outdated, None)
+        add_notes(context.path_notes, again.path_notes)
         if compiled.is_described:
             pairs = zip(compiled.columns or (), again.columns or (), strict=False)
             if any(_differ_on_the_wire(described.type, column.type) for described, column in pairs):

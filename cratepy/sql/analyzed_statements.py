@@ -28,6 +28,7 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.plan.relations import Item, OutputColumn, Relation
 from cratepy.model.plan.row_conversions import RowUpdate
+from cratepy.model.settings.access_paths import PathNotes
 from cratepy.types.data_types import BIGINT, BOOLEAN, DataType
 
 #: CrateDB's messages (``VersioningValidationException``) for misuse of version columns in an UPDATE or DELETE.
@@ -149,6 +150,8 @@ class AnalyzedExplain(msgspec.Struct, frozen=True, kw_only=True):
     """An analyzed EXPLAIN of a query, or of another statement that has a plan to show."""
 
     statement: AnalyzedStatement
+    #: The SQL of that statement alone.
+    text: str = ""
     is_verbose: bool = False
     is_analyze: bool = False
     shows_costs: bool = False
@@ -211,6 +214,7 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     notices: tuple[str, ...] = ()
     #: The queries that the statement's MaterializedScans read, by their numbers.
     materialized: tuple[Relation, ...] = ()
+    path_notes: PathNotes = {}
 
 
 def wrap_plan(plan: Plan, tag: str) -> tuple[AnalyzedStatement, str]:

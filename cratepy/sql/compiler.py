@@ -25,7 +25,7 @@ from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.plan.relations import PartitionColumn
 from cratepy.model.plan.statistics import Statistics, no_statistics
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
 from cratepy.model.settings.session_settings import CATALOG_TYPES, DUMP, DUMP_MODE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.analyzer import analyze
@@ -70,17 +70,17 @@ def compile_text(
     lacks_micros = session.protocol_level < Capability.MICROSECONDS
     if lacks_micros:
         fold = functools.partial(_fold_to_milliseconds, fold)
+    paths = PlanningScope(session.settings)
     planner_context = PlannerContext(
         state=state,
         handler_id=handler_id,
         fold=fold,
         estimates=Estimates(
-            estimates if is_open(AccessPath.TABLE_SIZES, session.settings) else {},
+            estimates if may_try(AccessPath.TABLE_SIZES, paths) else {},
             state.tables,
             busy_nodes,
             _memoize_statistics(statistics),
         ),
-        settings=session.settings,
     )
     catalog = CatalogView(
         state,
@@ -105,11 +105,13 @@ def compile_text(
         )
         planner_context = dataclasses.replace(planner_context, rollups=rollups)
     compiled: list[CompiledStatement] = []
-    for parsed in parse(text, may_scan=is_open(AccessPath.LITERAL_ROWS, session.settings)):
+    for parsed in parse(text, paths):
         analysis = analyze(parsed, catalog, parameter_types=parameter_types, session=session, fold=fold, new_id=new_id)
         if state.objects_of_kind(ForeignTable) and not isinstance(analysis.statement, AnalyzedDirect):
             leave_event_loop()  # The first query in a cluster with a foreign table imports sqlglot.
-        planned = plan_statement(analysis.statement, planner_context.with_materialized(analysis.materialized))
+        own_paths = PlanningScope(session.settings, paths.path_notes | analysis.path_notes)
+        context = dataclasses.replace(planner_context, paths=own_paths).with_materialized(analysis.materialized)
+        planned = plan_statement(analysis.statement, context)
         authorize_plan(planned.plan, state, catalog.access)
         compiled.append(
             CompiledStatement(
@@ -128,6 +130,7 @@ def compile_text(
                 notices=analysis.notices,
                 sees_blob_parts=session.sees_blob_parts,
                 is_ingest=session.is_ingest,
+                path_notes=own_paths.path_notes,
             )
         )
     return compiled

@@ -19,7 +19,7 @@ def partitioned_scan(state: ClusterState, condition: str) -> Scan:
     statement = analysis(f"SELECT 1 FROM t WHERE {condition}", state, types=(None, None)).statement
     assert isinstance(statement, AnalyzedQuery)
     # Skip constant folding, which would remove the scan of a condition that is never true.
-    relation: Relation = optimize(statement.relation, list, {}, UNKNOWN).relation
+    relation: Relation = optimize(statement.relation, list, None, UNKNOWN).relation
     while not isinstance(relation, Scan):
         (relation,) = children(relation)
     return relation

@@ -19,7 +19,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.external import FileCall, FileTable
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExternalScan, Item
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, run_path
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 
 if TYPE_CHECKING:
@@ -91,15 +91,13 @@ class ExternalData:
         """
         if not isinstance(scan.origin, FileTable) or scan.limit is not None or not scan.columns:
             return None
-        if not is_open(AccessPath.FILES_IN_ENGINE, context.settings):
-            return None
         from cratepy.execution.external.files.scans import FileScan
 
         files = FileScan(scan, scan.origin, context, self._outside, self._file_report(context))
+        bytes_max = self._engine.memory_limit(context)
+        attempt = partial(files.for_engine, is_scanned_once=is_scanned_once, decoded_bytes_max=bytes_max)
         found: ParquetFiles | FileChunks | None = await self._in_thread(
-            partial(
-                files.for_engine, is_scanned_once=is_scanned_once, decoded_bytes_max=self._engine.memory_limit(context)
-            )
+            run_path, AccessPath.FILES_IN_ENGINE, context, attempt
         )
         return found
 

@@ -13,12 +13,13 @@ from typing import Final
 
 import msgspec
 
-from cratepy.execution.local_view import LocalView
+from cratepy.execution.local_view import JobLogEntry, LocalView
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.oids import role_oid
 from cratepy.model.catalog.roles import Access, Role
 from cratepy.model.cluster.visibility import filter_visible
+from cratepy.model.settings.access_paths import AccessPath
 
 #: Shown instead of a password.
 MASK: Final = "********"
@@ -38,7 +39,7 @@ def restrict_to_user(user: str, local: LocalView) -> LocalView:
         local, state=state, shards=lambda: [shard for shard in local.shards() if shard.table_uuid in state.tables]
     )
     if access.may("AL"):
-        return seen
+        return replace(seen, jobs_log=lambda: [_hide_rollups(entry, user) for entry in local.jobs_log()])
 
     def own_jobs() -> set[str]:
         return {job.id for job in local.jobs() if job.username == user}
@@ -51,6 +52,13 @@ def restrict_to_user(user: str, local: LocalView) -> LocalView:
         operations_log=list,
         sessions=lambda: [session for session in local.sessions() if session.username == user],
     )
+
+
+def _hide_rollups(entry: JobLogEntry, user: str) -> JobLogEntry:
+    """Remove from another user's statement the reasons of rollups, which name the views that its own user may see."""
+    if entry.job.username == user:
+        return entry
+    return replace(entry, paths=tuple(one for one in entry.paths if one[0] != AccessPath.ROLLUPS or not one[1]))
 
 
 def _all_roles(view: SystemView) -> list[Role]:

@@ -345,6 +345,8 @@ def _jobs_log(view: SystemView) -> Iterator[Row]:
             "session_id": job.session_id,
             "classification": {"type": job.classification, "labels": []},
             "node": _node_reference(view.local),
+            "access_paths": [str(path) for path, reason in entry.paths if not reason],
+            "declined_paths": [f"{path}: {reason}" for path, reason in entry.paths if reason],
         }
 
 

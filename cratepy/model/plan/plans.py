@@ -647,11 +647,12 @@ class ClosePlan(msgspec.Struct, frozen=True, tag_field="$", tag="close", kw_only
 class ExplainPlan(msgspec.Struct, frozen=True, tag_field="$", tag="explain", kw_only=True):
     """The plan of EXPLAIN, with the lines that the compiler rendered.
 
-    ``analyze`` is the plan to run and measure, if any.
+    ``analyze`` is the plan of the query to run and measure, if any, and ``text`` is its SQL.
     """
 
     lines: tuple[tuple[str, ...], ...]
     analyze: QueryPlan | None = None
+    text: str = ""
 
 
 class NoOperationPlan(msgspec.Struct, frozen=True, tag_field="$", tag="noop", kw_only=True):

@@ -12,6 +12,7 @@ from cratepy.model.plan.plans import (
     CreateTableAsPlan,
     DeclarePlan,
     DeletePlan,
+    ExplainPlan,
     InsertPlan,
     MultiStepPlan,
     Plan,
@@ -32,7 +33,7 @@ def find_scanned_tables(plan: Plan) -> Iterator[tuple[str, str]]:
     match plan:
         case QueryPlan():
             yield from _find_query_scans(plan)
-        case InsertPlan(query=QueryPlan() as query):
+        case InsertPlan(query=QueryPlan() as query) | ExplainPlan(analyze=QueryPlan() as query):
             yield from _find_query_scans(query)
         case MultiStepPlan():
             for step in plan.steps:

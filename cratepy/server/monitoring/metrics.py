@@ -26,6 +26,7 @@ from cratepy.execution.job_metrics import DURATION_BOUNDS, DurationHistogram
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.table_health import table_health
 from cratepy.model.cluster.view_dependencies import list_materialized_views
+from cratepy.model.settings.access_paths import AccessPath
 from cratepy.server.monitoring.background_metrics import collect_background_metrics
 from cratepy.server.statement_services import StatementServices, engine_memory_bytes
 from cratepy.storage.shard_stats import SHARD_METRICS
@@ -99,7 +100,13 @@ class Metrics:
             connections.add_metric(
                 [protocol], sum(one.protocol == protocol for one in self._services.for_sessions.sessions)
             )
-        yield from (statements, failed, rows, connections)
+        paths = CounterMetricFamily(
+            "cratepy_access_paths", "Statements that took or declined an access path", labels=["path", "outcome"]
+        )
+        totals = self._services.execution.jobs.path_counts.totals()
+        for labels in itertools.product(map(str, AccessPath), ("taken", "declined")):
+            paths.add_metric(labels, totals[labels])
+        yield from (statements, failed, rows, connections, paths)
         # The library's own collector would list all open files, and there are thousands.
         yield GaugeMetricFamily(
             "process_resident_memory_bytes",

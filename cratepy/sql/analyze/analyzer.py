@@ -103,6 +103,7 @@ def analyze(
         calls_user_functions=context.calls_user_functions,
         notices=tuple(dict.fromkeys(context.notices)),
         materialized=tuple(context.materialized),
+        path_notes=context.paths.path_notes,
     )
 
 
@@ -258,9 +259,11 @@ def _analyze_explain(
     for other, is_given in (("VERBOSE", node.is_verbose), ("COSTS", node.shows_costs)):
         if node.is_analyze and is_given:
             raise SQLParseError(f"The ANALYZE and {other} options are not allowed together")
+    context.is_postgres = is_postgres_sql(node.text, default=context.is_postgres)
     statement, _ = _analyze_statement(context, node.statement, parsed)
     return AnalyzedExplain(
         statement=statement,
+        text=node.text,
         is_verbose=node.is_verbose,
         is_analyze=node.is_analyze,
         shows_costs=node.shows_costs,

@@ -13,6 +13,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.relations import Relation
+from cratepy.model.settings.access_paths import PlanningScope
 from cratepy.model.settings.session_settings import DUMP_MODE, UNENFORCED
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.catalog import CatalogView
@@ -42,6 +43,7 @@ class Context:
     ) -> None:
         self.catalog = catalog
         self.session = session
+        self.paths = PlanningScope(session.settings)
         #: The time zone in which expressions are analyzed, or None for UTC.
         self.zone = session.zone
         #: True while SQL is analyzed with PostgreSQL's meaning. A view or a stored expression has its own value.

@@ -14,6 +14,7 @@ from __future__ import annotations
 from cratepy.errors import ParsingError
 from cratepy.model.nested_comments import blank_nested_comments
 from cratepy.model.plan.compile_budget import count_text
+from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
 from cratepy.sql.parse.grammar.statements import parse_statement
 from cratepy.sql.parse.literal_rows import scan_insert
 from cratepy.sql.parse.other_systems import explain_syntax_error
@@ -21,14 +22,13 @@ from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.parse.tokens import Cursor, tokenize_statements
 
 
-def parse(text: str, *, may_scan: bool = True) -> list[ParsedStatement]:
+def parse(text: str, paths: PlanningScope | None = None) -> list[ParsedStatement]:
     """Parse all statements in the text. Text with only whitespace and comments gives an empty list.
 
-    ``may_scan`` enables the fast path for literal rows. Raises ParsingError, StatementTooLong or StatementTooComplex.
-    Parsing costs about 5 µs per token.
+    Raises ParsingError, StatementTooLong or StatementTooComplex. Parsing costs about 5 µs per token.
     """
     count_text(len(text))
-    scanned = scan_insert(text) if may_scan else None
+    scanned = run_path(AccessPath.LITERAL_ROWS, paths or PlanningScope(), scan_insert, text)
     if scanned is not None:
         return [ParsedStatement(text, scanned)]
     try:

@@ -373,6 +373,8 @@ class CloseStatement(msgspec.Struct, frozen=True):
 
 class ExplainStatement(msgspec.Struct, frozen=True, kw_only=True):
     statement: Statement
+    #: The SQL of that statement alone.
+    text: str = ""
     is_analyze: bool = False
     is_verbose: bool = False
     shows_costs: bool = False

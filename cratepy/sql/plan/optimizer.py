@@ -12,15 +12,14 @@ the second turns one relation into several.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial, update_wrapper
 from typing import Final
 
 from cratepy import limits
-from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.plan.relations import Relation, output_columns
 from cratepy.model.plan.walk import balance_chains, map_expressions, map_relations, unused_ids
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
 from cratepy.sql.plan.rules.aggregates import (
@@ -103,15 +102,16 @@ class Optimized:
 
 
 def optimize(
-    relation: Relation, fold: Fold, settings: Mapping[str, SettingValue] = {}, estimates: Estimates = UNKNOWN
+    relation: Relation, fold: Fold, paths: PlanningScope | None = None, estimates: Estimates = UNKNOWN
 ) -> Optimized:
     """Fold constants, rewrite subqueries and apply the rules, to prepare a relation for distribution.
 
     Raises the CrateError of a constant expression that cannot be evaluated.
     """
     by_size = update_wrapper(partial(order_joins, estimates=estimates), order_joins)
-    open_rules = [rule for rule in RULES if rule not in _PATHS or is_open(_PATHS[rule], settings)]
-    rules = tuple([by_size if rule is order_joins else rule for rule in open_rules])
+    paths = paths or PlanningScope()
+    bound: dict[Rule, Rule] = {rule: _as_path(rule, paths) for rule in _PATHS} | {order_joins: by_size}
+    rules = tuple([bound.get(rule, rule) for rule in RULES])
     steps: list[Step] = []
     relation = map_relations(relation, lambda operator: map_expressions(operator, balance_chains))
     current = _record_step(relation, fold_constants(relation, fold), "fold_constants", steps)
@@ -121,6 +121,19 @@ def optimize(
     current = apply_rules(current, steps, rules)
     optimized = [OptimizedSubquery(s.slot, s.kind, apply_rules(s.relation, [], rules)) for s in subqueries.found]
     return Optimized(current, tuple(optimized), tuple(steps))
+
+
+def _as_path(rule: Rule, paths: PlanningScope) -> Rule:
+    """Return a rule that runs as its access path, which is taken if the rule changes the tree."""
+
+    def change(relation: Relation) -> Relation | None:
+        return None if (changed := rule(relation)) is relation or changed == relation else changed
+
+    def run(relation: Relation) -> Relation:
+        return run_path(_PATHS[rule], paths, change, relation) or relation
+
+    run.__name__ = rule.__name__
+    return run
 
 
 def apply_rules(relation: Relation, steps: list[Step], rules: Sequence[Rule] = RULES) -> Relation:

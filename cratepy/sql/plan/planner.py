@@ -10,7 +10,6 @@ COPY cannot be explained.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import field, replace
 from typing import Final, assert_never
 
@@ -19,7 +18,6 @@ import msgspec
 from cratepy.errors import NO_MASTER, NoMaster, ShardUnavailable, UnsupportedFeature, VersioningValidation
 from cratepy.functions.partition_pruning import filters_whole_partitions
 from cratepy.model.catalog.catalog_objects import ForeignTable
-from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.plans import (
@@ -41,7 +39,7 @@ from cratepy.model.plan.plans import (
 from cratepy.model.plan.relations import OutputColumn, Project, Relation, Scan, output_columns
 from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.model.plan.row_conversions import RowConversion, RowUpdate
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
 from cratepy.records import dataclass
 from cratepy.sql.analyzed_statements import (
     SEQ_NO_USAGE,
@@ -93,8 +91,8 @@ class PlannerContext:
     handler_id: str
     fold: Fold
     estimates: Estimates
-    #: The session settings that differ from their defaults.
-    settings: Mapping[str, SettingValue] = field(default_factory=dict)
+    #: The session settings that differ from their defaults, and the notes of the statement's access paths.
+    paths: PlanningScope = field(default_factory=PlanningScope)
     #: The statement's materialized WITH queries, by their numbers.
     materialized: tuple[Relation, ...] = ()
     #: True while planning one step of a multi-step statement.
@@ -228,8 +226,8 @@ def _plan_phases(
     columns = output_columns(relation)
     reads: list[RollupRead] = []
     if context.rollups is not None:
-        relation, reads = read_rollups(relation, context.rollups, context.settings, context.fold)
-    optimized = optimize(relation, context.fold, context.settings, context.estimates)
+        relation, reads = read_rollups(relation, context.rollups, context.paths, context.fold)
+    optimized = optimize(relation, context.fold, context.paths, context.estimates)
     if context.state.objects_of_kind(ForeignTable):
         from cratepy.sql.plan.foreign_pushdown import push_down_to_foreign
 
@@ -245,7 +243,7 @@ def _plan_phases(
         state=context.state,
         handler_id=context.handler_id,
         estimates=context.estimates,
-        settings=context.settings,
+        paths=context.paths,
     )
     return PlannedQuery(attach_reads(plan, reads) if reads else plan, columns, optimized)
 
@@ -257,12 +255,10 @@ def _rewrite_as_direct_read(
 
     Return None if it needs a scan.
     """
-    direct: Relation | None = None
-    if is_open(AccessPath.ROW_COUNTS, context.settings):
-        direct = as_row_count(relation, columns, context.state)
-    if direct is None and (is_for_change or is_open(AccessPath.KEY_READS, context.settings)):
-        direct = as_key_read(relation, context.state)
-    return direct
+    paths, state = context.paths, context.state
+    key_paths = PlanningScope({}, paths.path_notes) if is_for_change else paths
+    count = run_path(AccessPath.ROW_COUNTS, paths, as_row_count, relation, columns, state)
+    return count or run_path(AccessPath.KEY_READS, key_paths, as_key_read, relation, state)
 
 
 def _plan_insert(statement: AnalyzedInsert, context: PlannerContext) -> InsertPlan:
@@ -354,7 +350,7 @@ def _find_partition_drop(statement: AnalyzedDelete, context: PlannerContext) -> 
     table = context.state.tables.get(statement.table_uuid)
     if table is None or not table.definition.partitioned_by or statement.returning or statement.expects_version:
         return None
-    optimized = optimize(statement.find.relation, context.fold, context.settings, context.estimates)
+    optimized = optimize(statement.find.relation, context.fold, context.paths, context.estimates)
     scan = optimized.relation
     while isinstance(scan, Project):
         scan = scan.child
@@ -383,13 +379,14 @@ def _plan_explain(statement: AnalyzedExplain, context: PlannerContext) -> Planne
         raise UnsupportedFeature(f"EXPLAIN ANALYZE is not supported for {head.split('[')[0].upper()}")
     may_be_direct = not isinstance(statement.statement, AnalyzedInsert)
     planned = plan_analyzed_query(query, context, may_be_direct=may_be_direct)
+    analyzed = planned.plan if statement.is_analyze else None
     if statement.is_json:
         estimates, is_counted = context.estimates, statement.shows_costs and direct_leaf(planned.plan) is None
         tree = logical_tree(
             planned.plan, planned.optimized, lambda one: _estimate_rows(one, estimates) if is_counted else None
         )
         tree = tree if head is None else operator_node(head, [tree])
-        return _explain_as_json(tree, planned.plan if statement.is_analyze else None)
+        return _explain_as_json(tree, analyzed, statement.text)
     note = _rows_note(context.estimates) if statement.shows_costs else no_note
     phases = "\n".join(filter(None, (phases_text(planned.plan, context.state), row_by_row_text(planned.plan))))
     text = "\n".join([logical_text(planned.plan, planned.optimized, note), *describe_reads(planned.plan)])
@@ -403,17 +400,16 @@ def _plan_explain(statement: AnalyzedExplain, context: PlannerContext) -> Planne
     else:
         lines = (("\n".join(part for part in (text, phases) if part),),)
         columns = _COLUMNS
-    analyzed = planned.plan if statement.is_analyze else None
-    return PlannedStatement(ExplainPlan(lines=lines, analyze=analyzed), columns)
+    return PlannedStatement(ExplainPlan(lines=lines, analyze=analyzed, text=statement.text), columns)
 
 
 _COLUMNS: Final = (OutputColumn(1, "QUERY PLAN", TEXT),)
 _VERBOSE_COLUMNS: Final = (OutputColumn(1, "STEP", TEXT), OutputColumn(2, "QUERY PLAN", TEXT))
 
 
-def _explain_as_json(tree: JsonPlan, analyzed: QueryPlan | None) -> PlannedStatement:
+def _explain_as_json(tree: JsonPlan, analyzed: QueryPlan | None = None, text: str = "") -> PlannedStatement:
     """Return the result of EXPLAIN (FORMAT JSON), which is an array of one object, as in PostgreSQL."""
-    plan = ExplainPlan(lines=((msgspec.json.encode([{"Plan": tree}]).decode(),),), analyze=analyzed)
+    plan = ExplainPlan(lines=((msgspec.json.encode([{"Plan": tree}]).decode(),),), analyze=analyzed, text=text)
     return PlannedStatement(plan, (OutputColumn(1, "QUERY PLAN", JSON),))
 
 
@@ -422,7 +418,7 @@ def _explain_without_query(statement: AnalyzedExplain, kind: str, text: str) -> 
     if statement.is_analyze:
         raise UnsupportedFeature(f"EXPLAIN ANALYZE is not supported for {kind}")
     if statement.is_json:
-        return _explain_as_json(operator_node(text), None)
+        return _explain_as_json(operator_node(text))
     if statement.is_verbose:
         return PlannedStatement(ExplainPlan(lines=(("Final logical plan", text),)), _VERBOSE_COLUMNS)
     return PlannedStatement(ExplainPlan(lines=((text,),)), _COLUMNS)

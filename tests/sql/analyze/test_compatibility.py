@@ -30,7 +30,7 @@ STATE = apply(
 def test_partitions_by_an_extracted_year_are_pruned():
     session = SessionView(settings=AS_POSTGRES)
     query = analysis("SELECT 1 FROM t WHERE z > '20230601'", STATE, session=session).statement
-    relation = optimize(query.relation, list, {}, UNKNOWN).relation
+    relation = optimize(query.relation, list, None, UNKNOWN).relation
     while not isinstance(relation, Scan):
         (relation,) = children(relation)
     assert set(remaining_partitions(STATE, relation, CONTEXT)) == {"2023", "2024"}

@@ -37,7 +37,7 @@ STATE = apply(
 )
 def test_a_local_day_reads_only_the_partitions_around_it(condition):
     query = analysis(f"SELECT 1 FROM t WHERE {condition}", STATE, session=SessionView(settings=IN_TOKYO)).statement
-    relation = optimize(query.relation, list, {}, UNKNOWN).relation
+    relation = optimize(query.relation, list, None, UNKNOWN).relation
     while not isinstance(relation, Scan):
         (relation,) = children(relation)
     days = set(map(int, remaining_partitions(STATE, relation, CONTEXT)))

@@ -42,6 +42,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.plan.external import FileColumn, FileTable
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExternalScan, ScanColumn, output_columns
+from cratepy.model.settings.access_paths import Declined
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema, arrow_type, stored_type
@@ -112,23 +113,24 @@ class FileScan:
             for source, column in self._path_columns.items()
         }
 
-    def for_engine(self, *, is_scanned_once: bool, decoded_bytes_max: int) -> ParquetFiles | FileChunks | None:
+    def for_engine(self, *, is_scanned_once: bool, decoded_bytes_max: int) -> ParquetFiles | FileChunks | Declined:
         """Return local files in a form that the engine reads on its own threads.
 
         Parquet files that it can decode itself, up to ``decoded_bytes_max`` compressed bytes, are returned as such, and
-        others as lazily parsed chunks. Return None if a file is not local, or if chunks would be needed and the files
-        are scanned more than once or fit in one chunk anyway.
+        others as lazily parsed chunks.
         """
         if any("://" in uri.removeprefix("file://") for uri in self._table.uris):
-            return None
+            return Declined("a file is not local")
         files = existing_files(self._table.uris, self._options, self._outside)
         if not all(file.path for file in files):
-            return None
+            return Declined("a file is not local")
         if decoded := self._parquet_files(files, decoded_bytes_max):
             return decoded
         size = sum(file.size_bytes for file in files)
-        if not is_scanned_once or size <= limits.COPY_CHUNK_BYTES:
-            return None
+        if size <= limits.COPY_CHUNK_BYTES:
+            return Declined("the files are small")
+        if not is_scanned_once:
+            return Declined("the query reads more than these files, or reads them more than once")
         rows = self._table.rows or size // _ROW_BYTES
         return FileChunks(
             lambda: (partial(self.parse_chunk, *found) for found in self.chunks()),

@@ -31,11 +31,11 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import identity_items, item_reference, reference
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
 from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import tree
-from cratepy.sql.plan.distribute.aggregations import split_aggregates
+from cratepy.sql.plan.distribute.aggregations import SplitAggregates, split_aggregates
 from cratepy.types.data_types import BOOLEAN, INTEGER, array_of
 
 WrittenSet = tuple[tree.Node, ...]
@@ -113,8 +113,11 @@ class GroupingSets:
             return aggregation
         keys = tuple(Item(context.next_id(), key.name, key.expression) for key in aggregation.keys)
         aggregates = tuple(Item(context.next_id(), item.name, item.expression) for item in aggregation.aggregates)
-        may_split = keys and is_open(AccessPath.SUBTOTALS, context.session.settings)
-        parts = split_aggregates(aggregates, context.next_id) if may_split else None
+
+        def split() -> SplitAggregates | Declined:
+            return split_aggregates(aggregates, context.next_id) or Declined("an aggregate has no partial results")
+
+        parts = run_path(AccessPath.SUBTOTALS, context.paths, split) if keys else None
         rows: Relation
         if parts is None:
             rows = Project(aggregation.child, (*identity_items(output_columns(aggregation.child)), *keys))

@@ -350,8 +350,10 @@ def _parse_explain(cursor: Cursor) -> Statement:
     else:
         while cursor.key in ("analyze", "verbose"):
             flags[cursor.advance()] = True
+    start = cursor.start
     return statement_tree.ExplainStatement(
         statement=_dispatch_statement(cursor),
+        text=cursor.snippet(start, cursor.index),
         is_analyze=flags["analyze"],
         is_verbose=flags["verbose"],
         shows_costs=flags["costs"],

@@ -25,7 +25,7 @@ from cratepy.functions.aggregate.partial import split_aggregate
 from cratepy.model.plan.expressions import Aggregate, Column, Expression
 from cratepy.model.plan.plans import TopGroups
 from cratepy.model.plan.relations import Aggregation, Item, Project
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.cardinality import SMALL_GROUP_ROWS, has_small_groups
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, add_computed_columns, extend_fragment
@@ -54,6 +54,7 @@ def distribute_aggregation(
     """
     grouped = {item.expression.id for item in aggregation.keys if isinstance(item.expression, Column)}
     if fragment.has_whole_groups(grouped):
+        builder.note_colocation(fragment)
         return _aggregate_in_place(aggregation, fragment)
     estimates = builder.estimates
     can_split = split_aggregates(aggregation.aggregates, itertools.count().__next__) is not None
@@ -66,11 +67,17 @@ def distribute_aggregation(
         is_many = not (aggregation.aggregates or estimates.is_small(aggregation.child))
     is_spread = is_many and bool(_hash_keys(aggregation))
     counted = {item.id for item in aggregation.aggregates if _is_count(item.expression)}
-    if top is None or top.column not in counted or not is_open(AccessPath.TOP_GROUPS, builder.placement.settings):
+    paths = builder.placement.paths
+    if top is None or top.column not in counted or not may_try(AccessPath.TOP_GROUPS, paths):
         top = None
     # Only groups that differ in size have largest ones, which the nodes can find among their partial groups.
     group_rows = SMALL_GROUP_ROWS if top is None else _RAW_TOP_GROUP_ROWS_MAX
-    if not can_split or (is_spread and has_small_groups(aggregation, estimates, group_rows)):
+    sends_rows = not can_split or (is_spread and has_small_groups(aggregation, estimates, group_rows))
+    if top is not None and sends_rows:
+        note_path(AccessPath.TOP_GROUPS, paths, "the nodes exchange rows, not partial groups")
+    elif top is not None and not is_spread:
+        note_path(AccessPath.TOP_GROUPS, paths, "the groups are expected to be few")
+    if sends_rows:
         exchange = partial(_exchange_then_aggregate, builder=builder, is_spread=is_spread)
     else:
         exchange = partial(_aggregate_in_two_steps, builder=builder, is_spread=is_spread, top=top)
@@ -134,6 +141,7 @@ def _aggregate_in_two_steps(
         counts = [item.expression for item in aggregation.aggregates if item.id == top.column]
         if (column := next((item.id for item in parts.partial if item.expression in counts), None)) is not None:
             builder.set_key_summary(TopGroups(column, top.count), len(builder.phases) - 1)
+            note_path(AccessPath.TOP_GROUPS, builder.placement.paths)
     passed = pass_through_keys(aggregation)
     merged = extend_fragment(
         moved, msgspec.structs.replace(aggregation, child=moved.relation, keys=passed, aggregates=parts.merged)

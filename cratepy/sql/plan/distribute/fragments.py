@@ -19,6 +19,7 @@ from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, KeySummary, Output, Phase, ShardSource
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, Item, Project, Relation, output_columns
 from cratepy.model.plan.walk import operators
+from cratepy.model.settings.access_paths import AccessPath, note_path
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.placement import Placement
@@ -91,6 +92,11 @@ class FragmentBuilder:
     placement: Placement
     phases: list[Phase] = field(default_factory=list)
     _outputs: dict[int, Gather | HashPartition | Broadcast] = field(default_factory=dict)
+
+    def note_colocation(self, fragment: Fragment) -> None:
+        """Note that an operator runs where the fragment's rows are, if it is their routing that allows this."""
+        if not fragment.is_single_node and fragment.partitioning is not None and fragment.partitioning.layout:
+            note_path(AccessPath.COLOCATION, self.placement.paths)
 
     def close(self, fragment: Fragment, output: Output | None) -> Phase:
         """Turn the fragment into a phase, and make the phases that it reads send their rows to it.

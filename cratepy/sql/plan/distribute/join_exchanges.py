@@ -22,7 +22,7 @@ from cratepy.model.plan.relations import (
     Scan,
 )
 from cratepy.model.plan.walk import column_ids, operators
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder
 from cratepy.sql.plan.distribute.joins import REPLICABLE_LEFT, REPLICABLE_RIGHT
 
@@ -41,20 +41,17 @@ def add_key_summary(join: Join, placed: Fragment, builder: FragmentBuilder) -> F
                 return placed
         case _:
             return placed
-    settings, summary = builder.placement.settings, None
-    if is_open(AccessPath.JOIN_FILTERS, settings):
-        summary = _choose_filter(join, left, right)
-    if summary is not None:
+    paths = builder.placement.paths
+    is_key_reused = any(builder.placement.key_uses[column] > 1 for column in column_ids(join.condition))
+    if summary := run_path(AccessPath.JOIN_FILTERS, paths, _choose_filter, join, left, right):
         builder.set_key_summary(summary, left, right)
-    elif is_open(AccessPath.SKEWED_KEYS, settings) and (skew := _choose_spread_side(join, left, right)) is not None:
-        # Keeping the rows partitioned saves a later join or GROUP BY on the same columns a whole exchange.
-        if all(builder.placement.key_uses[column] <= 1 for column in column_ids(join.condition)):
-            builder.set_key_summary(skew, left, right)
-            return replace(placed, partitioning=None)
+    elif skew := run_path(AccessPath.SKEWED_KEYS, paths, _choose_spread_side, join, left, right, is_key_reused):
+        builder.set_key_summary(skew, left, right)
+        return replace(placed, partitioning=None)
     return placed
 
 
-def _choose_filter(join: Join, left: int, right: int) -> JoinFilter | None:
+def _choose_filter(join: Join, left: int, right: int) -> JoinFilter | Declined:
     """Return the filter by one side's keys that is likely to pay off, given the phases that send the two sides."""
     rows = join.likely_rows or (0, 0)
     for side, own, other, kinds, summary in (
@@ -64,7 +61,7 @@ def _choose_filter(join: Join, left: int, right: int) -> JoinFilter | None:
         is_few = own <= limits.EXCHANGE_FILTER_KEYS_MAX and own * _FILTERED_ROWS_FACTOR <= other
         if join.kind in kinds and is_few and _is_filtered(side):
             return summary
-    return None
+    return Declined("neither side is both filtered and much smaller than the other")
 
 
 def _is_filtered(side: Relation) -> bool:
@@ -75,9 +72,11 @@ def _is_filtered(side: Relation) -> bool:
     )
 
 
-def _choose_spread_side(join: Join, left: int, right: int) -> SkewedKeys | None:
+def _choose_spread_side(join: Join, left: int, right: int, is_key_reused: bool) -> SkewedKeys | Declined:
     """Return which side spreads its frequent keys: the larger one, if the other one's rows may be sent to all nodes."""
+    if is_key_reused:
+        return Declined("another join or grouping by the same columns would then need an exchange")
     may_spread_left, may_spread_right = join.kind in REPLICABLE_RIGHT, join.kind in REPLICABLE_LEFT
     if may_spread_left and (not may_spread_right or join.likely_rows is None or join.builds_right):
         return SkewedKeys(left, right)
-    return SkewedKeys(right, left) if may_spread_right else None
+    return SkewedKeys(right, left) if may_spread_right else Declined("the join keeps unmatched rows of both sides")

@@ -36,7 +36,7 @@ _RIGHT_NEVER_NULL_EXTENDED: Final = frozenset({"inner", "cross", "right"})
 
 def distribute_join(join: Join, left: Fragment, right: Fragment, builder: FragmentBuilder) -> Fragment:
     """Return the fragment that joins two fragments, adding exchanges where they are needed."""
-    in_place = _join_in_place(join, left, right)
+    in_place = _join_in_place(join, left, right, builder)
     if in_place is not None:
         return in_place
     # A side that could run anywhere but must not be replicated runs on the handler node.
@@ -56,7 +56,7 @@ def distribute_join(join: Join, left: Fragment, right: Fragment, builder: Fragme
     return _join_on_one_node(join, builder.move_to_handler(left), builder.move_to_handler(right))
 
 
-def _join_in_place(join: Join, left: Fragment, right: Fragment) -> Fragment | None:
+def _join_in_place(join: Join, left: Fragment, right: Fragment, builder: FragmentBuilder) -> Fragment | None:
     """Return the join as a fragment if it can run without moving any rows, otherwise None."""
     if left.is_anywhere and right.is_anywhere:
         return Fragment(relation=_join_relations(join, left, right), nodes=())
@@ -69,6 +69,7 @@ def _join_in_place(join: Join, left: Fragment, right: Fragment) -> Fragment | No
     if left.is_single_node:
         return _join_on_one_node(join, left, right)
     if _is_copartitioned(left.partitioning, right.partitioning, find_equi_join_keys(join)):
+        builder.note_colocation(left)
         return _join_copartitioned(join, left, right)
     return None
 

@@ -122,6 +122,7 @@ def group_apart_from_nulls(
         copy: _Grouping = _renumber_columns(with_children(operator, [rows]), {}, builder.new_id)
         return copy
 
+    builder.note_colocation(fragment)
     of_nulls = copy_with(is_null)
     exchanged = exchange(of_nulls, replace(fragment, relation=of_nulls.child, partitioning=None))
     assert exchanged.nodes == fragment.nodes

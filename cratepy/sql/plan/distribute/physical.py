@@ -18,7 +18,6 @@ on CrateDB's ``ExecutionPlan`` building (``Merge.ensureOnHandler``, ``GroupHashA
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from typing import assert_never
 
@@ -26,7 +25,6 @@ import msgspec
 
 from cratepy.functions.shard_pruning import prune_phases
 from cratepy.functions.volatility import is_volatile
-from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Column, SortKey
 from cratepy.model.plan.plans import QueryPlan, SubPlan, TopGroups
@@ -59,7 +57,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import expressions_of, unused_ids, with_output
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.cost.size_hints import add_size_hints
 from cratepy.sql.plan.distribute.aggregations import distribute_aggregation
@@ -87,7 +85,7 @@ def plan_query(
     state: ClusterState,
     handler_id: str,
     estimates: Estimates,
-    settings: Mapping[str, SettingValue],
+    paths: PlanningScope,
 ) -> QueryPlan:
     """Build the physical plan of an optimized query and of the subqueries that run before it.
 
@@ -98,7 +96,7 @@ def plan_query(
         new_id = unused_ids(relation).__next__
         relation = split_mixed_distinct(relation, estimates, new_id, is_single_node=len(state.nodes) == 1)
         relation = add_size_hints(apply_eager_aggregation(relation, estimates, new_id), estimates)
-        placement = Placement(relation, state, handler_id, estimates, settings)
+        placement = Placement(relation, state, handler_id, estimates, paths)
         builder = FragmentBuilder(
             state=state, handler_id=handler_id, estimates=estimates, new_id=new_id, placement=placement
         )
@@ -161,9 +159,9 @@ def _distribute_scan(scan: Scan, builder: FragmentBuilder) -> Fragment:
     # With no partition to read there are no rows, so any node will do.
     nodes = tuple(dict.fromkeys(source.node_id for source in sources)) or (builder.handler_id,)
     partitioning = None
-    if len(nodes) > 1 and is_open(AccessPath.COLOCATION, placement.settings):
+    if len(nodes) > 1 and may_try(AccessPath.COLOCATION, placement.paths):
         partitioning = derive_partitioning(scan, sources, builder.state)
-    if is_open(AccessPath.SHARD_PRUNING, placement.settings):
+    if may_try(AccessPath.SHARD_PRUNING, placement.paths):
         scan = mark_routing_filter(scan, builder.state.tables[scan.table_uuid].definition)
     return Fragment(relation=scan, nodes=nodes, shards=sources, partitioning=partitioning, is_row_local=True)
 

@@ -11,7 +11,7 @@ allow it (:mod:`cratepy.sql.plan.distribute.locality`).
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Sequence, Set
 from operator import attrgetter
 from typing import Final
 
@@ -21,7 +21,6 @@ from cratepy import limits
 from cratepy.errors import RelationUnknown
 from cratepy.functions.partition_pruning import remaining_partitions
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.system_tables import PER_NODE_TABLES
 from cratepy.model.cluster.copy_selection import choose_copies_to_read
 from cratepy.model.cluster.state import ClusterState, TableState
@@ -29,7 +28,7 @@ from cratepy.model.plan.expressions import Window
 from cratepy.model.plan.plans import ShardSource
 from cratepy.model.plan.relations import Aggregation, Join, Relation, Scan, WindowCalculation
 from cratepy.model.plan.walk import column_ids, operators
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try, note_path, take_path
 from cratepy.sql.plan.cost.cardinality import is_lookup
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.routing_columns import find_routing_columns
@@ -44,13 +43,17 @@ class Placement:
         state: ClusterState,
         handler_id: str,
         estimates: Estimates,
-        settings: Mapping[str, SettingValue],
+        paths: PlanningScope,
     ) -> None:
-        self.settings = settings
+        self.paths = paths
         self._state, self._handler_id, self._busy = state, handler_id, estimates.busy_nodes
-        self._primaries_only = not is_open(AccessPath.REPLICA_READS, settings)
         steps = list(operators(relation)) if len(state.nodes) > 1 else []
         scans = [step for step in steps if isinstance(step, Scan) and step.table_uuid in state.tables]
+        self._primaries_only = bool(scans) and not may_try(AccessPath.REPLICA_READS, paths)
+        read = [step for step in operators(relation) if isinstance(step, Scan)]
+        if scans or len(read) > 1:  # On one node, sizes decide only the order of joins.
+            are_known = all(scan.table_uuid in estimates.table_rows for scan in read)
+            take_path(AccessPath.TABLE_SIZES, paths, unless="" if are_known else "the size of a table is not known yet")
         #: The tables that are read on as many nodes as possible.
         self._spread = {s.table_uuid for s in scans if estimates.should_spread(s) and not is_lookup(s, estimates)}
         #: True if the query reads small tables, or looks up few rows of large ones, and nothing else.
@@ -59,7 +62,7 @@ class Placement:
         self.key_uses = Counter(column for step in steps for column in _find_key_ids(step))
         #: For the tables whose copies were chosen together, the numbers of the shards that each node reads.
         self._aligned: dict[str, dict[str, list[int]]] = {}
-        if is_open(AccessPath.COLOCATION, settings) and self.key_uses:
+        if self.key_uses and may_try(AccessPath.COLOCATION, paths):
             scans.sort(key=lambda scan: -(estimates.rows(scan) or 0))
             self._align_copies([scan for scan in scans if _is_routed_by(scan, self.key_uses.keys(), state)], scans)
 
@@ -68,15 +71,24 @@ class Placement:
         if (chosen := self._aligned.get(scan.table_uuid)) is not None:
             part_of = scan.table_uuid if scan.partition_columns else ""
             uuids = self._list_read_tables(scan)
-            return tuple(ShardSource(node, uuid, tuple(chosen[node]), part_of) for node in chosen for uuid in uuids)
-        return shard_sources(
-            self._state,
-            scan,
-            handler_id=self._handler_id,
-            is_large=scan.table_uuid in self._spread,
-            busy=self._busy,
-            primaries_only=self._primaries_only,
-        )
+            sources = tuple(ShardSource(node, uuid, tuple(chosen[node]), part_of) for node in chosen for uuid in uuids)
+        else:
+            sources = shard_sources(
+                self._state,
+                scan,
+                handler_id=self._handler_id,
+                is_large=scan.table_uuid in self._spread,
+                busy=self._busy,
+                primaries_only=self._primaries_only,
+            )
+        if len(self._state.nodes) > 1 and any(map(self._reads_replica, sources)):
+            note_path(AccessPath.REPLICA_READS, self.paths)
+        return sources
+
+    def _reads_replica(self, source: ShardSource) -> bool:
+        routing = self._state.tables[source.table_uuid].routing
+        copies = (copy for shard in source.shards for copy in routing[shard].copies)
+        return any(copy.node_id == source.node_id and not copy.is_primary for copy in copies)
 
     def _list_read_tables(self, scan: Scan) -> list[str]:
         """Return the uuids of the partitions that a scan reads, or that of its table if it is not partitioned."""

@@ -33,6 +33,7 @@ def distribute_window(window: WindowCalculation, fragment: Fragment, builder: Fr
         if not keys:
             fragment = _compute_in_place(step, builder.move_to_one_node(fragment))
         elif fragment.has_whole_groups(ids):
+            builder.note_colocation(fragment)
             fragment = _compute_in_place(step, fragment)
         else:
             exchange = partial(_exchange_then_compute, builder=builder)

@@ -20,6 +20,7 @@ from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Aggregate, Call
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.rollup_reads import TimeBound
 from cratepy.model.plan.walk import column_ids, has_columns, replace_subexpressions, substitute
+from cratepy.model.settings.access_paths import Declined
 from cratepy.records import dataclass
 from cratepy.sql.plan.rollups.definition import GroupedScan, Rollup, StoredValue, canonical_key
 from cratepy.types.data_types import DATETIME_KINDS, FLOAT_KINDS, INTEGER_DIGITS, DataType, TypeKind, innermost
@@ -104,13 +105,16 @@ class Match:
     usable_from: int = NULL_TIME
 
 
-def match_rollup(query: GroupedScan, rollup: Rollup, new_id: Callable[[], int]) -> Match | None:
-    """Express an aggregation over the groups of a rollup of the same table, or return None if that is not possible."""
+def match_rollup(query: GroupedScan, rollup: Rollup, new_id: Callable[[], int]) -> Match | Declined:
+    """Express an aggregation over the groups of a rollup of the same table.
+
+    If that is not possible, the reason is a phrase that follows the name of the rollup.
+    """
     found = Match(GroupInputs(rollup, new_id))
     conditions = {canonical_key(condition): condition for condition in query.conditions}
     required = set(map(canonical_key, rollup.groups.conditions))
     if not required <= conditions.keys():
-        return None
+        return Declined("has a WHERE condition that the query lacks")
     for condition in (condition for key, condition in conditions.items() if key not in required):
         if (bound := _as_time_bound(condition, rollup.bucketing.column)) is not None:
             found.time_conditions.append(condition)
@@ -118,10 +122,13 @@ def match_rollup(query: GroupedScan, rollup: Rollup, new_id: Callable[[], int]) 
         elif (derived := _derive(condition, found)) is not None:
             found.conditions.append(derived)
         else:
-            return None
+            return Declined("cannot test a condition, which is neither about its group keys nor a range of its time")
     for key in query.keys:
         if (derived := _derive(key.expression, found)) is None:
-            return None
+            is_time = column_ids(key.expression) == {rollup.bucketing.column.id}
+            return Declined(
+                "has buckets that do not fit into the query's" if is_time else "lacks a key of the GROUP BY"
+            )
         found.keys.append(replace(key, expression=derived))
     missing = rollup.stored_keys.keys() - {canonical_key(key.expression) for key in query.keys}
     stored_bucket, written_bucket = (
@@ -136,9 +143,11 @@ def match_rollup(query: GroupedScan, rollup: Rollup, new_id: Callable[[], int]) 
         found.has_same_groups = True
         found.results = [replace(item, expression=found.inputs.find(item.expression)) for item in query.aggregates]
         return found
-    return (
-        found if all(_add_aggregate(item, found, merges_periods=merges_periods) for item in query.aggregates) else None
-    )
+    for item in query.aggregates:
+        if not _add_aggregate(item, found, merges_periods=merges_periods):
+            assert isinstance(item.expression, Aggregate)
+            return Declined(f"stores nothing from which the query's {item.expression.function} can be computed")
+    return found
 
 
 def _list_fixed_values(conditions: Iterable[Expression]) -> Iterator[Expression]:

@@ -27,7 +27,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.rollup_history import name_history_table
 from cratepy.model.catalog.rollups import table_of_shard
-from cratepy.model.catalog.schema import SettingValue, TableDefinition
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal
@@ -63,7 +63,7 @@ from cratepy.model.plan.walk import (
     substitute,
     unused_ids,
 )
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, Declined, PlanningScope, run_path
 from cratepy.model.settings.session_settings import VIEW_READS
 from cratepy.records import dataclass
 from cratepy.sql.plan.rollups.definition import COUNT_ALL, GroupedScan, Rollup, as_grouped_scan, cast_if_needed
@@ -90,10 +90,10 @@ class RollupCatalog:
 
 
 def read_rollups(
-    relation: Relation, catalog: RollupCatalog, settings: Mapping[str, SettingValue], fold: Fold
+    relation: Relation, catalog: RollupCatalog, paths: PlanningScope, fold: Fold
 ) -> tuple[Relation, list[RollupRead]]:
     """Return the query with its reads of rollups in place, and a description of each read."""
-    rewriter = _Rewriter(catalog, settings, fold, unused_ids(relation).__next__)
+    rewriter = _Rewriter(catalog, paths, fold, unused_ids(relation).__next__)
     return rewriter.rewrite(relation), rewriter.reads
 
 
@@ -117,19 +117,17 @@ def describe_reads(plan: QueryPlan) -> Iterator[str]:
 class _Rewriter:
     """Rewrites one query."""
 
-    def __init__(
-        self, catalog: RollupCatalog, settings: Mapping[str, SettingValue], fold: Fold, new_id: Callable[[], int]
-    ) -> None:
+    def __init__(self, catalog: RollupCatalog, paths: PlanningScope, fold: Fold, new_id: Callable[[], int]) -> None:
         self._catalog, self._state, self._fold, self._new_id = catalog, catalog.state, fold, new_id
-        self._is_fresh = settings.get(VIEW_READS) != "stored" or bool(catalog.maintained_uuid)
-        self._is_automatic = is_open(AccessPath.ROLLUPS, settings)
+        self._is_fresh = paths.settings.get(VIEW_READS) != "stored" or bool(catalog.maintained_uuid)
+        self._paths = paths
         self.reads: list[RollupRead] = []
 
     def rewrite(self, relation: Relation) -> Relation:
         """Replace the scans of rollups in a tree, and the aggregations that a rollup can answer."""
         if isinstance(relation, Scan):
             return self._expand(relation)
-        if isinstance(relation, Aggregation) and self._is_automatic and (found := self._find_match(relation)):
+        if isinstance(relation, Aggregation) and (found := self._find_match(relation)):
             return self._answer(*found)
         return with_children(relation, [self.rewrite(child) for child in children(relation)])
 
@@ -253,33 +251,47 @@ class _Rewriter:
             scan = scan.child
         if not isinstance(scan, Scan) or not (views := self._catalog.by_source.get(scan.table)):
             return None
+        return run_path(AccessPath.ROLLUPS, self._paths, self._match, aggregation, scan, views)
+
+    def _match(
+        self, aggregation: Aggregation, scan: Scan, views: Sequence[TableDefinition]
+    ) -> tuple[GroupedScan, Match] | Declined | None:
+        """Try the rollups of the scanned table. The reason for declining mentions only those that the user may see."""
+        views = [view for view in views if view.uuid != self._catalog.maintained_uuid]
+        visible = sorted(
+            str(view.name) for view in views if self._catalog.access.sees(view.name.schema, view.name.name)
+        )
         folded = fold_constants(aggregation, self._fold)
         query = as_grouped_scan(folded) if isinstance(folded, Aggregation) else None
-        if query is None or _may_be_direct_read(query, self._state.tables[scan.table_uuid].definition):
-            return None
-        for rollup in sorted(self._list_usable(views), key=lambda one: (-one.bucketing.width, len(one.stored_keys))):
-            if (found := match_rollup(query, rollup, self._new_id)) is not None:
+        if query is None:
+            reason = "the query reads a system column or a sub-column, or has a correlated, volatile or huge expression"
+            return Declined(reason) if visible else None
+        if _may_be_direct_read(query, self._state.tables[scan.table_uuid].definition):
+            return Declined("the query counts all rows or filters by the whole primary key") if visible else None
+        outcomes: dict[str, Rollup | Match | Declined] = {str(view.name): self._describe_usable(view) for view in views}
+        usable = [rollup for rollup in outcomes.values() if isinstance(rollup, Rollup)]
+        for rollup in sorted(usable, key=lambda one: (-one.bucketing.width, len(one.stored_keys))):
+            found = outcomes[str(rollup.table.name)] = match_rollup(query, rollup, self._new_id)
+            if isinstance(found, Match):
                 return query, found
-        return None
+        reasons = [f"{name} {one.reason}" for name in visible if isinstance(one := outcomes[name], Declined)]
+        return Declined("; ".join(reasons)) if reasons else None
 
-    def _list_usable(self, views: Sequence[TableDefinition]) -> list[Rollup]:
-        """Return those rollups of a table that have current rows and can be read.
-
-        A query never fails for the others.
-        """
-        usable = []
-        for view in views:
-            if view.uuid == self._catalog.maintained_uuid or not _is_readable(self._state, view):
-                continue
-            try:
-                rollup = self._catalog.describe(view)
-            except CrateError:
-                continue
-            skipped = rollup.progress.skipped
-            knows_skipped = skipped is None or skipped.column == rollup.bucketing.column.name
-            if rollup.lower is None and knows_skipped and rollup.fingerprint == rollup.progress.fingerprint:
-                usable.append(rollup)
-        return usable
+    def _describe_usable(self, view: TableDefinition) -> Rollup | Declined:
+        """Describe a rollup if it has current rows and can be read. A query never fails for the others."""
+        if not _is_readable(self._state, view):
+            return Declined("is not populated, or has a shard that cannot be read")
+        try:
+            rollup = self._catalog.describe(view)
+        except CrateError:
+            return Declined("has a query that is no longer valid")
+        if rollup.lower is not None:
+            return Declined("reads another rollup")
+        if (skipped := rollup.progress.skipped) is not None and skipped.column != rollup.bucketing.column.name:
+            return Declined("has skipped expired rows by another column than that of its buckets")
+        if rollup.fingerprint != rollup.progress.fingerprint:
+            return Declined("has not been refreshed since it was created or its definition changed")
+        return rollup
 
     def _answer(self, query: GroupedScan, found: Match) -> Relation:
         """Return the relation that computes an aggregation from a rollup, with the aggregation's output columns."""

@@ -16,7 +16,7 @@ from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, T
 from cratepy.model.plan.plans import NO_STATEMENT, Gather, HashPartition, QueryPlan
 from cratepy.model.plan.relations import Aggregation, Join, Limit, Relation, WindowCalculation
 from cratepy.model.plan.walk import operators
-from cratepy.model.settings.access_paths import CLOSED_PATHS
+from cratepy.model.settings.access_paths import CLOSED_PATHS, PlanningScope
 from cratepy.sql.analyzed_statements import AnalyzedQuery
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.planner import PlannerContext, plan_analyzed_query
@@ -116,7 +116,7 @@ def _plan(sql: str, state: ClusterState, rows: Mapping[str, int] = LARGE, closed
         handler_id="n1",
         fold=unfolded,
         estimates=Estimates(rows, state.tables),
-        settings={CLOSED_PATHS: closed},
+        paths=PlanningScope({CLOSED_PATHS: closed}),
     )
     return plan_analyzed_query(_analyze(sql), context).plan
 
