@@ -28,6 +28,7 @@ from cratepy.execution.job_metrics import CompletionEvent, DurationHistogram, Pa
 from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, OperationLogEntry
 from cratepy.model.masking import mask_error
 from cratepy.model.plan.plans import StatementContext
+from cratepy.model.settings.access_paths import PathNotes, add_notes
 
 if TYPE_CHECKING:
     from cratepy.execution.scan.materialized_rows import MaterializedRows
@@ -186,6 +187,12 @@ class Operation:
         #: Bytes sent to other nodes.
         self.bytes_sent = 0
         self.bytes_spilled = 0
+        #: True if the phase had too many rows to finish in one go, so that it runs again as a stream.
+        self.needs_stream = False
+
+    def record_result(self, row_count: int | None) -> None:
+        """Record the rows of a phase that ran in one go, or None if it needs a stream."""
+        self.rows_given, self.needs_stream = row_count or 0, row_count is None
 
     def record_spill(self, size_bytes: int) -> None:
         """Add to the number of bytes that this operation has spilled to disk."""
@@ -348,6 +355,11 @@ class JobRegistry:
     def job(self, job_id: str) -> Job | None:
         """Return the running job with this id, or None if there is none."""
         return self._jobs.get(job_id)
+
+    def add_path_notes(self, job_id: str, notes: PathNotes) -> None:
+        """Add another node's notes of access paths to a job, unless it has finished."""
+        if (job := self._jobs.get(job_id)) is not None:
+            add_notes(job.context.path_notes, notes)
 
     def cancel(self, job_id: str, reason: CrateError | None) -> bool:
         """Stop the job with this id. Return False if no such job is running.

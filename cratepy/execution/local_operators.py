@@ -65,6 +65,12 @@ class OperatorResult:
     batches: list[pa.RecordBatch] | None = None
     inputs: Sequence[FragmentInput] = ()
 
+    def count_rows(self) -> int | None:
+        """Return the number of rows, or None if the result is not complete."""
+        if self.rows is not None:
+            return len(self.rows)
+        return None if self.batches is None else sum(batch.num_rows for batch in self.batches)
+
     def as_batches(self, columns: tuple[OutputColumn, ...]) -> list[pa.RecordBatch] | None:
         """Return the result as batches, converting rows if necessary, or None if it is not complete."""
         if self.rows is None:

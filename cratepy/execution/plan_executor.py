@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, assert_never
 
-import msgspec
 import trio
 
 from cratepy.clock import Clock
@@ -18,9 +17,8 @@ from cratepy.execution.commands.key_updates import run_key_update
 from cratepy.execution.commands.passwords import run_role_command
 from cratepy.execution.commands.resizes import run_resize, run_rewrite
 from cratepy.execution.commands.snapshots import SnapshotStatements
-from cratepy.execution.commands.statements import KillExecutor, explain, find_error_if_rows, run_command
+from cratepy.execution.commands.statements import KillExecutor, find_error_if_rows, run_command
 from cratepy.execution.distributed.distributed_copy import DistributedCopy
-from cratepy.execution.distributed.profiles import Profiles
 from cratepy.execution.external.files.copy_to import CopyToExecutor
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.multi_step import run_multi_step
@@ -136,7 +134,6 @@ class PlanExecutor:
         clock: Clock,
         writes: WriteService,
         killer: KillExecutor,
-        profiles: Profiles,
         alter_cluster: AlterClusterExecutor,
         snapshots: SnapshotService,
         mirrors: MirrorService,
@@ -151,7 +148,6 @@ class PlanExecutor:
         self._clock = clock
         self._writes = writes
         self._killer = killer
-        self._profiles = profiles
         self._alter_cluster = alter_cluster
         self._snapshots = SnapshotStatements(
             cluster=cluster, snapshots=snapshots, clock=clock, keep_late_rows=self._keep_late_rows
@@ -264,15 +260,6 @@ class PlanExecutor:
                 return await self._killer.kill(plan, context)
             case RolePlan():
                 return await run_role_command(plan, compiled, context, self._cluster, self._value_of)
-            case ExplainPlan():
-                assert compiled.columns is not None
-                return await explain(
-                    plan,
-                    compiled.columns,
-                    self._clock,
-                    lambda analyzed: self._run_query(analyzed, msgspec.structs.replace(context, is_profiled=True)),
-                    lambda analyzed: self._profiles.collect(context.job_id, analyzed, self._cluster),
-                )
             case NoOperationPlan():
                 notices = () if plan.notice is None else (plan.notice,)
                 return Result(columns=compiled.columns, rowcount=plan.rowcount, notices=notices)
@@ -294,6 +281,7 @@ class PlanExecutor:
                 | AddColumnsPlan()
                 | PreparePlan()
                 | ExecutePlan()
+                | ExplainPlan()
             ):
                 raise AssertionError(f"{type(plan).__name__} must be executed by the session")
             case _:

@@ -183,7 +183,6 @@ class ExecutionService:
             clock=clock,
             writes=self._writes,
             killer=self._killer,
-            profiles=self._parts.profiles,
             alter_cluster=self.alter_cluster,
             snapshots=shards.snapshots,
             mirrors=shards.mirrors,
@@ -458,6 +457,10 @@ class ExecutionService:
             raise
         job.has_read = True
         return result
+
+    async def collect_profile(self, job_id: str, plan: QueryPlan) -> list[str]:
+        """Return the figures of the phases of a query that ran for EXPLAIN ANALYZE, from all its nodes."""
+        return await self._parts.profiles.collect(job_id, plan, self._cluster)
 
     async def count_rows(self, uuid: str, name: RelationName) -> int:
         """Return the number of rows of a table or partition as of its last refresh. ``name`` is for errors."""

@@ -32,7 +32,14 @@ from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.compile_budget import CompileBudget
-from cratepy.model.plan.plans import CompiledStatement, DeclarePlan, SessionCallsPlan, StatementContext
+from cratepy.model.plan.plans import (
+    CompiledStatement,
+    DeclarePlan,
+    ExplainPlan,
+    QueryPlan,
+    SessionCallsPlan,
+    StatementContext,
+)
 from cratepy.model.settings.access_paths import add_notes
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.server.backups.schedule import BackupSchedule
@@ -209,8 +216,10 @@ class StatementServices:
                 # Drivers recognize this message and prepare the statement again.
                 raise UnsupportedFeature("cached plan must not change result type")
             again = msgspec.structs.replace(again, is_described=True)
-        if isinstance(again.plan, DeclarePlan | SessionCallsPlan):  # Execution was given only the inner query.
-            return msgspec.structs.replace(again, plan=again.plan.query, columns=again.plan.query.columns)
+        match again.plan:
+            case DeclarePlan(query=query) | SessionCallsPlan(query=query) | ExplainPlan(analyze=QueryPlan() as query):
+                # Execution was given only the inner query.
+                return msgspec.structs.replace(again, plan=query, columns=query.columns)
         return again
 
     def _check_temporary_relations(self, compiled: CompiledStatement, context: StatementContext) -> None:

@@ -19,7 +19,6 @@ from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import (
     CommandPlan,
     CompiledStatement,
-    ExplainPlan,
     Gather,
     InsertPlan,
     KillPlan,
@@ -31,7 +30,7 @@ from cratepy.model.plan.plans import (
     ShowPlan,
     StatementContext,
 )
-from cratepy.model.plan.relations import ExchangeInput, KeyRead, OutputColumn, RowCount, ScanColumn
+from cratepy.model.plan.relations import ExchangeInput, KeyRead, RowCount, ScanColumn
 from cratepy.types.data_types import BIGINT, TEXT
 from tests.execution.fakes import (
     COLUMN,
@@ -302,21 +301,6 @@ def test_rows_by_key_are_read_from_other_nodes_without_a_task(tmp_path: Path, mo
         assert first.execution.local_view().jobs() == ()
 
     run(test, tmp_path, count=2)
-
-
-def test_explain_analyze_runs_the_plan(tmp_path: Path) -> None:
-    async def test(made: list[Server]) -> None:
-        await made[0].execute(CREATE)
-        await made[0].execute(insert([5, 6]))
-        await made[0].execute(RefreshPlan(tables=(TABLE_UUID,)))
-        columns = (OutputColumn(1, "QUERY PLAN", TEXT),)
-        plan = ExplainPlan(lines=(("Scan doc.t",),), analyze=select_all(made[0]))
-        rows = (await made[0].execute(plan, columns=columns)).rows
-        assert rows is not None
-        assert rows[0] == ("Scan doc.t",)
-        assert "rows=2" in rows[1][0]
-
-    run(test, tmp_path, count=1)
 
 
 def test_a_no_op_gives_a_notice_and_a_session_plan_is_an_internal_error(tmp_path: Path) -> None:

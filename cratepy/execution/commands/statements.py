@@ -10,14 +10,11 @@ from __future__ import annotations
 import logging
 import math
 import re
-from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, assert_never
 
-import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.metadata.resizes import is_being_replaced
 from cratepy.errors import (
     CrateError,
@@ -128,7 +125,6 @@ from cratepy.model.plan.plans import (
     CreateTableAsPlan,
     DeletePlan,
     DropSnapshotPlan,
-    ExplainPlan,
     ExtendViewPlan,
     InsertPlan,
     KeyUpdatePlan,
@@ -147,9 +143,7 @@ from cratepy.model.plan.plans import (
     SubscribePlan,
     UpdatePlan,
 )
-from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.settings.no_effect import find_no_effect_warnings
-from cratepy.types.data_types import JSON
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -446,37 +440,6 @@ class KillExecutor:
     def _on_kill(self, source: str, request: KillJobs) -> Killed:
         """Kill the matching jobs on this node and reply with their number."""
         return Killed(self._jobs.kill(request.job_id, user=request.user, except_job_id=request.except_job_id))
-
-
-async def explain(
-    plan: ExplainPlan,
-    columns: tuple[OutputColumn, ...],
-    clock: Clock,
-    run: Callable[[QueryPlan], Awaitable[Result]],
-    profile: Callable[[QueryPlan], Awaitable[list[str]]],
-) -> Result:
-    """Return the result of EXPLAIN.
-
-    With ANALYZE, execute the plan with ``run`` and append its row count, time and profile.
-    """
-    lines: list[tuple[str, ...]] = list(plan.lines)
-    if plan.analyze is not None:
-        started = clock.monotonic()
-        result = await run(plan.analyze)
-        try:
-            while result.rows is None and await result.receive() is not None:
-                pass
-        finally:
-            await result.aclose()
-        took_ms = (clock.monotonic() - started) * 1000
-        if columns[0].type == JSON:
-            (document,) = msgspec.json.decode(lines[0][0])
-            document["Plan"]["Actual Rows"] = max(result.rowcount, 0)
-            document |= {"Execution Time": round(took_ms, 3), "Profile": await profile(plan.analyze)}
-            return Result(columns=columns, rows=[(msgspec.json.encode([document]).decode(),)])
-        figures = f"Execution: rows={max(result.rowcount, 0)}, total={took_ms:.3f} ms"
-        lines.append(("\n".join([figures, *await profile(plan.analyze)]),) + ("",) * (len(columns) - 1))
-    return Result(columns=columns, rows=list(lines))
 
 
 def classify_plan(plan: Plan) -> str:

@@ -88,9 +88,8 @@ class DistributedCopy:
             if node_id == self._cluster.node_id:
                 reports.append(_report(await self._copy(own, context)))
             else:
-                reports.append(
-                    await self._run_on_node(node_id, _Share(replace(compiled, plan=own, may_recompile=False), context))
-                )
+                share = _Share(replace(compiled, plan=own, may_recompile=False), context.for_other_node())
+                reports.append(await self._run_on_node(node_id, share))
 
         async with trio.open_nursery() as nursery:
             for readers in [nodes] if is_shared else self._group_by_machine(nodes):

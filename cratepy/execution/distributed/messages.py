@@ -8,6 +8,7 @@ retry after stale routing), so the streams of different attempts cannot be confu
   ``job/start``   handler → node  run your phases of this plan; Started says whether the node can
   ``job/collect`` handler → node  run the first phase of this small query; Collected has its rows
   ``job/failed``  node → handler  a phase failed on this node; the first error wins
+  ``job/paths``   node → handler  the access paths that a phase took or declined on this node
   ``job/cancel``  handler → node  stop the run and forget it
   ``job/status``  handler → node  report whether the run has failed on your node
   ``job/kill``    node → all      KILL: stop the statements for which you are the handler
@@ -22,10 +23,12 @@ import msgspec
 
 from cratepy.decoders import make_msgpack_decoder
 from cratepy.model.plan.plans import Phase, StatementContext
+from cratepy.model.settings.access_paths import PathNotes
 
 START: Final = "job/start"
 COLLECT: Final = "job/collect"
 FAILED: Final = "job/failed"
+PATHS: Final = "job/paths"
 CANCEL: Final = "job/cancel"
 STATUS: Final = "job/status"
 KILL: Final = "job/kill"
@@ -57,6 +60,8 @@ class StartRun(msgspec.Struct, frozen=True, kw_only=True):
     run_id: str
     plan: bytes
     state_version: int
+    #: True if the handler node understands ``job/paths``.
+    wants_paths: bool = False
 
 
 class Started(msgspec.Struct, frozen=True):
@@ -71,6 +76,14 @@ class Collected(msgspec.Struct, frozen=True):
     """The reply to ``job/collect``: the node's rows as an Arrow IPC stream, or None if the query must run as usual."""
 
     rows: bytes | None
+    path_notes: PathNotes = {}
+
+
+class PathsTried(msgspec.Struct, frozen=True):
+    """Notifies the handler node of the access paths that another node took or declined for a job."""
+
+    job_id: str
+    path_notes: PathNotes
 
 
 class RunFailed(msgspec.Struct, frozen=True, kw_only=True):

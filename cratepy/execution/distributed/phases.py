@@ -119,6 +119,12 @@ class NodeServices:
             materialized=run.materialized,
         )
 
+    def measure(self, run: QueryContext, phase: Phase, operation: Operation) -> contextlib.AbstractContextManager[None]:
+        """Return a context manager that measures a phase if its query runs for EXPLAIN ANALYZE."""
+        if not run.plan.context.is_profiled:
+            return contextlib.nullcontext()
+        return self.profiles.measure(f"{phase.id} on {self.name_of(self.node_id)}", operation, self.clock)
+
 
 async def run_phases(run: QueryContext, services: NodeServices, deliver: Deliver | None) -> None:
     """Run this node's phases of the query. Call this inside ``run.scope``; a failure is recorded in ``run.error``, not
@@ -187,9 +193,7 @@ async def _run_phase(phase: Phase, run: QueryContext, services: NodeServices, de
                 run.job_id, operation_name(phase.relation), context=run.plan.context, stopped_by=lambda: run.error
             )
         )
-        if run.plan.context.is_profiled:
-            title = f"Phase {phase.id} on {services.name_of(services.node_id)}"
-            stack.enter_context(services.profiles.measure(title, operation, services.clock))
+        stack.enter_context(services.measure(run, phase, operation))
         receivers = _accept_streams(phase, run, services, stack)
 
         async def compute(inputs: list[FragmentInput], split: Partitioning | None, consume: ConsumeBatch) -> None:
@@ -245,6 +249,7 @@ async def _run_phase(phase: Phase, run: QueryContext, services: NodeServices, de
             else:
                 new_buffer = partial(_create_buffer, services, operation, stack)
                 await hashing.send_rows(partial(compute, inputs), send, new_buffer)
+            run.report_paths()  # The notes must arrive before the end of the stream, which may end the job.
         return True
 
 

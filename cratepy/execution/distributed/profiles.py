@@ -38,8 +38,11 @@ class Profiles:
         cluster.transport.register(PROFILE, Profile, lambda _source, asked: self._take(asked.job_id))
 
     @contextlib.contextmanager
-    def measure(self, title: str, operation: Operation, clock: Clock) -> Iterator[None]:
-        """Measure the phase that runs in the ``with`` block, and store its profile lines under its job."""
+    def measure(self, name: str, operation: Operation, clock: Clock) -> Iterator[None]:
+        """Measure the phase that runs in the ``with`` block, and store its profile lines under its job.
+
+        ``name`` says which phase it is, and on which node.
+        """
         frames: list[Any] = []
         began, before = clock.monotonic(), PROFILED_DATA_FRAMES.set(frames)
         try:
@@ -47,8 +50,11 @@ class Profiles:
         finally:
             PROFILED_DATA_FRAMES.reset(before)
             lines = self._lines.setdefault(operation.entry.job_id, [])
+            time = f"time={(clock.monotonic() - began) * 1000:.3f} ms"
             lines.append(
-                f"{title}: rows={operation.rows_given}, time={(clock.monotonic() - began) * 1000:.3f} ms, "
+                f"Before phase {name} became a stream: {time}"
+                if operation.needs_stream
+                else f"Phase {name}: rows={operation.rows_given}, {time}, "
                 f"read={operation.rows_read} rows, sent={operation.bytes_sent} bytes"
                 + (f", spilled={operation.bytes_spilled} bytes" if operation.bytes_spilled else "")
             )

@@ -260,7 +260,7 @@ class QueryRunner:
         If the returned result has neither rows nor batches, the query must run as a stream. Inputs that were already
         read are then kept in ``run``.
         """
-        if len(run.plan.phases) != 1 or run.plan.context.is_profiled:
+        if len(run.plan.phases) != 1:
             return OperatorResult()
         phase = run.plan.phases[0]
         assert phase.nodes == (self._services.node_id,), "the last phase runs on the handler"
@@ -274,7 +274,10 @@ class QueryRunner:
         sources = services.sources(run)
 
         def read() -> list[FragmentInput]:
-            return [read_leaf(leaf, phase, context, sources) for leaf in wanted if not isinstance(leaf, ExchangeInput)]
+            inputs = [read_leaf(one, phase, context, sources) for one in wanted if not isinstance(one, ExchangeInput)]
+            if context.is_profiled:
+                operation.rows_read = sum(given.row_count for given in inputs)
+            return inputs
 
         def search_best(best: TopKPlan) -> TopKSearch | None:
             search = create_top_k_search(best, phase, context, sources, services.clock)
@@ -284,16 +287,20 @@ class QueryRunner:
 
         self._runs.add(run)
         try:
-            with services.jobs.operation(run.job_id, "collect", stopped_by=lambda: run.error):
+            with (
+                services.jobs.operation(run.job_id, "collect", stopped_by=lambda: run.error) as operation,
+                services.measure(run, phase, operation),
+            ):
                 best = as_top_k_plan(phase.relation)
                 search = None if best is None else await services.workers.compute(search_best, best)
                 if search is not None:
-                    return OperatorResult(
-                        rows=await search.finish(services.workers) if search.unread_shards else search.merge_rows()
-                    )
+                    rows = await search.finish(services.workers) if search.unread_shards else search.merge_rows()
+                    operation.record_result(len(rows))
+                    return OperatorResult(rows=rows)
                 result = await run_operators(
                     phase.relation, read if wanted else (), context, engine=services.engine, workers=services.workers
                 )
+                operation.record_result(result.count_rows())
             if result.rows is None and result.batches is None:
                 run.ready_inputs = list(result.inputs)
             return result

@@ -48,6 +48,8 @@ class QueryContext:
     is_stopped: bool = False
     #: True once the last phase has read all its inputs to the end, so that no other node has work left.
     is_drained: bool = False
+    #: Sends this node's notes of access paths to the handler node, if that is another one and wants them.
+    report_paths: Callable[[], None] = lambda: None
 
     @property
     def job_id(self) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -11,11 +12,21 @@ from cratepy import limits
 from cratepy.errors import NodeUnavailable, RequestTimeout, StaleRouting, error_to_wire
 from cratepy.execution.distributed import messages
 from cratepy.execution.distributed.exchange import run_id_of_stream
-from cratepy.execution.distributed.messages import CancelRun, RunFailed, RunOutcome, RunStatus, Started, StartRun
+from cratepy.execution.distributed.messages import (
+    CancelRun,
+    PathsTried,
+    RunFailed,
+    RunOutcome,
+    RunStatus,
+    Started,
+    StartRun,
+)
 from cratepy.execution.distributed.phases import NodeServices, run_phases
 from cratepy.execution.distributed.query_context import QueryContext, QueryRegistry
 from cratepy.execution.distributed.unroutable import node_lost_error, node_stopping_error
 from cratepy.execution.scan.sources import resolve_shards
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.settings.access_paths import take_notes
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 
 if TYPE_CHECKING:
@@ -43,6 +54,7 @@ class RemoteExecution:
         self._transport.register(messages.START, StartRun, self._on_start)
         self._transport.register(messages.CANCEL, CancelRun, self._on_cancel)
         self._transport.register(messages.STATUS, RunStatus, self._on_status)
+        self._transport.register(messages.PATHS, PathsTried, self._on_paths)
         self._transport.on_disconnect(self._on_disconnect)
         self._transport.on_stream_lost(self._on_stream_lost)
 
@@ -81,6 +93,8 @@ class RemoteExecution:
         if missing:
             return Started(tuple(missing))
         run = QueryContext(id=request.run_id, handler_id=source, plan=plan, shards=shards)
+        if request.wants_paths:
+            run.report_paths = partial(self._report_paths, source, plan.context)
         self._runs.add(run)
         self._nursery.start_soon(self._run_local_phases, run)
         return Started()
@@ -103,6 +117,14 @@ class RemoteExecution:
                 self._transport.notify(
                     run.handler_id, messages.FAILED, RunFailed(run_id=run.id, name=name, message=message)
                 )
+
+    def _report_paths(self, handler_id: str, context: StatementContext) -> None:
+        """Send the handler node the notes of access paths that it does not have yet."""
+        if notes := take_notes(context.path_notes):
+            self._transport.notify(handler_id, messages.PATHS, PathsTried(context.job_id, notes))
+
+    def _on_paths(self, _: str, request: PathsTried) -> None:
+        self._services.jobs.add_path_notes(request.job_id, request.path_notes)
 
     def _on_cancel(self, source: str, request: CancelRun) -> None:
         """Stop this node's phases of the query execution that the request names."""

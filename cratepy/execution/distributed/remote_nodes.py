@@ -136,4 +136,4 @@ def build_start_request(run: QueryContext, state_version: int) -> StartRun:
     plan = messages.encode_plan(
         msgspec.structs.replace(run.plan, phases=phases, context=run.plan.context.for_other_node())
     )
-    return StartRun(run_id=run.id, plan=plan, state_version=state_version)
+    return StartRun(run_id=run.id, plan=plan, state_version=state_version, wants_paths=True)

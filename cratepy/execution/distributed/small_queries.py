@@ -27,7 +27,7 @@ from cratepy.execution.scan.sources import leaves, read_leaf, resolve_shards
 from cratepy.future import Future
 from cratepy.model.plan.plans import Gather, Phase
 from cratepy.model.plan.relations import ExchangeInput, Scan, output_columns
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, add_notes, is_open
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 def is_small_query(plan: RunPlan) -> bool:
     """Return True if the plan has the shape of a small query, and is expected to read few rows."""
     match plan.phases:
-        case (Phase(output=Gather(is_small=True)) as first, last) if not plan.context.is_profiled:
+        case (Phase(output=Gather(is_small=True)) as first, last):
             return (
                 plan.has_small_queries
                 and is_open(AccessPath.SMALL_QUERIES, plan.context.settings)
@@ -80,19 +80,29 @@ class SmallQueries:
             if batches is None:
                 return OperatorResult()
             for reply in replies.values():
-                if (rows := (await reply.wait()).rows) is None:
+                collected = await reply.wait()
+                if (rows := collected.rows) is None:
                     return OperatorResult()
+                add_notes(run.plan.context.path_notes, collected.path_notes)
                 batches += pa.ipc.open_stream(rows) if rows else ()
             (leaf,) = leaves(last.relation)
             assert isinstance(leaf, ExchangeInput)
-            with services.jobs.operation(run.job_id, operation_name(last.relation), context=run.plan.context):
-                return await run_operators(
+            with (
+                services.jobs.operation(
+                    run.job_id, operation_name(last.relation), context=run.plan.context
+                ) as operation,
+                services.measure(run, last, operation),
+            ):
+                operation.rows_read = sum(batch.num_rows for batch in batches)
+                result = await run_operators(
                     last.relation,
                     [FragmentInput(leaf.columns, [batches])],
                     run.plan.context,
                     engine=services.engine,
                     workers=services.workers,
                 )
+                operation.record_result(result.count_rows())
+                return result
         except (PeerUnavailable, RequestTimeout, StaleRouting):
             return OperatorResult()
         finally:
@@ -117,9 +127,9 @@ class SmallQueries:
                 batches = await self._collect(run)
                 size = sum(map(batch_bytes, batches or ()))
                 if batches is not None and size <= limits.COMPACT_INLINE_BYTES_MAX:
-                    return Collected(_serialize(batches))
+                    return Collected(_serialize(batches), plan.context.path_notes)
                 if batches is not None and size <= limits.COMPRESSED_BATCH_BYTES_MAX:
-                    return Collected(await self._services.workers.compute(_serialize, batches))
+                    return Collected(await self._services.workers.compute(_serialize, batches), plan.context.path_notes)
         finally:
             self._runs.end(run)
         return Collected(None)
@@ -130,16 +140,23 @@ class SmallQueries:
         sources = services.sources(run)
 
         def read() -> list[FragmentInput]:
-            return [
-                read_leaf(leaf, phase, context, sources) for leaf in leaves(phase.relation) if isinstance(leaf, Scan)
-            ]
+            scans = (leaf for leaf in leaves(phase.relation) if isinstance(leaf, Scan))
+            inputs = [read_leaf(leaf, phase, context, sources) for leaf in scans]
+            if context.is_profiled:
+                operation.rows_read = sum(given.row_count for given in inputs)
+            return inputs
 
-        with services.jobs.operation(run.job_id, "collect", context=context, stopped_by=lambda: run.error) as operation:
+        with (
+            services.jobs.operation(run.job_id, "collect", context=context, stopped_by=lambda: run.error) as operation,
+            services.measure(run, phase, operation),
+        ):
             result = await run_operators(
                 phase.relation, read, context, engine=services.engine, workers=services.workers
             )
             batches = result.as_batches(output_columns(phase.relation))
-            operation.rows_given = sum(batch.num_rows for batch in batches or ())
+            operation.record_result(result.count_rows())
+            if context.is_profiled and run.handler_id != services.node_id:
+                operation.bytes_sent = sum(map(batch_bytes, batches or ()))
         return batches
 
 

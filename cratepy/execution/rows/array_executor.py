@@ -68,7 +68,7 @@ _COMPARISONS: Final = {"op_=": eq, "op_<": lt, "op_<=": le, "op_>": gt, "op_>=":
 
 def needs_engine(context: StatementContext) -> bool:
     """Return True if the statement's operators must be measured or must spill, which only the engine can do."""
-    return context.is_profiled or not is_open(AccessPath.IN_MEMORY, context.settings)
+    return not is_open(AccessPath.IN_MEMORY, context.settings)
 
 
 def can_run_on_arrays(relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> bool:

@@ -409,6 +409,12 @@ def add_notes(notes: PathNotes, more: PathNotes) -> None:
                 notes[key] = known or work
 
 
+def take_notes(notes: PathNotes) -> PathNotes:
+    """Remove and return the notes made so far, to send them to the handler node."""
+    with _WORK_LOCK:
+        return {key: notes.pop(key) for key in list(notes)}
+
+
 def _note_outcome(
     path: AccessPath, scope: PathScope, outcome: _T | Declined | None, started: float | None
 ) -> _T | None:

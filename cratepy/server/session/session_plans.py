@@ -1,5 +1,4 @@
-"""Executes the plans that affect only the session: SET, SHOW, transactions, cursors, DEALLOCATE and the text of
-EXPLAIN.
+"""Executes the plans that affect only the session: SET, SHOW, transactions, cursors and DEALLOCATE.
 
 ``SESSION_PLANS`` maps each such plan type to its handler.
 """
@@ -42,6 +41,7 @@ from cratepy.model.plan.plans import (
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.server.session import nested_statements, new_columns
 from cratepy.server.session.cursors import Cursor
+from cratepy.server.session.explain import run_explain
 from cratepy.server.session.session_calls import run_session_calls
 from cratepy.server.session.transactions import run_transaction_statement
 from cratepy.types.data_types import TEXT
@@ -200,18 +200,6 @@ async def _deallocate_plan(session: Session, compiled: CompiledStatement, parame
     return Result(rowcount=0)
 
 
-async def _explain(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
-    """Return the plan's text for EXPLAIN, or execute the statement for EXPLAIN ANALYZE."""
-    plan = compiled.plan
-    assert isinstance(plan, ExplainPlan)
-    if plan.analyze is not None:
-        context = session.make_context(compiled, parameters)
-        return await session.services.execution.execute(
-            compiled, context, timeout_s=session.settings.statement_timeout_s
-        )
-    return Result(columns=compiled.columns, rows=list(plan.lines))
-
-
 async def _no_operation(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
     """Return the fixed row count and notice of a statement that has no effect."""
     plan = compiled.plan
@@ -241,7 +229,7 @@ SESSION_PLANS: Final[dict[type, Handler]] = {
     FetchPlan: _fetch,
     ClosePlan: _close,
     DeallocatePlan: _deallocate_plan,
-    ExplainPlan: _explain,
+    ExplainPlan: run_explain,
     NoOperationPlan: _no_operation,
     SessionCallsPlan: run_session_calls,
 }
