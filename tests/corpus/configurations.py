@@ -144,6 +144,20 @@ class AllConfigurations:
         return _rotate_protocols(place, WRITE_STEPS)
 
 
+class ProvingConfigurations:
+    """Every step of closed paths on one node and on three, for the records that must be seen to take a path."""
+
+    def places(self, number: int) -> Iterator[Deployment]:
+        for nodes in NODES:
+            yield Deployment(nodes, SHARDS[-1], WRITERS[0])
+
+    def reads(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
+        return _rotate_protocols(place, READ_STEPS)
+
+    def writes(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
+        return _rotate_protocols(place, WRITE_STEPS)
+
+
 _PLACES: Final = tuple(product(NODES, SHARDS))
 
 
@@ -153,4 +167,4 @@ def _rotate_protocols(place: Deployment, steps: tuple[Closed, ...]) -> Iterator[
         yield SessionOptions(PROTOCOLS[i % len(PROTOCOLS)], closed)
 
 
-Configurations = PairwiseConfigurations | AllConfigurations
+Configurations = PairwiseConfigurations | AllConfigurations | ProvingConfigurations

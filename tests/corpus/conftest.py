@@ -19,7 +19,7 @@ from tests import effort
 from tests.corpus.configurations import NODES, AllConfigurations, PairwiseConfigurations, ShortConfigurations
 from tests.corpus.executors import differences
 from tests.corpus.records import Record
-from tests.corpus.running import Group, Problems, Sessions, groups, run_group, schema_of
+from tests.corpus.running import Group, Problems, Sessions, groups, prove_paths, run_group, schema_of
 
 #: The number of setups that run concurrently. While one waits for the disk, others compute.
 THREADS = 4
@@ -62,7 +62,11 @@ def outcomes(
     def run(group: Group) -> Problems:
         sessions = free.get()
         try:
-            problems = run_group(group, ways, sessions)
+            is_proof = any(one.record.takes for one in group.records)
+            problems = prove_paths(group, sessions) if is_proof else run_group(group, ways, sessions)
+            if is_proof and isinstance(ways, AllConfigurations):
+                for name, found in run_group(group, ways, sessions).items():
+                    problems[name] += found
         finally:
             free.put(sessions)
         for sql, difference in differences(executors_report, schema_of(group)):

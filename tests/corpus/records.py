@@ -9,8 +9,10 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
+from cratepy.model.settings.access_paths import AccessPath
+
 FOLDER = Path(__file__).parent / "records"
-_KEYS = {"id", "setup", "sql", "args", "expect", "fails"}
+_KEYS = {"id", "setup", "sql", "args", "expect", "fails", "takes"}
 
 
 class InvalidRecord(Exception):
@@ -27,6 +29,8 @@ class Record:
     expect: dict[str, Any]
     #: Why the record is expected to fail, or None if it should pass.
     fails: str | None = None
+    #: The access paths that the record must be seen to take.
+    takes: tuple[AccessPath, ...] = ()
 
 
 def read_all(folder: Path = FOLDER) -> list[Record]:
@@ -69,6 +73,7 @@ def _record(fields: Any) -> Record:
     _check(isinstance(fields.get("args", []), list), "args is a list of values")
     _check(fields.get("args") != [], "args without a value is not needed")
     _check(isinstance(fields.get("fails", ""), str), "fails is the reason")
+    _check(_is_list_of(fields.get("takes", []), str), "takes is a list of access paths")
     expect = fields.get("expect")
     _check(isinstance(expect, dict) and len(expect) == 1, 'expect is {"rows": …} or {"error": …}')
     if "rows" in expect:
@@ -85,6 +90,7 @@ def _record(fields: Any) -> Record:
         args=tuple(fields.get("args", ())),
         expect=expect,
         fails=fields.get("fails"),
+        takes=tuple(map(AccessPath, fields.get("takes", ()))),
     )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ from cratepy.model.settings.access_paths import CLOSED_PATHS, AccessPath
 from harness.processes import Node
 from tests.corpus.answers import Answer, Rows, problem
 from tests.corpus.clients import Client, connect
-from tests.corpus.configurations import Configurations, Deployment, SessionOptions
+from tests.corpus.configurations import Configurations, Deployment, ProvingConfigurations, SessionOptions
 from tests.corpus.records import Record
 from tests.corpus.setups import in_shards, rewrite_insert
 
@@ -135,13 +135,43 @@ def run_group(group: Group, ways: Configurations, sessions: Mapping[int, Session
     """Run a group, and return the problems of each record. ``sessions`` is keyed by cluster size."""
     problems: Problems = {numbered.record.id: [] for numbered in group.records}
     for place in ways.places(group.number):
-        run = _Run(place, sessions[place.nodes], group.records, problems, schema_of(group))
-        if group.changes:
-            for ask in ways.writes(group.number, place):
-                run.ask_each(lambda _, ask=ask: (ask,))
-        else:
-            run.ask_each(lambda number, place=place: ways.reads(number, place))
+        _run_in_place(group, ways, place, sessions[place.nodes], problems)
     return problems
+
+
+def prove_paths(group: Group, sessions: Mapping[int, Sessions]) -> Problems:
+    """Run a group in every step of closed paths, and also report the paths that its records claim but never took."""
+    problems: Problems = {numbered.record.id: [] for numbered in group.records}
+    ways = ProvingConfigurations()
+    texts = [*group.records[0].record.setup, *(one.record.sql for one in group.records)]
+    notes: defaultdict[str, set[str]] = defaultdict(set)
+    for place in ways.places(group.number):
+        _run_in_place(group, ways, place, sessions[place.nodes], problems)
+        with sessions[place.nodes].client(0, SessionOptions("http"), schema_of(group)) as client:
+            logged = client.ask(
+                "SELECT stmt, access_paths || declined_paths FROM sys.jobs_log WHERE stmt = ANY($1)", [texts]
+            )
+        assert isinstance(logged, Rows), logged
+        for text, found in logged.rows:
+            notes[text].update(found)
+    for record in (one.record for one in group.records):
+        for path in record.takes:
+            # The query checks what a path of writes has stored.
+            seen = notes[record.sql].union(*(notes[text] for text in record.setup if "writes" in path.serves))
+            if path not in seen:
+                problems[record.id].append(f"it never took {path}, but: {sorted(seen)}")
+    return problems
+
+
+def _run_in_place(
+    group: Group, ways: Configurations, place: Deployment, sessions: Sessions, problems: Problems
+) -> None:
+    run = _Run(place, sessions, group.records, problems, schema_of(group))
+    if group.changes:
+        for ask in ways.writes(group.number, place):
+            run.ask_each(lambda _, ask=ask: (ask,))
+    else:
+        run.ask_each(lambda number: ways.reads(number, place))
 
 
 class _Run:

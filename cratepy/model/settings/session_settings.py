@@ -193,7 +193,7 @@ _SILENT: Final = (
     ),
     _declare(
         FORCE_OPTIMIZATIONS, ("on", "off"), "off",
-        "Applies the scan optimizations even to inputs that are too small to gain from them. It is meant for tests.",
+        "Applies the access paths even to inputs that are too small to gain from them. It is meant for tests.",
     ),
     _declare(
         "in_hot_standby", "text", "off",

@@ -87,7 +87,7 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.plan.scanned_tables import find_scanned_tables, scans_nothing
-from cratepy.model.settings.access_paths import CLOSED_PATHS, close_inline_paths
+from cratepy.model.settings.access_paths import CLOSED_PATHS, FORCE_OPTIMIZATIONS, close_inline_paths
 from cratepy.model.settings.session_settings import (
     CATALOG_TYPES,
     CLIENT_ENCODING,
@@ -159,6 +159,7 @@ _PLANNING_SETTINGS: Final = frozenset(
         "insert_select_fail_fast",
         CLIENT_ENCODING,
         CLOSED_PATHS,
+        FORCE_OPTIMIZATIONS,
         UNENFORCED,
         VIEW_READS,
         DUMP_MODE,

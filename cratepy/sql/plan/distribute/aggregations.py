@@ -25,7 +25,7 @@ from cratepy.functions.aggregate.partial import split_aggregate
 from cratepy.model.plan.expressions import Aggregate, Column, Expression
 from cratepy.model.plan.plans import TopGroups
 from cratepy.model.plan.relations import Aggregation, Item, Project
-from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
+from cratepy.model.settings.access_paths import AccessPath, is_forced, may_try, note_path
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.cardinality import SMALL_GROUP_ROWS, has_small_groups
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, add_computed_columns, extend_fragment
@@ -65,14 +65,17 @@ def distribute_aggregation(
     else:
         # DISTINCT often keeps most of its rows, whereas queries with aggregates usually reduce them.
         is_many = not (aggregation.aggregates or estimates.is_small(aggregation.child))
-    is_spread = is_many and bool(_hash_keys(aggregation))
     counted = {item.id for item in aggregation.aggregates if _is_count(item.expression)}
     paths = builder.placement.paths
     if top is None or top.column not in counted or not may_try(AccessPath.TOP_GROUPS, paths):
         top = None
+    is_top_forced = top is not None and is_forced(paths)
+    is_spread = (is_many or is_top_forced) and bool(_hash_keys(aggregation))
     # Only groups that differ in size have largest ones, which the nodes can find among their partial groups.
     group_rows = SMALL_GROUP_ROWS if top is None else _RAW_TOP_GROUP_ROWS_MAX
-    sends_rows = not can_split or (is_spread and has_small_groups(aggregation, estimates, group_rows))
+    sends_rows = not can_split or (
+        is_spread and not is_top_forced and has_small_groups(aggregation, estimates, group_rows)
+    )
     if top is not None and sends_rows:
         note_path(AccessPath.TOP_GROUPS, paths, "the nodes exchange rows, not partial groups")
     elif top is not None and not is_spread:
