@@ -66,6 +66,10 @@ CONSTRUCTED_OBJECT_KEYS_MAX: Final = 5_000
 MERGED_EXPRESSION_DEPTH_MAX: Final = 32
 #: Parameters of one statement: the PostgreSQL wire format counts them in 16 bits.
 PARAMETERS_MAX: Final = 65_535
+#: The recently used entries that a full cache passes over to make room for one, which bounds the time that it takes.
+CACHE_SECOND_CHANCES_MAX: Final = 256
+#: The versions of the catalog whose lookup tables are cached. Nearly all statements use the newest.
+CATALOGS_CACHED_MAX: Final = 2
 #: Statements in a node's plan cache.
 PLAN_CACHE_ENTRIES_MAX: Final = 1_024
 #: The number of stored definitions whose printed text is cached.
@@ -735,6 +739,10 @@ SHARD_BUFFER_BYTES_MAX: Final = 128 * MIB
 SHARD_BUFFER_BYTES_MIN: Final = 1 * MIB
 #: Bytes of string views and filtered columns kept for scans, over all shards of a node.
 COLUMN_CACHE_BYTES_MAX: Final = 512 * MIB
+#: The tantivy queries, and their costs, that are cached for one group of segments.
+TEXT_QUERIES_CACHED_MAX: Final = 256
+#: The Arrow schemas that a translog, a sender or a receiver of writes caches in each direction.
+SCHEMAS_CACHED_MAX: Final = 64
 #: Neighbouring segments of like size that are merged into one.
 MERGE_SEGMENTS: Final = 8
 #: Live bytes and rows of a merge's result; a segment near them is rewritten only for its dead rows. Lucene: 5 GB.
@@ -987,8 +995,8 @@ REGEX_PATTERN_CHARS_MAX: Final = 32_768
 LIKE_PATTERN_CHARS_MAX: Final = MIB
 #: Items of a regular expression when its counted repetitions are written out, as the compiler does: 300 bytes each.
 REGEX_EXPANDED_ITEMS_MAX: Final = 100_000
-#: The total items of the compiled patterns that are cached for later rows and statements.
-PATTERN_CACHE_ITEMS_MAX: Final = 200_000
+#: The estimated memory of the compiled LIKE patterns, and of the regular expressions, that are cached.
+PATTERN_CACHE_BYTES_MAX: Final = 80 * MIB
 #: Time one match of a regular expression may take: a quarter of a second and a microsecond per character of the text.
 REGEX_S: Final = 0.25
 REGEX_CHARACTER_S: Final = 0.000_001

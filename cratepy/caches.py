@@ -1,0 +1,151 @@
+"""Provides the bounded cache that all parts of a node use, and the counters behind ``sys.caches``.
+
+A hit takes no lock and reorders nothing; it only marks its entry. Eviction removes the oldest entry, except that a
+marked one loses its mark and moves to the end (the second-chance, or CLOCK, algorithm).
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import OrderedDict
+from collections.abc import Callable
+from enum import StrEnum, auto
+from typing import Final, Generic, TypeVar
+
+from cratepy import limits
+from cratepy.records import dataclass
+
+_K = TypeVar("_K")
+_V = TypeVar("_V")
+_T = TypeVar("_T")
+
+
+class CacheName(StrEnum):
+    """The name under which caches are counted. ``docs/operations/monitoring.md`` says what each holds."""
+
+    PLANS = auto()
+    PLAN_TEMPLATES = auto()
+    PLAN_DETAILS = auto()
+    ROLLUP_QUERIES = auto()
+    ROLLUP_CHANGES = auto()
+    CATALOGS = auto()
+    PARTITIONS = auto()
+    REMOTE_STATISTICS = auto()
+    COLUMNS = auto()
+    COLUMN_INDEXES = auto()
+    TEXT_QUERIES = auto()
+    PATTERNS = auto()
+    TABLE_LAYOUTS = auto()
+    ARROW_SCHEMAS = auto()
+    ID_POOLS = auto()
+    PASSWORDS = auto()
+
+    @property
+    def unit(self) -> str:
+        """What the size of such a cache counts."""
+        return "bytes" if self in (CacheName.COLUMNS, CacheName.COLUMN_INDEXES, CacheName.PATTERNS) else "entries"
+
+
+@dataclass(slots=True)
+class CacheCounters:
+    """The totals of all caches of one name in this process. The sizes are those of the caches that still exist."""
+
+    hits: int = 0
+    misses: int = 0
+    evictions: int = 0
+    size: int = 0
+    size_limit: int = 0
+
+
+COUNTERS: Final = {name: CacheCounters() for name in CacheName}
+
+
+@dataclass(slots=True)
+class _Entry(Generic[_V]):
+    value: _V
+    version: object
+    size: int
+    is_used: bool = False
+
+
+class Cache(Generic[_K, _V]):
+    """A cache whose entries' sizes add up to at most ``size_limit``, in the unit of its name. Any thread may use it."""
+
+    __slots__ = ("_counters", "_entries", "_lock", "size", "size_limit")
+
+    def __init__(self, name: CacheName, size_limit: int) -> None:
+        self.size, self.size_limit = 0, size_limit
+        self._entries: OrderedDict[_K, _Entry[_V]] = OrderedDict()
+        self._lock = threading.Lock()
+        self._counters = COUNTERS[name]
+        self._counters.size_limit += size_limit
+
+    def __del__(self) -> None:
+        self._counters.size -= self.size
+        self._counters.size_limit -= self.size_limit
+
+    def get(self, key: _K, version: object = None) -> _V | None:
+        """Return the value of a key, or None if there is none or it was stored with another version."""
+        entry = self._entries.get(key)
+        if entry is None or (entry.version is not version and entry.version != version):
+            self._counters.misses += 1
+            return None
+        self._counters.hits += 1
+        entry.is_used = True
+        return entry.value
+
+    def get_through(self, key: _K, use: Callable[[_V], _T | None]) -> _T | None:
+        """Return what ``use`` makes of the value of a key. It returns None for an outdated value, which is a miss."""
+        entry = self._entries.get(key)
+        if entry is None or (found := use(entry.value)) is None:
+            self._counters.misses += 1
+            return None
+        self._counters.hits += 1
+        entry.is_used = True
+        return found
+
+    def get_or_build(self, key: _K, build: Callable[[], tuple[_V, int]]) -> _V:
+        """Return the value of a key, or store the value and size that ``build`` returns. Two threads may both build."""
+        entry = self._entries.get(key)
+        if entry is None:
+            self._counters.misses += 1
+            value, size = build()
+            return self.put(key, value, size=size)
+        self._counters.hits += 1
+        entry.is_used = True
+        return entry.value
+
+    def peek(self, key: _K) -> _V | None:
+        """Return the value of a key, or None, without counting that as a use."""
+        entry = self._entries.get(key)
+        return None if entry is None else entry.value
+
+    def put(self, key: _K, value: _V, version: object = None, *, size: int = 1) -> _V:
+        """Store a value in place of the key's earlier one, and return it. One that exceeds the limit is not kept."""
+        with self._lock:
+            entries, chances = self._entries, limits.CACHE_SECOND_CHANCES_MAX
+            if (replaced := entries.pop(key, None)) is not None:
+                self._grow(-replaced.size)
+            if size > self.size_limit:
+                return value
+            while self.size + size > self.size_limit:
+                oldest_key, oldest = next(iter(entries.items()))
+                if oldest.is_used and chances:
+                    oldest.is_used, chances = False, chances - 1
+                    entries.move_to_end(oldest_key)
+                else:
+                    del entries[oldest_key]
+                    self._grow(-oldest.size)
+                    self._counters.evictions += 1
+            entries[key] = _Entry(value, version, size)
+            self._grow(size)
+        return value
+
+    def remove_where(self, is_dead: Callable[[_K], bool]) -> None:
+        """Remove the entries whose keys satisfy ``is_dead``. They do not count as evicted."""
+        with self._lock:
+            self._grow(-sum(self._entries.pop(key).size for key in list(filter(is_dead, self._entries))))
+
+    def _grow(self, size: int) -> None:
+        self.size += size
+        self._counters.size += size
