@@ -533,11 +533,8 @@ class Shard:
         else:
             blocks = fixed.blocks((newer_than(mark),))
             changed = [*removed, *(span for block in blocks for span in cover_added_rows(block, source, mark))]
-        if len(snapshot.answers) >= limits.SNAPSHOT_ANSWERS_MAX:
-            snapshot.answers.clear()
         new_mark = ShardMark(snapshot.seq_no, core.history.term_of(snapshot.seq_no), snapshot.rows, extent)
-        snapshot.answers[source, gap, mark] = found = new_mark, cover(changed, gap=gap)
-        return found
+        return snapshot.answers.put((source, gap, mark), (new_mark, cover(changed, gap=gap)))
 
     def _has_passed(self, mark: ShardMark, snapshot: Snapshot) -> bool:
         """Return True if the mark is a point of this copy's history, at or before the snapshot."""

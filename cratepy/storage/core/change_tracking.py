@@ -21,6 +21,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.clock import Clock
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.records import dataclass
@@ -48,7 +49,9 @@ class Snapshot:
     #: Until this time, a query may ask for the snapshot by its sequence number.
     pinned_until: float = -float("inf")
     #: The last answers of :meth:`Shard.find_changes`, by their arguments.
-    answers: dict[tuple[str, int, ShardMark | None], tuple[ShardMark, Spans]] = field(default_factory=dict)
+    answers: Cache[tuple[str, int, ShardMark | None], tuple[ShardMark, Spans]] = field(
+        default_factory=lambda: Cache(CacheName.ROLLUP_CHANGES, limits.SNAPSHOT_ANSWERS_MAX)
+    )
 
 
 @dataclass(slots=True)
