@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import functools
 import threading
-from collections import OrderedDict
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -17,6 +16,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 
@@ -28,13 +28,14 @@ VIEW_BYTES: Final = 16
 
 
 class ColumnCache:
-    """A thread-safe LRU cache with a limit in bytes. A node has one, for decoded columns."""
+    """A node's cache of decoded columns, with a queue of entries to build in the background. Any thread may use it."""
 
-    def __init__(self, bytes_max: int = limits.COLUMN_CACHE_BYTES_MAX) -> None:
+    def __init__(self, bytes_max: int = limits.COLUMN_CACHE_BYTES_MAX, name: CacheName = CacheName.COLUMNS) -> None:
         self.bytes_max = bytes_max
-        self._entries: OrderedDict[Any, tuple[Any, int]] = OrderedDict()
+        self._entries: Cache[Any, Any] = Cache(name, bytes_max)
+        self.get = self._entries.get_or_build
+        self.find: Callable[[Any], Any] = self._entries.get
         self._lock = threading.Lock()
-        self.cached_bytes = 0
         self._scheduled_builds: dict[Any, Callable[[], tuple[Any, int]]] = {}
         #: Called on any thread when a build is scheduled and the queue was empty.
         self.on_build_scheduled: Callable[[], None] = lambda: None
@@ -42,35 +43,11 @@ class ColumnCache:
     @functools.cached_property
     def indexes(self) -> ColumnCache:
         """Return a separate cache for column indexes, a third of the size, so that a large scan does not evict them."""
-        return ColumnCache(self.bytes_max // 3)
+        return ColumnCache(self.bytes_max // 3, CacheName.COLUMN_INDEXES)
 
-    def get(self, key: Any, make: Callable[[], tuple[Any, int]]) -> Any:
-        """Return the cached value for ``key``, or call ``make`` for the value and its size and cache it.
-
-        Two threads may both call ``make``.
-        """
-        with self._lock:
-            found = self._entries.get(key)
-            if found is not None:
-                self._entries.move_to_end(key)
-                return found[0]
-        value, size = make()
-        with self._lock:
-            old = self._entries.pop(key, None)
-            self.cached_bytes += size - (0 if old is None else old[1])
-            self._entries[key] = (value, size)
-            while self.cached_bytes > self.bytes_max and self._entries:
-                _, (_, freed) = self._entries.popitem(last=False)
-                self.cached_bytes -= freed
-        return value
-
-    def find(self, key: Any) -> Any:
-        """Return the cached value for ``key``, or None."""
-        with self._lock:
-            if (found := self._entries.get(key)) is None:
-                return None
-            self._entries.move_to_end(key)
-            return found[0]
+    @property
+    def cached_bytes(self) -> int:
+        return self._entries.size
 
     def schedule_build(self, key: Any, make: Callable[[], tuple[Any, int]]) -> None:
         """Queue a cache entry to be built later by :meth:`build_next`. Drop the request if the queue is full."""
@@ -95,8 +72,7 @@ class ColumnCache:
         """Remove the entries and scheduled builds whose key satisfies ``is_dead``, because their segment is gone."""
         with self._lock:
             self._scheduled_builds = {key: make for key, make in self._scheduled_builds.items() if not is_dead(key)}
-            for key in [key for key in self._entries if is_dead(key)]:
-                self.cached_bytes -= self._entries.pop(key)[1]
+        self._entries.remove_where(is_dead)
 
 
 def live_rows(segment: Segment, index: int, deletes: BitMap) -> np.ndarray | None:

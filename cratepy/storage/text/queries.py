@@ -19,11 +19,13 @@ import enum
 import itertools
 from collections.abc import Mapping, Sequence
 from dataclasses import field
+from functools import partial
 from typing import Any, Final, assert_never
 
 import tantivy
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import BadRequest, StaleRouting
 from cratepy.functions.analysis.analyzers import find_analyzer
 from cratepy.functions.analysis.index_analyzers import TERM_BYTES_MAX, Analyzer, get_analyzer
@@ -43,8 +45,8 @@ _MUST: Final = tantivy.Occur.Must
 _SHOULD: Final = tantivy.Occur.Should
 #: The maximum number of variants of a phrase that has several tokens at one position.
 _PHRASES_MAX: Final = 32
-#: The number of queries cached per view. A changed shard gets a new view.
-_REMEMBERED_QUERIES: Final = 256
+#: Queries are cached per view. A changed shard gets a new view.
+_new_cache: Final = partial(Cache[TextQuery, Any], CacheName.TEXT_QUERIES, limits.TEXT_QUERIES_CACHED_MAX)
 #: A cost higher than that of any short search.
 UNKNOWN_COST: Final = 1 << 62
 #: The cost of a MATCH with a longer text is not estimated.
@@ -83,8 +85,8 @@ class QueryBuilder:
     #: The table's custom analyzers.
     custom: Sequence[AnalyzerDefinition]
     #: The queries built so far. If few rows match, building a query takes longer than running it.
-    _cache: dict[TextQuery, BuiltQuery] = field(default_factory=dict)
-    _costs: dict[TextQuery, int] = field(default_factory=dict)
+    _cache: Cache[TextQuery, BuiltQuery] = field(default_factory=_new_cache)
+    _costs: Cache[TextQuery, int] = field(default_factory=_new_cache)
 
     def make(self, query: TextQuery) -> BuiltQuery:
         """Return the cached or newly built tantivy query, or the constant NOTHING or EVERYTHING if none is needed.
@@ -92,12 +94,7 @@ class QueryBuilder:
         Raises StaleRouting if the table has no text index of that name, and BadRequest for an invalid query.
         """
         built = self._cache.get(query)
-        if built is None:
-            built = self._make(query)
-            if len(self._cache) >= _REMEMBERED_QUERIES:
-                self._cache.clear()
-            self._cache[query] = built
-        return built
+        return self._cache.put(query, self._make(query)) if built is None else built
 
     def _make(self, query: TextQuery) -> BuiltQuery:
         """Translate a match, terms or prefix query into a tantivy query.
@@ -156,10 +153,7 @@ class QueryBuilder:
         """
         known = self._costs.get(query)
         if known is None:
-            known = self._match_cost(query) if isinstance(query, MatchQuery) else UNKNOWN_COST
-            if len(self._costs) >= _REMEMBERED_QUERIES:
-                self._costs.clear()
-            self._costs[query] = known
+            known = self._costs.put(query, self._match_cost(query) if isinstance(query, MatchQuery) else UNKNOWN_COST)
         return known
 
     def _match_cost(self, query: MatchQuery) -> int:
