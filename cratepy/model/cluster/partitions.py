@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import base64
 import struct
-from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import field
 from typing import Any, Final
@@ -20,6 +19,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import OperationOnInaccessibleRelation, PartitionUnknown
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rewrites import build_mirror_schema
@@ -131,8 +131,8 @@ def check_all_blocks(state: ClusterState, table: TableDefinition, operation: str
 
 # --- definitions -----------------------------------------------------------------------------------------------------
 
-#: A cache by partition uuid: the table's definition, the partition's definition, and the result of merging them.
-_MERGED_DEFINITIONS: Final[OrderedDict[str, tuple[TableDefinition, TableDefinition, TableDefinition]]] = OrderedDict()
+#: The merged definitions by partition uuid. The version of each is the pair of definitions that it was made from.
+_MERGED_DEFINITIONS: Final = Cache[str, TableDefinition](CacheName.PARTITIONS, limits.PARTITION_DEFINITIONS_KEPT)
 
 
 def full_definition(state: ClusterState, table: TableState) -> TableDefinition:
@@ -156,9 +156,8 @@ def merge_definitions(table: TableDefinition, own: TableDefinition) -> TableDefi
     ``own`` is the definition of that partition or target. The version is the sum of both versions. The result is
     cached.
     """
-    known = _MERGED_DEFINITIONS.get(own.uuid)
-    if known is not None and known[0] is table and known[1] is own:
-        return known[2]
+    if (known := _MERGED_DEFINITIONS.get(own.uuid, (table, own))) is not None:
+        return known
     full = replace(
         build_mirror_schema(table) if own.is_hidden else table,
         uuid=own.uuid,
@@ -174,10 +173,7 @@ def merge_definitions(table: TableDefinition, own: TableDefinition) -> TableDefi
         resize=own.resize,
         version=table.version + own.version,
     )
-    _MERGED_DEFINITIONS[own.uuid] = (table, own, full)
-    while len(_MERGED_DEFINITIONS) > limits.PARTITION_DEFINITIONS_KEPT:
-        _MERGED_DEFINITIONS.popitem(last=False)
-    return full
+    return _MERGED_DEFINITIONS.put(own.uuid, full, (table, own))
 
 
 # --- shard keys ------------------------------------------------------------------------------------------------------
