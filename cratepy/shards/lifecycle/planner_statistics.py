@@ -14,6 +14,7 @@ import msgspec
 import trio
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import Condition, CrateError
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.plan.statistics import ColumnStatistics
@@ -57,8 +58,10 @@ class PlannerStatistics:
         self._row_counts = row_counts
         self._workers = workers
         self._clock = clock
-        #: The last answer for each column and the time of the last request, with the oldest first.
-        self._fetched: dict[_ColumnKey, tuple[ColumnStatistics | None, float]] = {}
+        #: The last answer for each column and the time of the last request.
+        self._fetched: Cache[_ColumnKey, tuple[ColumnStatistics | None, float]] = Cache(
+            CacheName.REMOTE_STATISTICS, limits.REMOTE_STATISTICS_KEPT_MAX
+        )
         #: The columns that a plan needed and that were never requested.
         self._missing: set[_ColumnKey] = set()
         #: The columns to request again in the background.
@@ -137,15 +140,11 @@ class PlannerStatistics:
             self._remember(key, statistics)
 
     def _get_fetched(self, key: _ColumnKey) -> ColumnStatistics | None:
-        return self._fetched[key][0] if key in self._fetched else None
+        return None if (fetched := self._fetched.peek(key)) is None else fetched[0]
 
     def _remember(self, key: _ColumnKey, statistics: ColumnStatistics | None) -> None:
         """Record that a column was requested now. Its earlier statistics stay unless new ones are given."""
-        entry = statistics or self._get_fetched(key), self._clock.monotonic()
-        self._fetched.pop(key, None)
-        self._fetched[key] = entry
-        if len(self._fetched) > limits.REMOTE_STATISTICS_KEPT_MAX:
-            del self._fetched[next(iter(self._fetched))]
+        self._fetched.put(key, (statistics or self._get_fetched(key), self._clock.monotonic()))
 
     async def _on_request(self, source: str, request: StatisticsRequest) -> StatisticsReply:
         return StatisticsReply(await self._workers.compute_each(self._estimate_from_open_shards, request.columns))
