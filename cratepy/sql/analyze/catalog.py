@@ -12,6 +12,8 @@ from typing import Final
 
 import msgspec
 
+from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import (
     NoTemporarySchema,
     OperationOnInaccessibleRelation,
@@ -65,15 +67,14 @@ class _Index(msgspec.Struct, frozen=True):
     rollups: dict[RelationName, list[TableDefinition]]
 
 
-#: The indexes of the last two cluster states. Nearly all statements are compiled against the newest one.
-_INDEX_CACHE: Final[list[tuple[ClusterState, _Index]]] = []
+#: The indexes by the ``id`` of their cluster state. The state is the entry's version, which keeps that id in use.
+_INDEX_CACHE: Final = Cache[int, _Index](CacheName.CATALOGS, limits.CATALOGS_CACHED_MAX)
 
 
 def _get_index(state: ClusterState) -> _Index:
     """Return the relations by name and the schema names of a cluster state, from a cache if possible."""
-    for known, index in _INDEX_CACHE:
-        if known is state:
-            return index
+    if (index := _INDEX_CACHE.get(id(state), state)) is not None:
+        return index
     relations: dict[RelationName, TableDefinition | ViewDefinition | ForeignTable] = {}
     for table in state.tables.values():
         if table.definition.is_relation:
@@ -95,9 +96,7 @@ def _get_index(state: ClusterState) -> _Index:
     for relation in relations.values():
         if isinstance(relation, TableDefinition) and relation.materialized is not None and relation.rollup is not None:
             rollups.setdefault(relation.materialized.sources[0].name, []).append(relation)
-    index = _Index(relations, schemas, rollups)
-    _INDEX_CACHE[:] = [(state, index), *_INDEX_CACHE[:1]]
-    return index
+    return _INDEX_CACHE.put(id(state), _Index(relations, schemas, rollups), state)
 
 
 #: The permission that each table operation requires. All other operations require DDL.

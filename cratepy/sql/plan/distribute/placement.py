@@ -10,7 +10,7 @@ allow it (:mod:`cratepy.sql.plan.distribute.locality`).
 
 from __future__ import annotations
 
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Mapping, Sequence, Set
 from operator import attrgetter
 from typing import Final
@@ -18,6 +18,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import RelationUnknown
 from cratepy.functions.partition_pruning import remaining_partitions
 from cratepy.model.catalog.names import RelationName
@@ -176,15 +177,14 @@ def shard_sources(
 _ChoiceInputs = tuple[tuple[str, ...], str, bool, Set[str], bool]
 _node_id: Final = attrgetter("node_id")
 #: The last choice for each partition. Most partitions are unchanged when the next statement is planned.
-_CHOSEN: Final[OrderedDict[str, tuple[TableState, _ChoiceInputs, tuple[ShardSource, ...]]]] = OrderedDict()
+_CHOSEN: Final = Cache[str, tuple[ShardSource, ...]](CacheName.PARTITIONS, limits.PARTITION_DEFINITIONS_KEPT)
 
 
 def _partition_sources(state: ClusterState, uuid: str, inputs: _ChoiceInputs) -> tuple[ShardSource, ...]:
     """Choose the shard copies to read for one partition, reusing the last choice if its inputs are unchanged."""
     partition = state.tables[uuid]
-    known = _CHOSEN.get(uuid)
-    if known is not None and known[0] is partition and known[1] == inputs:
-        return known[2]
+    if (known := _CHOSEN.get(uuid, (partition, inputs))) is not None:
+        return known
     _, handler_id, is_large, busy, primaries_only = inputs
     definition = partition.definition
     assert definition.partition is not None
@@ -200,10 +200,7 @@ def _partition_sources(state: ClusterState, uuid: str, inputs: _ChoiceInputs) ->
     sources = tuple(
         ShardSource(node, uuid, tuple(shards), definition.partition.table_uuid) for node, shards in chosen.items()
     )
-    _CHOSEN[uuid] = (partition, inputs, sources)
-    while len(_CHOSEN) > limits.PARTITION_DEFINITIONS_KEPT:
-        _CHOSEN.popitem(last=False)
-    return sources
+    return _CHOSEN.put(uuid, sources, (partition, inputs))
 
 
 def system_nodes(state: ClusterState, table: RelationName, handler_id: str) -> tuple[str, ...]:
