@@ -8,16 +8,17 @@ the same way, so that concurrent clients share their fsyncs. See decision 0041.
 
 from __future__ import annotations
 
+import itertools
 import math
 import threading
-from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, TypeAlias
 
 import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.routing import IdGenerator, routing_hashes, shards_of_hashes
 from cratepy.storage.rows.ids import IdArray
@@ -68,7 +69,7 @@ class IdPools:
     def __init__(self, generator: IdGenerator) -> None:
         self._generator = generator
         self._lock = threading.Lock()
-        self._pools: OrderedDict[tuple[str, int, int], _TablePool] = OrderedDict()
+        self._pools: Cache[tuple[str, int, int], _TablePool] = Cache(CacheName.ID_POOLS, limits.ID_POOLS_MAX)
 
     def take(self, count: int, definition: TableDefinition) -> RoutedIds | None:
         """Return ``count`` new ids that route to as few shards as possible, or None if they need all shards.
@@ -81,10 +82,7 @@ class IdPools:
             return None
         key = definition.uuid, definition.shards, definition.routing_shards
         with self._lock:
-            pool = self._pools.setdefault(key, _TablePool())
-            self._pools.move_to_end(key)
-            if len(self._pools) > limits.ID_POOLS_MAX:
-                self._pools.popitem(last=False)
+            pool = self._pools.get(key) or self._pools.put(key, _TablePool())
             pool.rows += count
             part_max = min(pool.rows // limits.ID_POOL_SPREAD_BATCHES, limits.ID_POOL_IDS_MAX) // shards
             parts = math.ceil(count / max(part_max, 1))
@@ -100,8 +98,8 @@ class RowTurns:
 
     def __init__(self, generator: IdGenerator) -> None:
         self._generator = generator
-        #: The number of single rows that each of the most recently written tables has received.
-        self._rows: dict[str, int] = {}
+        #: Counts the single rows of each of the most recently written tables.
+        self._rows: Cache[str, Iterator[int]] = Cache(CacheName.ID_POOLS, limits.ID_POOLS_MAX)
 
     def take(self, definition: TableDefinition, shard_of: Callable[[str], int]) -> str:
         """Return a new id, which in a busy table nearly always routes to the shard whose turn it is.
@@ -109,10 +107,7 @@ class RowTurns:
         A turn is a small share of what each shard has received. Its length is a power of two, so it changes only after
         a complete round.
         """
-        rows = self._rows.pop(definition.uuid, 0)
-        self._rows[definition.uuid] = rows + 1
-        if len(self._rows) > limits.ID_POOLS_MAX:
-            del self._rows[next(iter(self._rows))]
+        rows = next(self._rows.get(definition.uuid) or self._rows.put(definition.uuid, itertools.count()))
         shards = definition.shards
         share = min(rows // (shards * limits.ID_POOL_SPREAD_BATCHES), limits.ID_TURN_ROWS_MAX)
         (row_id,) = self._generator.take(1)

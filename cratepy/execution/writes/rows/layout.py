@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable
-from typing import Final
 
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.execution.writes.rows.known_objects import KnownObjects, holds_objects
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, Subcolumn, get_key_column
@@ -65,22 +64,12 @@ class LayoutCache:
     """A bounded cache of the layout of each table's most recently used definition."""
 
     def __init__(self) -> None:
-        self._known: OrderedDict[str, TableLayout] = OrderedDict()
+        self._known: Cache[str, TableLayout] = Cache(CacheName.TABLE_LAYOUTS, limits.PLAN_CACHE_ENTRIES_MAX)
 
     def of(self, definition: TableDefinition) -> TableLayout:
         """Return the layout of a table definition, computing it unless that version is cached."""
-        known = self._known.get(definition.uuid)
-        if known is not None and known.definition.version == definition.version:
-            return known
-        layout = make_layout(definition)
-        self._known[definition.uuid] = layout
-        self._known.move_to_end(definition.uuid)
-        if len(self._known) > _LAYOUTS_MAX:
-            self._known.popitem(last=False)
-        return layout
-
-
-_LAYOUTS_MAX: Final = limits.PLAN_CACHE_ENTRIES_MAX
+        known = self._known.get(definition.uuid, definition.version)
+        return known or self._known.put(definition.uuid, make_layout(definition), definition.version)
 
 
 def make_layout(definition: TableDefinition) -> TableLayout:

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import decimal
 import struct
-from collections import OrderedDict
 from collections.abc import Callable, Sequence, Set
 from typing import Any, Final, Generic, TypeVar
 
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError, VersionConflict
 from cratepy.execution.column_values import ValueConverter
 from cratepy.execution.engine.constants import compute_constants
@@ -460,15 +460,11 @@ class RowProgramCache(Generic[_Plan, _Program]):
 
     def __init__(self, compile_plan: Callable[[_Plan, TableLayout], _Program | None]) -> None:
         self._compile = compile_plan
-        self._known: OrderedDict[int, tuple[_Plan, TableLayout, _Program | None]] = OrderedDict()
+        self._known: Cache[int, tuple[_Plan, _Program | None]] = Cache(
+            CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX
+        )
 
     def of(self, plan: _Plan, layout: TableLayout) -> _Program | None:
         """Return the cached or newly compiled single-row program of a plan, or None if it needs the columnar path."""
-        known = self._known.get(id(plan))
-        if known is not None and known[0] is plan and known[1] is layout:
-            return known[2]
-        program = self._compile(plan, layout)
-        self._known[id(plan)] = (plan, layout, program)
-        if len(self._known) > limits.PLAN_CACHE_ENTRIES_MAX:
-            self._known.popitem(last=False)
-        return program
+        known = self._known.get(id(plan), layout)
+        return (known or self._known.put(id(plan), (plan, self._compile(plan, layout)), layout))[1]
