@@ -11,6 +11,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.top_k import TopKPlan, as_top_k_plan
@@ -43,7 +44,9 @@ class InlineSearches:
     def __init__(self, copies: SearchableCopies, *, node_id: str) -> None:
         self._copies = copies
         self._node_id = node_id
-        self._known: dict[int, tuple[QueryPlan, _Search | None]] = {}
+        self._known: Cache[int, tuple[QueryPlan, _Search | None]] = Cache(
+            CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX
+        )
 
     def is_search(self, plan: Plan) -> bool:
         """Return True if the plan is a local top-k full-text search that :meth:`try_search` may be able to run."""
@@ -87,11 +90,7 @@ class InlineSearches:
 
     def _search_of(self, plan: QueryPlan) -> _Search | None:
         """Return the cached analysis of the plan, or None if it is not a local top-k search."""
-        known = self._known.get(id(plan))
-        if known is None or known[0] is not plan:
-            if len(self._known) >= limits.PLAN_CACHE_ENTRIES_MAX:
-                self._known.clear()
-            known = self._known[id(plan)] = (plan, _prepare_search(plan, self._node_id))
+        known = self._known.get(id(plan)) or self._known.put(id(plan), (plan, _prepare_search(plan, self._node_id)))
         return known[1]
 
 

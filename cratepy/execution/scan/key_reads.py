@@ -7,11 +7,11 @@ Lookups are real-time: they go to the primaries and see every acknowledged write
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, RelationUnknown, StaleRouting
 from cratepy.execution.column_values import all_exact, evaluate_constants
@@ -76,7 +76,7 @@ class KeyReads:
         self._engine = engine
         self._workers = workers
         self._reader = reader
-        self._prepared: OrderedDict[int, _PreparedLookup] = OrderedDict()
+        self._prepared: Cache[int, _PreparedLookup] = Cache(CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
 
     def register(self) -> None:
         """Register the transport handler for other nodes' key lookups."""
@@ -240,9 +240,8 @@ class KeyReads:
     def _prepare(self, plan: QueryPlan) -> _PreparedLookup:
         """Return the cached preparation of the plan, rebuilding it if the table's definition has changed."""
         known = self._prepared.get(id(plan))
-        tables = self._cluster.state.tables
-        if known is not None and known.plan is plan:
-            table = tables.get(known.leaf.table_uuid)
+        if known is not None:
+            table = self._cluster.state.tables.get(known.leaf.table_uuid)
             if table is not None and known.definition is table.definition:
                 return known
         leaf = key_read(plan)
@@ -252,10 +251,7 @@ class KeyReads:
             if self._cluster.state.find_rewritten(leaf.table_uuid) is not None:
                 raise StaleRouting(f"Relation '{leaf.table}' has been rewritten")
             raise RelationUnknown(f"Relation '{leaf.table}' unknown")
-        prepared = self._prepared[id(plan)] = _prepare_lookup(plan, leaf, table.definition)
-        if len(self._prepared) > limits.PLAN_CACHE_ENTRIES_MAX:
-            self._prepared.popitem(last=False)
-        return prepared
+        return self._prepared.put(id(plan), _prepare_lookup(plan, leaf, table.definition))
 
     def _evaluate_keys(self, prepared: _PreparedLookup, context: StatementContext) -> _Keys:
         """Evaluate the plan's keys into row ids and their shards, skipping duplicates and keys that contain NULL.
