@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.plans import QueryPlan, StatementContext
@@ -32,23 +33,21 @@ class Sleeps:
     """
 
     def __init__(self) -> None:
-        self._known: dict[int, tuple[QueryPlan, tuple[Expression, ...]]] = {}
+        self._known: Cache[int, tuple[Expression, ...]] = Cache(CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
 
     def seconds(self, plan: QueryPlan, context: StatementContext) -> float:
         """Return the total seconds that the plan's ``pg_sleep`` calls with constant arguments ask for, or 0.
 
         Each call counts once, whatever the number of rows. NULL and negative arguments count as 0.
         """
-        known = self._known.get(id(plan))
-        if known is None or known[0] is not plan:
-            if len(self._known) >= limits.PLAN_CACHE_ENTRIES_MAX:
-                self._known.clear()
+        known = self._known.get(id(plan), plan)
+        if known is None:
             # Encoding a plan takes a twentieth of the time of walking it.
             may_sleep = _SLEEP.encode() in msgspec.msgpack.encode(plan.phases)
-            known = self._known[id(plan)] = (plan, tuple(_sleep_arguments(plan.phases)) if may_sleep else ())
-        if not known[1]:
+            known = self._known.put(id(plan), tuple(_sleep_arguments(plan.phases)) if may_sleep else (), plan)
+        if not known:
             return 0.0
-        return sum(max(value, 0.0) for value in compute_constants(known[1], context) if value is not None)
+        return sum(max(value, 0.0) for value in compute_constants(known, context) if value is not None)
 
 
 def _sleep_arguments(node: Any) -> list[Expression]:
