@@ -22,6 +22,7 @@ from typing import Final
 import trio
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.clock import Clock
 from cratepy.errors import Unauthorized
 from cratepy.model.catalog.names import SUPERUSER
@@ -77,7 +78,7 @@ class Authenticator:
         self._failures: OrderedDict[tuple[str, str], _Failures] = OrderedDict()
         #: Keyed digests of verified passwords, with their verifiers, so that a client that reconnects for each request
         #: pays for the hashing once.
-        self._verified_passwords: OrderedDict[bytes, str] = OrderedDict()
+        self._verified_passwords: Cache[bytes, str] = Cache(CacheName.PASSWORDS, limits.PROVEN_PASSWORDS_MAX)
         self._key = secrets.token_bytes(32)
         #: Logins have their own thread limits, so that they cannot delay statements.
         self._checks = trio.CapacityLimiter(limits.PASSWORD_CHECKS_MAX)
@@ -182,9 +183,7 @@ class Authenticator:
         )
         if text is None or not is_right:
             raise await self._record_failure(client)
-        self._verified_passwords[proof] = text
-        if len(self._verified_passwords) > limits.PROVEN_PASSWORDS_MAX:
-            self._verified_passwords.popitem(last=False)
+        self._verified_passwords.put(proof, text)
         self._failures.pop((client.user, client.address), None)
         return admit_by_secret(self._roles(), client.user, None, now_ms=self._clock.wall_ms())
 
