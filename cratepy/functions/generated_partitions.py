@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import declaration_of
@@ -58,20 +59,16 @@ class GeneratedPartition:
 
 
 #: The descriptions so far, by the key of their expression. Every query of a partitioned table needs them.
-_described: Final[dict[bytes, GeneratedPartition | None]] = {}
+_described: Final = Cache[bytes, GeneratedPartition | None](
+    CacheName.PARTITIONS, limits.PARTITION_EXPRESSIONS_CACHED_MAX
+)
 
 
 def describe_generated(partition: PartitionColumn) -> GeneratedPartition | None:
     """Describe a partition column, or return None unless it is generated from exactly one column."""
-    if partition.generated is None:
+    if (generated := partition.generated) is None:
         return None
-    key = expression_key(partition.generated)
-    try:
-        return _described[key]
-    except KeyError:
-        if len(_described) >= limits.PARTITION_EXPRESSIONS_CACHED_MAX:
-            _described.clear()
-        return _described.setdefault(key, _describe(partition.generated))
+    return _described.get_or_build(expression_key(generated), lambda: (_describe(generated), 1))
 
 
 def _describe(generated: Expression) -> GeneratedPartition | None:

@@ -6,6 +6,7 @@ import pyarrow as pa
 import pytest
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.functions.analysis.budget import BoundedRegex
 from cratepy.functions.evaluate import row_function
 from cratepy.functions.scalar.text import patterns
@@ -57,7 +58,7 @@ def test_consecutive_repetition_counts_do_not_multiply() -> None:
 
 
 def test_the_cache_of_compiled_patterns_is_limited_by_their_size(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "PATTERN_CACHE_ITEMS_MAX", 1_000)
+    monkeypatch.setattr(patterns, "_expressions", Cache(CacheName.PATTERNS, 1_000 * ITEM_BYTES))
     outcome = measure(lambda: [patterns.compile_regex(f"a{{{count}}}") and None for count in range(500, 530)])
     assert outcome.peak_bytes < 2_500 * ITEM_BYTES
 

@@ -14,6 +14,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import ConversionError, NothingDrawn, RelationUnknown, SchemaUnknown
 from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.catalog_facts import CatalogFacts
@@ -95,7 +97,7 @@ class _CatalogIndex:
 
 
 #: The lookup tables of the two most recently used catalogs. A statement may need one for every row.
-_INDEX_CACHE: Final[list[tuple[CatalogFacts, _CatalogIndex]]] = []
+_INDEX_CACHE: Final = Cache[tuple[int, bool], _CatalogIndex](CacheName.CATALOGS, limits.CATALOGS_CACHED_MAX)
 _EMPTY_CATALOG: Final = CatalogFacts()
 
 
@@ -111,9 +113,8 @@ def _get_catalog_index(context: StatementContext) -> _CatalogIndex:
     """Return the lookup tables for the statement's catalog, building and caching them on first use."""
     facts = context.catalog if context.catalog is not None else _EMPTY_CATALOG
     is_postgres = shows_postgres_sql(context)
-    for known, index in _INDEX_CACHE:
-        if known is facts and index.is_postgres == is_postgres:
-            return index
+    if (index := _INDEX_CACHE.get((id(facts), is_postgres), facts)) is not None:
+        return index
     index = _CatalogIndex(is_postgres)
     for name, oid in system_relation_oids().items():
         index.add(oid, name)
@@ -136,8 +137,7 @@ def _get_catalog_index(context: StatementContext) -> _CatalogIndex:
     for sequence in facts.sequences:
         index.add(sequence.oid, sequence.name)
         index.sequences[sequence.oid] = sequence
-    _INDEX_CACHE[:] = [(facts, index), *_INDEX_CACHE[:1]]
-    return index
+    return _INDEX_CACHE.put((id(facts), is_postgres), index, facts)
 
 
 def get_dumped_columns(context: StatementContext) -> dict[int, tuple[TableDefinition, ColumnDefinition]]:
@@ -432,15 +432,14 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
 )
 
-#: The most recently built catalog, with the cluster state and the user it was built for.
-_CATALOG_CACHE: Final[list[tuple[ClusterState, tuple[str, bool], CatalogFacts]]] = []
+#: The most recently built catalogs, by user and whether they serve a dump. Their version is the cluster state.
+_CATALOG_CACHE: Final = Cache[tuple[str, bool], CatalogFacts](CacheName.CATALOGS, limits.CATALOGS_CACHED_MAX)
 
 
 def visible_catalog(state: ClusterState, user: str, *, is_dump: bool = False) -> CatalogFacts:
-    """Return the catalog objects of a cluster state that the user may see. The most recent result is cached."""
-    for known, of, facts in _CATALOG_CACHE:
-        if known is state and of == (user, is_dump):
-            return facts
+    """Return the catalog objects of a cluster state that the user may see. Recent results are cached."""
+    if (facts := _CATALOG_CACHE.get((user, is_dump), state)) is not None:
+        return facts
     visible = filter_visible(state, Access(state.roles, user))
     history = list_history_tables(state, Access(state.roles, user)) if is_dump else ()
     made = CatalogFacts(
@@ -451,5 +450,4 @@ def visible_catalog(state: ClusterState, user: str, *, is_dump: bool = False) ->
         tuple(kind.named for kind in visible.user_types() if kind.named),
         tuple(known for known in visible.objects.values() if isinstance(known, ForeignTable | UserFunction)),
     )
-    _CATALOG_CACHE[:] = [(state, (user, is_dump), made)]
-    return made
+    return _CATALOG_CACHE.put((user, is_dump), made, state)

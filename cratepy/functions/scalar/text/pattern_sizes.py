@@ -7,8 +7,7 @@ the package's own parse tree: a second parser could disagree with it about comme
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import regex
 from regex import _regex_core
@@ -18,30 +17,13 @@ from cratepy.types.memory_checks import check_result
 
 #: The package's type stubs do not describe its parser.
 _PARSER: Final[Any] = _regex_core
-_Pattern = TypeVar("_Pattern")
 #: The memory that compiling takes for one item of a pattern.
 ITEM_BYTES: Final = 400
 
 
-class PatternCache(Generic[_Pattern]):
-    """A cache of compiled patterns that is cleared when their total number of items exceeds the limit."""
-
-    def __init__(self) -> None:
-        self._patterns: dict[Hashable, _Pattern] = {}
-        self._items = 0
-        self.get: Callable[[Hashable], _Pattern | None] = self._patterns.get
-
-    def add(self, key: Hashable, pattern: _Pattern, items: int) -> _Pattern:
-        """Cache the pattern and return it. ``items`` is its size.
-
-        If the cache is over its size limit, all other patterns are dropped first.
-        """
-        if self._items > limits.PATTERN_CACHE_ITEMS_MAX:
-            self._patterns.clear()
-            self._items = 0
-        self._patterns[key] = pattern
-        self._items += items + 16
-        return pattern
+def estimate_cached_bytes(items: int) -> int:
+    """Return the size of a pattern in its cache. Even the largest must fit, or each row would compile it again."""
+    return min((items + 16) * ITEM_BYTES, limits.PATTERN_CACHE_BYTES_MAX // 2)
 
 
 def compile_bounded(pattern: str, options: int = 0) -> tuple[regex.Pattern[str], int]:

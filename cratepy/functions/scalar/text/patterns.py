@@ -24,6 +24,7 @@ from typing import Any, Final, TypeVar
 import regex
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.operators import all_of, any_of
 from cratepy.functions.scalar.text.pattern_kernels import (
@@ -33,7 +34,7 @@ from cratepy.functions.scalar.text.pattern_kernels import (
     regexp_count_kernel,
     regexp_replace_kernel,
 )
-from cratepy.functions.scalar.text.pattern_sizes import ITEM_BYTES, PatternCache, compile_bounded
+from cratepy.functions.scalar.text.pattern_sizes import ITEM_BYTES, compile_bounded, estimate_cached_bytes
 from cratepy.functions.scalar.text.regex_timeout import match_within
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.size_prediction import check_text_length
@@ -53,8 +54,12 @@ _REPETITION_BYTES: Final = 200
 _REPEATED_GROUP: Final = re.compile(r"\)[\s*+{]")
 _COUNTED_MATCHES: Final = 4_096
 
-_like_patterns: Final[PatternCache[re.Pattern[str]]] = PatternCache()
-_expressions: Final[PatternCache[regex.Pattern[str]]] = PatternCache()
+_like_patterns: Final = Cache[tuple[str, str, bool], re.Pattern[str]](
+    CacheName.PATTERNS, limits.PATTERN_CACHE_BYTES_MAX
+)
+_expressions: Final[Cache[tuple[str, str], regex.Pattern[str]]] = Cache(
+    CacheName.PATTERNS, limits.PATTERN_CACHE_BYTES_MAX
+)
 
 
 def compile_like(pattern: str, escape: str, *, ignores_case: bool) -> re.Pattern[str]:
@@ -87,7 +92,7 @@ def compile_like(pattern: str, escape: str, *, ignores_case: bool) -> re.Pattern
     expression = re.compile(first, re.DOTALL | (re.IGNORECASE if ignores_case else 0))
     if len(pattern) > limits.LARGE_VALUE_BYTES:
         re.purge()  # The re module would cache 512 patterns, whatever their size.
-    return _like_patterns.add(key, expression, len(pattern))
+    return _like_patterns.put(key, expression, size=estimate_cached_bytes(len(pattern)))
 
 
 def _make_like(ignores_case: bool) -> Callable[..., bool]:
@@ -138,9 +143,10 @@ def _compile(pattern: str, flags: str) -> regex.Pattern[str]:
             raise SQLParseError(f"The regular expression flag is unknown: {letter}")
         options |= _JAVA_FLAGS[letter]
     try:
-        return _expressions.add((pattern, flags), *compile_bounded(pattern, options))
+        expression, items = compile_bounded(pattern, options)
     except regex.error as error:
         raise SQLParseError(f"Invalid regular expression '{pattern}': {error}") from error
+    return _expressions.put((pattern, flags), expression, size=estimate_cached_bytes(items))
 
 
 def _check_length(what: str, pattern: str, limit: int) -> None:
