@@ -10,12 +10,14 @@ import os
 import platform
 import socket
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
 import psutil
 
 from cratepy import CRATEDB_VERSION, __version__, limits, machine
+from cratepy.caches import COUNTERS
 from cratepy.execution.local_view import JobLogEntry, LocalView
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.cluster.partitions import ident_of
@@ -332,6 +334,12 @@ def _load_history(view: SystemView) -> Iterator[Row]:
         yield {**sample, "node": node}
 
 
+def _caches(view: SystemView) -> Iterator[Row]:
+    """Yield this node's rows of ``sys.caches``."""
+    for name, counters in COUNTERS.items():
+        yield {**asdict(counters), "name": name.value, "unit": name.unit, "node": _node_reference(view.local)}
+
+
 def _jobs_log(view: SystemView) -> Iterator[Row]:
     for entry in view.local.jobs_log():
         job = entry.job
@@ -421,6 +429,7 @@ def _sessions(view: SystemView) -> Iterable[Row]:
 
 
 PROVIDERS: Final[Mapping[str, Provider]] = {
+    "caches": _caches,
     "jobs": _jobs,
     "jobs_log": _jobs_log,
     "jobs_metrics": _jobs_metrics,

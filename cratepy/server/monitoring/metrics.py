@@ -19,6 +19,7 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits, machine
+from cratepy.caches import COUNTERS
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.siblings import ask_siblings
 from cratepy.execution.ingest_counts import restrict_counts
@@ -116,6 +117,7 @@ class Metrics:
             *self._collect_shard_gauges(),
         ):
             yield GaugeMetricFamily(f"cratepy_{name}", text, value)
+        yield from _collect_cache_counters()
         yield from self._collect_view_gauges()
         yield from collect_background_metrics(self._cluster.state, self._services.for_sessions.clock.wall_ms())
         yield from self._collect_ingest_counters(user)
@@ -222,6 +224,23 @@ class Metrics:
         disk = shutil.disk_usage(self._services.store.path.parent)
         yield "disk_free_bytes", "Free space on the data disk", disk.free
         yield "disk_total_bytes", "Used and free space on the data disk", disk.used + disk.free
+
+
+def _collect_cache_counters() -> Iterator[Any]:
+    """Yield the counters and sizes of the process's caches."""
+    from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
+    for family, figure, text in (
+        (CounterMetricFamily, "hits", "Lookups that a cache has answered"),
+        (CounterMetricFamily, "misses", "Lookups that found no current entry"),
+        (CounterMetricFamily, "evictions", "Entries that a full cache has dropped"),
+        (GaugeMetricFamily, "size", "Entries or bytes in a cache"),
+        (GaugeMetricFamily, "size_limit", "Entries or bytes that a cache may have"),
+    ):
+        metric = family(f"cratepy_cache_{figure}", text, labels=["cache", "unit"])
+        for name, counters in COUNTERS.items():
+            metric.add_metric([name.value, name.unit], getattr(counters, figure))
+        yield metric
 
 
 def _render(families: Iterator[Any]) -> bytes:
