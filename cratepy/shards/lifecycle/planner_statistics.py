@@ -105,7 +105,7 @@ class PlannerStatistics:
     async def _fetch(self, columns: Collection[_ColumnKey], timeout_s: float) -> bool:
         """Request the columns' statistics from one node for each table, concurrently.
 
-        If a column has statistics for the first time, invalidate the cached plans and return True.
+        If a column has statistics for the first time, invalidate the cached plans of its table and return True.
         """
         unknown = [key for key in columns if self._get_fetched(key) is None]
         holders = {uuid: self._choose_node(uuid) for uuid in {uuid for uuid, _ in columns}}
@@ -117,10 +117,10 @@ class PlannerStatistics:
         async with trio.open_nursery() as nursery:
             for node_id, keys in by_node.items():
                 nursery.start_soon(self._request, node_id, keys, timeout_s)
-        has_arrived = any(self._get_fetched(key) is not None for key in unknown)
-        if has_arrived:
-            self._row_counts.invalidate_plans()
-        return has_arrived
+        arrived = {key[0] for key in unknown if self._get_fetched(key) is not None}
+        for table_uuid in sorted(arrived):
+            self._row_counts.invalidate_plans(table_uuid)
+        return bool(arrived)
 
     def _choose_node(self, table_uuid: str) -> str | None:
         """Return the id of the node with the most rows of the table that can send statistics, or None."""

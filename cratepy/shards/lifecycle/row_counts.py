@@ -6,8 +6,8 @@ A node reports (rows, shards) for the copies it holds, and the total is scaled t
 are not counted twice, and a node that has not reported yet is assumed to be like the others.
 
 ``version`` increases when a count changes by an order of magnitude or the set of busy nodes
-(:mod:`cratepy.shards.lifecycle.busy_nodes`) changes, so that cached plans are compiled again. A count may be seconds
-old or missing. It only affects where rows are sent, never the result of a query.
+(:mod:`cratepy.shards.lifecycle.busy_nodes`) changes, so that the cached plans that this concerns are compiled again. A
+count may be seconds old or missing. It only affects where rows are sent, never the result of a query.
 """
 
 from __future__ import annotations
@@ -98,6 +98,8 @@ class RowCounts:
         #: Increases when a count differs by an order of magnitude from what plans assumed, or the set of busy nodes
         #: changes.
         self.version = 0
+        #: By table uuid, the last ``version`` that has outdated the plans of that table.
+        self.table_versions: dict[str, int] = {}
         #: Row counts by table uuid. Only the tables that were looked up here can cause a change of ``version``.
         self.rows: Mapping[str, int] = _LazyTotals(self._look_up_for_plan, self._reported)
 
@@ -106,9 +108,10 @@ class RowCounts:
         """The nodes that are much busier than the others."""
         return self._busy.nodes
 
-    def invalidate_plans(self) -> None:
-        """Increase ``version``, so that cached plans are compiled again."""
+    def invalidate_plans(self, table_uuid: str) -> None:
+        """Increase ``version``, so that the cached plans of a table are compiled again."""
         self.version += 1
+        self.table_versions[table_uuid] = self.version
 
     def list_holders(self, table_uuid: str) -> list[str]:
         """Return the ids of the other nodes that have reported rows of a table, with the most rows first.
@@ -126,7 +129,7 @@ class RowCounts:
     def _look_up_for_plan(self, table_uuid: str) -> int | None:
         """Return a table's estimated row count, or None if none has been reported.
 
-        The first answer since plans were last invalidated is remembered as the count that plans are based on.
+        The first answer since its plans were last invalidated is remembered as the count that plans are based on.
         """
         rows = self.estimate_total(table_uuid)
         self._planned.setdefault(table_uuid, rows)
@@ -186,6 +189,8 @@ class RowCounts:
         if self._compared_tables is not self._cluster.state.tables:
             self._compared_tables = self._cluster.state.tables
             self._partitioned = {}
+            for uuid in [uuid for uuid in self.table_versions if uuid not in self._cluster.state.tables]:
+                del self.table_versions[uuid]
         self._invalidate_stale_plans()
         if self._busy.recompute():
             self.version += 1
@@ -239,10 +244,9 @@ class RowCounts:
         for uuid, planned in self._planned.copy().items():
             now = self.estimate_total(uuid)
             if now is not None and _needs_replanning(planned, now):
-                self._planned.clear()
-                self.version += 1
-                return
-            if uuid not in self._cluster.state.tables:
+                del self._planned[uuid]
+                self.invalidate_plans(uuid)
+            elif uuid not in self._cluster.state.tables:
                 del self._planned[uuid]
 
 

@@ -121,6 +121,7 @@ def test_plans_are_invalidated_when_a_count_changes_by_an_order_of_magnitude() -
     one.holds(90_000, 90_000)
     one.counts.run_round()
     assert one.counts.version == before + 1
+    assert one.counts.table_versions == {"t": before + 1}
 
 
 def test_plans_made_without_a_count_are_out_of_date_when_it_is_known() -> None:
