@@ -72,6 +72,8 @@ CACHE_SECOND_CHANCES_MAX: Final = 256
 CATALOGS_CACHED_MAX: Final = 2
 #: Statements in a node's plan cache.
 PLAN_CACHE_ENTRIES_MAX: Final = 1_024
+#: A plan counts as one more entry for this many partitions and shard marks, which it keeps even once it is outdated.
+PLAN_CACHE_RECORDS_PER_ENTRY: Final = 512
 #: The number of stored definitions whose printed text is cached.
 PRINTED_DEFINITIONS_MAX: Final = 4096
 #: Longer statements, such as bulk VALUES lists, are not kept in the plan cache.

@@ -4,23 +4,20 @@
 
     text ─ parse ─► statements ─ analyze ─► AnalyzedStatement ─ plan ─► CompiledStatement
 
-All statements of a text are compiled against the same cluster state. A plan depends on schema and routing, so it is
-valid only while the state has that version (``state_version``). Errors are CrateErrors with CrateDB's messages. If one
-statement cannot be compiled, the whole text fails before anything runs.
+All statements of a text are compiled against the same cluster state. A plan is valid while the parts of the state
+that were read for it stay the same (:mod:`cratepy.model.cluster.state_reads`). Errors are CrateErrors with CrateDB's
+messages. If one statement cannot be compiled, the whole text fails before anything runs.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import functools
 from collections.abc import Callable, Mapping, Sequence, Set
 
-from cratepy.model.catalog.catalog_objects import ForeignTable
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.rollup_sources import list_history_tables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.authorization import authorize_plan
-from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.plan.relations import PartitionColumn
@@ -29,11 +26,10 @@ from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.model.settings.session_settings import CATALOG_TYPES, DUMP, DUMP_MODE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.analyzer import analyze
-from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.analyze.catalog import CatalogView, list_rollups
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.stored_expressions import partition_columns
 from cratepy.sql.analyze.query.rollups import describe_rollup
-from cratepy.sql.analyzed_statements import AnalyzedDirect
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.planner import PlannerContext, plan_statement
@@ -65,11 +61,24 @@ def compile_text(
     the result.
 
     A simple statement takes a few milliseconds. If ``is_cacheable``, callers cache the result by (text, parameter
-    types, session view, state version).
+    types, session view).
     """
     lacks_micros = session.protocol_level < Capability.MICROSECONDS
     if lacks_micros:
         fold = functools.partial(_fold_to_milliseconds, fold)
+    catalog = CatalogView(
+        state,
+        session.search_path,
+        session.user,
+        has_postgres_types=session.settings.get(CATALOG_TYPES) == "postgres",
+        is_ingest=session.is_ingest,
+    )
+    catalog.sees_blob_content = session.sees_blob_parts
+    if (maintained := state.tables.get(session.maintained_uuid)) is not None:
+        catalog.maintain(maintained.definition)
+    if session.settings.get(DUMP_MODE) == DUMP:
+        history = list_history_tables(state, catalog.access)
+        catalog.history_tables = {(table.name.schema, table.name.name): table for table in history}
     planner_context = PlannerContext(
         state=state,
         handler_id=handler_id,
@@ -81,34 +90,17 @@ def compile_text(
             _memoize_statistics(statistics),
         ),
         settings=session.settings,
-    )
-    catalog = CatalogView(
-        state,
-        session.search_path,
-        session.user,
-        has_postgres_types=session.settings.get(CATALOG_TYPES) == "postgres",
-        is_ingest=session.is_ingest,
-    )
-    catalog.sees_blob_content = session.sees_blob_parts
-    if (maintained := state.tables.get(session.maintained_uuid)) is not None:
-        catalog.maintain(maintained.definition)
-    if catalog.rollups and session.settings.get(DUMP_MODE) == DUMP:
-        history = list_history_tables(state, catalog.access)
-        catalog.history_tables = {(table.name.schema, table.name.name): table for table in history}
-    if catalog.rollups:
-        rollups = RollupCatalog(
+        rollups=RollupCatalog(
             state=state,
             access=catalog.access,
-            by_source=catalog.rollups,
+            list_rollups=functools.partial(state.look_up, list_rollups),
             describe=functools.partial(describe_rollup, state=state, fold=fold),
             maintained_uuid=session.maintained_uuid,
-        )
-        planner_context = dataclasses.replace(planner_context, rollups=rollups)
+        ),
+    )
     compiled: list[CompiledStatement] = []
     for parsed in parse(text, may_scan=is_open(AccessPath.LITERAL_ROWS, session.settings)):
         analysis = analyze(parsed, catalog, parameter_types=parameter_types, session=session, fold=fold, new_id=new_id)
-        if state.objects_of_kind(ForeignTable) and not isinstance(analysis.statement, AnalyzedDirect):
-            leave_event_loop()  # The first query in a cluster with a foreign table imports sqlglot.
         planned = plan_statement(analysis.statement, planner_context.with_materialized(analysis.materialized))
         authorize_plan(planned.plan, state, catalog.access)
         compiled.append(

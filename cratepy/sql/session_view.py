@@ -35,8 +35,7 @@ class SessionView(msgspec.Struct, frozen=True, kw_only=True):
     has_exact_times: bool = True
     #: The files that have been inspected for this statement.
     files: Mapping[FileCall, FileTable] = {}
-    #: The lowest protocol level of the cluster's nodes. It is not part of the cache's key, as a node that joins or
-    #: leaves changes the cluster state.
+    #: The lowest protocol level of the cluster's nodes. The plan cache checks it apart from its key.
     protocol_level: int = PROTOCOL_LEVEL
 
     @property

@@ -71,6 +71,35 @@ def command(*words, **options):
     return subprocess.run([sys.executable, "-m", "cratepy", *words], capture_output=True, text=True, **options)
 
 
+def count_cache(node, name):
+    """Return the hits and misses of a cache."""
+    query = "SELECT hits, misses FROM sys.caches WHERE name = ? AND node['name'] = ?"
+    (row,) = node.sql(query, [name, "node-1"])["rows"]
+    return row
+
+
+def test_templates_are_hit_beside_a_view_that_is_refreshed_every_second(node):
+    node.sql("CREATE TABLE ticks (ts timestamptz, v int) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 0)")
+    node.sql(
+        "CREATE MATERIALIZED VIEW per_hour CLUSTERED INTO 1 SHARDS "
+        """WITH (number_of_replicas = 0, "refresh.every" = '1s') """
+        "AS SELECT date_trunc('hour', ts) AS hour, sum(v) AS total FROM ticks GROUP BY 1"
+    )
+    before = count_cache(node, "plan_templates")
+    for number in range(100):
+        if number % 10 == 0:  # The schedule alone might not come round within a hundred queries.
+            node.sql("INSERT INTO ticks VALUES (0, 1)")
+            node.sql("REFRESH MATERIALIZED VIEW per_hour")
+        assert node.sql(f"SELECT count(*) FROM t WHERE a > {number}")["rows"] == [[100 - number]]
+    hits, misses = count_cache(node, "plan_templates")
+    found = metrics(node)
+    node.sql("DROP TABLE ticks CASCADE")
+    assert 95 <= hits - before[0] <= 98
+    assert found["cratepy_cache_hits_total plan_templates entries"] == hits
+    assert found["cratepy_cache_misses_total plan_templates entries"] >= misses >= before[1] + 2
+    assert 0 < found["cratepy_cache_size plans entries"] <= found["cratepy_cache_size_limit plans entries"]
+
+
 def test_metrics_agree_with_the_system_tables(node):
     found, here = metrics(node), "WHERE node['name'] = 'node-1'"
     for name, query in {

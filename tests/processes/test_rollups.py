@@ -171,6 +171,21 @@ def test_cached_plans_and_templates_find_the_changes_each_time(hourly):
         assert literal == prepared == hourly.run_on_raw_rows(text.format(f"'{bound}'"))
 
 
+def test_cached_plans_and_templates_follow_the_refreshes(hourly):
+    hourly.run("SET materialized_view_reads = 'stored'")
+    stored, text = (
+        "SELECT hour, host, n, total FROM hourly WHERE n > {}",
+        "SELECT host, sum(v) FROM readings GROUP BY 1",
+    )
+    raw = "SELECT date_trunc('hour', ts), host, count(*), sum(v) FROM readings GROUP BY 1, 2"
+    for step in range(4):
+        hourly.run(f"UPDATE readings SET v = v + 1 WHERE id % 50 = {step}", "REFRESH MATERIALIZED VIEW hourly")
+        rows = hourly.run_on_raw_rows(raw)
+        assert hourly.run(stored.format(0)) == hourly.run(stored.format(-1 - step)) == rows
+        assert hourly.run(stored.format("%s"), parameters=[0]) == rows
+        assert hourly.run(text) == hourly.run_on_raw_rows(text)
+
+
 def test_automatic_use_neither_needs_nor_shows_the_view(hourly, cluster):
     hourly.run(
         "CREATE USER rollup_reader WITH (password = 'pw')",

@@ -18,6 +18,7 @@ from cratepy.execution.results import BulkItem, Result
 from cratepy.execution.rows.constant_rows import is_constant_query
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.state_reads import identify_state
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import (
     ClosePlan,
@@ -135,7 +136,8 @@ class Fakes:
 
     # --- sql.compiler ---
 
-    def compile(self, text: str, *, parameter_types: Sequence[DataType | None], **_: Any) -> list[CompiledStatement]:
+    def compile(self, text: str, *, state: ClusterState, **_: Any) -> list[CompiledStatement]:
+        state.look_up(identify_state)  # Tests change what a text means along with the state's version.
         self.compiled.append(text)
         text = text.strip().rstrip(";").strip()
         found = self.known.get(text) or _session_statement(text)

@@ -35,14 +35,24 @@ from cratepy.model.plan.relations import (
     SetOperation,
     output_columns,
 )
-from cratepy.model.plan.rollup_reads import IS_KEPT, IS_RECOMPUTED, IS_SELECTED, IS_STORED, RollupRead, as_placeholder
+from cratepy.model.plan.rollup_reads import (
+    IS_COUNTED,
+    IS_KEPT,
+    IS_RECOMPUTED,
+    IS_SELECTED,
+    IS_STORED,
+    RollupRead,
+    as_placeholder,
+)
 from cratepy.model.plan.walk import (
+    child_expressions,
     conjunction,
     map_expressions,
     map_relations,
     operators,
     reference,
     replace_subexpressions,
+    substitute,
 )
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.refresh import prepare_for_search
@@ -281,6 +291,9 @@ def bind_plan(
         if (found := as_placeholder(expression)) is None:
             return None
         function, time, slot = found
+        if function == IS_COUNTED:
+            counted = next(read.counted for read in plan.rollups if read.slot == slot)
+            return substitute(counted, dict(enumerate(child_expressions(expression))))
         return build_span_condition(time, times[function, slot])
 
     def bind(relation: Relation) -> Relation:

@@ -105,6 +105,12 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
         """The start of the first bucket that the view shows."""
         return self.kept_from if self.shown_from is None else self.shown_from
 
+    def without_generations(self) -> RollupProgress:
+        """Return the progress without what every refresh changes, which a cached plan can take from a later state."""
+        return replace(
+            self, generation=0, started=0, readable_from=0, aborted=(), replaced=(), replaced_ms=0, marks={}, pending=()
+        )
+
     def start_generation(self, now_ms: int, *, revises: bool = False) -> RollupProgress:
         """Return the progress with the generations of a new refresh, which may delete the rows that no longer count."""
         is_recent = 0 <= now_ms - self.replaced_ms < limits.ROLLUP_REPLACED_KEPT_MS

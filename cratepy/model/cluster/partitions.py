@@ -64,6 +64,10 @@ _RECENT_STATES_MAX: Final = 3
 
 def partitions_of(state: ClusterState, table_uuid: str) -> Partitions:
     """Return the index of a table's partitions, by values and by oid. It is empty if the table has none."""
+    return state.look_up(_find_partitions, table_uuid)
+
+
+def _find_partitions(state: ClusterState, table_uuid: str) -> Partitions:
     return _all_partitions(state.tables).get(table_uuid, NO_PARTITIONS)
 
 

@@ -10,6 +10,7 @@ run on any thread including the event loop's, does not have to traverse them.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Hashable
 from typing import TypeVar
 
 import msgspec
@@ -32,6 +33,7 @@ from cratepy.types.data_types import DataType
 from cratepy.types.registry import type_oid
 
 _Object = TypeVar("_Object", bound=CatalogObject)
+_T = TypeVar("_T")
 
 
 class NodeInfo(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -179,6 +181,14 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     objects: dict[str, CatalogObject] = {}
     #: The next oid for a table or view. Oids are never reused.
     next_oid: int = 16_384
+
+    def look_up(self, question: Callable[..., _T], *arguments: Hashable) -> _T:
+        """Return ``question(self, *arguments)``, which must be pure.
+
+        A plan then depends on the answer, and not on all that was read to find it
+        (:mod:`cratepy.model.cluster.state_reads`).
+        """
+        return question(self, *arguments)
 
     def setting(self, name: str) -> SettingValue:
         """Return the value of a cluster setting, preferring transient over persistent, or None if it is not set."""

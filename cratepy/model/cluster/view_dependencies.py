@@ -31,6 +31,12 @@ def find_materialized_view(state: ClusterState, oid: int) -> TableDefinition | N
     return next((table for table, _ in list_materialized_views(state) if table.oid == oid), None)
 
 
+def find_filled_view(state: ClusterState, table_uuid: str) -> MaterializedView | None:
+    """Return the record of the materialized view whose table or staging table has this uuid, or None."""
+    views = list_materialized_views(state)
+    return next((view for one, view in views if table_uuid in (one.uuid, view.claim and view.claim.staging_uuid)), None)
+
+
 def may_hold_back(state: ClusterState, view: TableDefinition, source: RelationName) -> bool:
     """Return True if a materialized view may hold back the retention of a relation, or a DROP or ALTER of it.
 

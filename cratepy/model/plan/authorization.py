@@ -30,7 +30,11 @@ from cratepy.model.cluster import commands
 from cratepy.model.cluster.dependencies import find_dependents, find_tables_with_default
 from cratepy.model.cluster.publications import OWNER_PERMISSIONS, Publication, Subscription
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.view_dependencies import find_broken_views, find_protected_views, list_materialized_views
+from cratepy.model.cluster.view_dependencies import (
+    find_broken_views,
+    find_filled_view,
+    find_protected_views,
+)
 from cratepy.model.plan import plans
 
 #: The permissions that expose a table's rows. DML does so through RETURNING.
@@ -302,10 +306,8 @@ def _owns_view(access: Access, state: ClusterState, table_uuid: str) -> bool:
     table = state.tables.get(table_uuid)
     if table is None or not (table.definition.is_staging or table.definition.materialized):
         return False
-    return any(
-        view.owner == access.user and table_uuid in (known.uuid, view.claim and view.claim.staging_uuid)
-        for known, view in list_materialized_views(state)
-    )
+    view = state.look_up(find_filled_view, table_uuid)
+    return view is not None and view.owner == access.user
 
 
 def _authorize_changed_table(new: TableDefinition, state: ClusterState, access: Access) -> None:

@@ -795,7 +795,7 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     #: True if intervals among the parameters must lose their microseconds, because the cluster has older nodes.
     cuts_intervals: bool = False
     is_cacheable: bool = True
-    #: The plan is valid while the cluster state has this version, since it depends on routing and schema.
+    #: The version of the cluster state that the plan was made for, or in which a cached plan was last found valid.
     state_version: int = 0
     #: True if a function in the statement needs :attr:`StatementContext.catalog`.
     reads_catalog: bool = False

@@ -12,7 +12,7 @@ import msgspec
 
 from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.rollups import ShardMark
-from cratepy.model.plan.expressions import Call, Expression, Literal
+from cratepy.model.plan.expressions import TRUE, Call, Expression, Literal
 from cratepy.types.data_types import BOOLEAN, INTEGER
 from cratepy.types.time_spans import ALL_TIMES, NULL_TIME, Spans
 
@@ -24,7 +24,9 @@ IS_RECOMPUTED: Final = "_is_recomputed"
 IS_KEPT: Final = "_is_kept"
 #: True for the times, in the column of a table's seal, whose rows a refresh aggregates.
 IS_SELECTED: Final = "_is_selected"
-PLACEHOLDERS: Final = (IS_STORED, IS_RECOMPUTED, IS_KEPT, IS_SELECTED)
+#: ``f(bucket, generation, is_expired, slot)``: true for the stored rows that count. See ``RollupRead.counted``.
+IS_COUNTED: Final = "_is_counted"
+PLACEHOLDERS: Final = (IS_STORED, IS_RECOMPUTED, IS_KEPT, IS_SELECTED, IS_COUNTED)
 
 
 class TimeBound(msgspec.Struct, frozen=True):
@@ -50,7 +52,6 @@ class RollupRead(msgspec.Struct, frozen=True, kw_only=True):
     #: The view's name in EXPLAIN, which is empty if the user may not see it.
     name: str
     view_uuid: str
-    generation: int
     #: The table at the bottom of the views, and the source of its timestamp column. The uuid is empty if only stored
     #: buckets are read.
     base_uuid: str
@@ -58,9 +59,13 @@ class RollupRead(msgspec.Struct, frozen=True, kw_only=True):
     #: The bucket of each view from the base table up to this one, as an expression of the time before it.
     buckets: tuple[Expression, ...]
     fingerprint: str
+    #: The next four fields are all that a plan knows of the last refresh. The condition for the rows that count in its
+    #: generation reads the placeholder's arguments as the columns 0 to 2.
+    generation: int = 0
+    counted: Expression = TRUE
     #: What the stored buckets aggregate, and the times that are known to have changed whatever the shards say.
-    marks: dict[str, ShardMark]
-    changed: Spans
+    marks: dict[str, ShardMark] = {}
+    changed: Spans = ()
     #: The query asks for the times that are ``wanted`` and within the bounds. Stored buckets answer from a time on.
     bounds: tuple[TimeBound, ...] = ()
     wanted: Spans = ALL_TIMES
@@ -72,14 +77,14 @@ class RollupRead(msgspec.Struct, frozen=True, kw_only=True):
     warning: LateRowWarning | None = None
 
 
-def build_placeholder(function: str, time: Expression, slot: int) -> Call:
+def build_placeholder(function: str, time: Expression, slot: int, *others: Expression) -> Call:
     """Return the condition that stands for a set of times until the query runs."""
-    return Call(function, (time, Literal(slot, INTEGER)), BOOLEAN)
+    return Call(function, (time, *others, Literal(slot, INTEGER)), BOOLEAN)
 
 
 def as_placeholder(expression: Expression) -> tuple[str, Expression, int] | None:
     """Return the function, the time and the slot of a placeholder, or None for any other expression."""
     match expression:
-        case Call(function, (time, Literal(slot))) if function in PLACEHOLDERS:
+        case Call(function, (time, *_, Literal(slot))) if function in PLACEHOLDERS:
             return function, time, slot
     return None

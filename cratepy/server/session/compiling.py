@@ -1,37 +1,45 @@
 """Compiles SQL text to statements, through the node's plan cache.
 
-A cache hit costs one dictionary lookup. The key holds everything that a plan depends on except the cluster state and
-the table sizes, whose versions are checked separately. Queries that differ only in their literals share a plan too
-(:mod:`plan_templates`). A statement is compiled on the event loop only if that is quick. Otherwise it is compiled on a
-worker thread, where it can be cancelled. All sessions of a node share one compiler, and use it only on the event loop.
+A cache hit costs one dictionary lookup. After the cluster state or the table sizes have changed, the first hit also
+checks that what the plan was made from is still the same (decision 0081). Queries that differ only in their literals
+share a plan too (:mod:`plan_templates`). A statement is compiled on the event loop only if that is quick. Otherwise it
+is compiled on a worker thread, where it can be cancelled. All sessions of a node share one compiler, and use it only on
+the event loop.
 """
 
 from __future__ import annotations
 
 import re
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from functools import partial
+from itertools import repeat
 from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 import trio
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.clock import Clock
 from cratepy.errors import CrateError, NotJoined, ParsingError, StatementTooLong
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.state_reads import StateReads, StateRecorder, identify_state
 from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import CompiledStatement, QueryPlan
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
+from cratepy.records import dataclass
 from cratepy.server.session.plan_templates import PlanTemplates, make_template, split_text
+from cratepy.sql.plan.rollups.reading import follow_refreshes
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import DataType
 
 _ERROR_POSITION: Final = re.compile(r"line (\d+):(\d+)")
 _T = TypeVar("_T")
+#: The version and the master of the cluster state, and the version of the row estimates. Without a master a plan reads
+#: from fewer nodes, although the state's version is the same.
+_Versions = tuple[int, str | None, int]
 
 
 class ClusterView(Protocol):
@@ -53,12 +61,16 @@ class ClusterView(Protocol):
 class RowEstimates(Protocol):
     """The interface of ``shards.lifecycle.row_counts.RowCounts``: row counts by table uuid, and the busy nodes.
 
-    When ``version`` increases, earlier plans are based on outdated counts or busy nodes.
+    When ``version`` increases, some earlier plans may be based on outdated counts or busy nodes.
     """
 
     @property
     def version(self) -> int:
         """Return a counter that increases when the row estimates or busy nodes change enough to affect plans."""
+
+    @property
+    def table_versions(self) -> Mapping[str, int]:
+        """Return the last version that has outdated the plans of each table, by its uuid."""
 
     @property
     def rows(self) -> Mapping[str, int]:
@@ -97,8 +109,27 @@ class OffLoop(Protocol):
     def __call__(self, text: str, work: Callable[[], _T], /) -> Awaitable[_T]: ...
 
 
+@dataclass(slots=True, kw_only=True)
+class _Basis:
+    """What a plan was made from, apart from its text and the session."""
+
+    reads: StateReads
+    #: True for a query, whose plan can follow the refreshes of rollups.
+    is_query: bool
+    #: The protocol level and the busy nodes.
+    cluster: tuple[int, Set[str]]
+    #: The last versions at which all of that was found unchanged.
+    versions: _Versions
+
+
+@dataclass(slots=True)
+class _CachedPlan:
+    compiled: CompiledStatement
+    basis: _Basis
+
+
 class Compiler:
-    """A node's compiler, with an LRU plan cache keyed by SQL text, parameter types and session view."""
+    """A node's compiler, with a plan cache keyed by SQL text, parameter types and session view."""
 
     def __init__(
         self,
@@ -125,12 +156,11 @@ class Compiler:
         self._fetch_statistics = fetch_statistics
         #: Returns the lowest protocol level of the cluster's nodes.
         self._protocol_level = protocol_level
-        self._entries_max = entries_max
-        self._cache: OrderedDict[tuple[Any, ...], CompiledStatement] = OrderedDict()
+        self._plans: Cache[tuple[Any, ...], _CachedPlan] = Cache(CacheName.PLANS, entries_max)
         self._threads = trio.CapacityLimiter(limits.COMPILE_THREADS_MAX)
         self._templates = PlanTemplates(entries_max)
-        #: The cluster state version, master id and row counts version for which the cache is valid.
-        self._cache_version: tuple[int, str | None, int] = (-1, None, -1)
+        #: The versions at the start of the latest call of :meth:`compile`.
+        self._versions: _Versions = (-1, None, -1)
 
     async def compile(
         self,
@@ -155,25 +185,20 @@ class Compiler:
                 "Try replacing inline values with parameter placeholders (`?`)"
             )
         state = self._cluster.state
-        # Without a master a plan reads from fewer nodes, although the state's version is the same.
-        version = (state.version, state.master_id, 0 if self._row_counts is None else self._row_counts.version)
-        if version != self._cache_version:
-            self._cache.clear()
-            self._templates.clear()
-            self._cache_version = version
+        counts = self._row_counts
+        self._versions = versions = (state.version, state.master_id, 0 if counts is None else counts.version)
         may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
         key = (text, parameter_types, view_key)
-        if may_cache:
-            found = self._cache.get(key)
-            if found is not None:
-                self._cache.move_to_end(key)
-                return found
-        split = None if parameter_types else split_text(text)
-        if split is not None and (found := self._templates.find(split, view_key)) is not None:
+        if may_cache and (found := self._plans.get_through(key, self._renew)) is not None:
             return found
-        if (level := self._protocol_level()) != view.protocol_level:
-            view = msgspec.structs.replace(view, protocol_level=level)
-        compile_text = partial(self._compile_uncached, view=view, state=state)
+        split = None if parameter_types else split_text(text)
+        if split is not None and (found := self._templates.find(split, view_key, state)) is not None:
+            return found if found.state_version == state.version else _for_state(found, state)
+        cluster = self._describe_cluster()
+        if cluster[0] != view.protocol_level:
+            view = msgspec.structs.replace(view, protocol_level=cluster[0])
+        recorder = StateRecorder(state)
+        compile_text = partial(self._compile_uncached, view=view, state=recorder.state)
         work = partial(compile_text, text, parameter_types)
         try:
             compiled = _only_statement(await self.run(text, work, off_loop))
@@ -183,23 +208,54 @@ class Compiler:
             if origin is not None and origin[1]:
                 _shift_error_position(error, *origin)
             raise
-        if may_cache and compiled.is_cacheable and version == self._cache_version:
-            self._cache[key] = compiled
-            while len(self._cache) > self._entries_max:
-                self._cache.popitem(last=False)
-            is_plain_query = type(compiled.plan) is QueryPlan and not compiled.parameter_types
-            if split is not None and is_plain_query and is_open(AccessPath.PLAN_TEMPLATES, view.settings):
-                if varied := self._templates.note_compiled(split, view_key):
-                    make = partial(make_template, split, varied, compiled, state, compile_text, view.zone)
-                    template = await self.run(text, make, off_loop)
-                    if template is None and view.is_postgres:
-                        # A parameter has microseconds, but a literal in whole milliseconds takes its column's type.
-                        coarse = partial(compile_text, view=msgspec.structs.replace(view, has_exact_times=False))
-                        make = partial(make_template, split, varied, compiled, state, coarse, view.zone)
-                        template = await self.run(text, partial(make, may_cut_times=False), off_loop)
-                    if version == self._cache_version:
-                        self._templates.add(split, view_key, template)
+        if not (may_cache and compiled.is_cacheable):
+            return compiled
+        is_query = type(compiled.plan) is QueryPlan
+        basis = _Basis(reads=recorder.list_reads(), is_query=is_query, cluster=cluster, versions=versions)
+        self._plans.put(
+            key,
+            _CachedPlan(compiled, basis),
+            size=1 + basis.reads.count_records() // limits.PLAN_CACHE_RECORDS_PER_ENTRY,
+        )
+        is_plain_query = is_query and not compiled.parameter_types
+        if split is not None and is_plain_query and is_open(AccessPath.PLAN_TEMPLATES, view.settings):
+            if varied := self._templates.note_compiled(split, view_key, partial(self._holds, basis)):
+                make = partial(make_template, split, varied, compiled, state, compile_text, view.zone)
+                template = await self.run(text, make, off_loop)
+                if template is None and view.is_postgres:
+                    # A parameter has microseconds, but a literal in whole milliseconds takes its column's type.
+                    coarse = partial(compile_text, view=msgspec.structs.replace(view, has_exact_times=False))
+                    make = partial(make_template, split, varied, compiled, state, coarse, view.zone)
+                    template = await self.run(text, partial(make, may_cut_times=False), off_loop)
+                basis = _Basis(reads=recorder.list_reads(), is_query=True, cluster=cluster, versions=versions)
+                self._templates.add(split, view_key, template, partial(self._holds, basis))
         return compiled
+
+    def _renew(self, cached: _CachedPlan) -> CompiledStatement | None:
+        """Return a cached statement for the current cluster state, or None if it has to be compiled again."""
+        if cached.basis.versions != self._versions and not self._holds(cached.basis):
+            return None
+        if cached.compiled.state_version != self._versions[0]:
+            cached.compiled = _for_state(cached.compiled, self._cluster.state)
+        return cached.compiled
+
+    def _holds(self, basis: _Basis) -> bool:
+        """Return True if nothing that a plan was made from has changed. Call this before :meth:`compile` awaits."""
+        if basis.versions == self._versions:
+            return True
+        resized = {} if self._row_counts is None else self._row_counts.table_versions
+        if (
+            basis.cluster != self._describe_cluster()
+            or max(map(resized.get, basis.reads.table_uuids, repeat(0)), default=0) > basis.versions[2]
+            or not basis.reads.hold_in(self._cluster.state, ignores_refreshes=basis.is_query)
+        ):
+            return False
+        basis.versions = self._versions
+        return True
+
+    def _describe_cluster(self) -> tuple[int, Set[str]]:
+        """Return the lowest protocol level of the cluster's nodes, and the busy nodes."""
+        return self._protocol_level(), frozenset() if self._row_counts is None else self._row_counts.busy_nodes
 
     async def check_syntax(self, text: str, off_loop: OffLoop) -> None:
         """Raise ParsingError if any statement of the text does not parse, so that a script fails before its first
@@ -234,6 +290,10 @@ class Compiler:
     def _compile_uncached(
         self, text: str, parameter_types: Sequence[DataType | None], *, view: SessionView, state: ClusterState
     ) -> list[CompiledStatement]:
+        def new_id() -> str:
+            state.look_up(identify_state)  # An id is for one change of the state.
+            return self._clock.new_id()
+
         return self._compile_text(
             text,
             parameter_types=parameter_types,
@@ -241,11 +301,17 @@ class Compiler:
             state=state,
             handler_id=self._cluster.node_id,
             fold=self._fold,
-            new_id=self._clock.new_id,
+            new_id=new_id,
             now_ms=self._clock.wall_ms(),
             estimates={} if self._row_counts is None else self._row_counts.rows,
             busy_nodes=frozenset() if self._row_counts is None else self._row_counts.busy_nodes,
         )
+
+
+def _for_state(compiled: CompiledStatement, state: ClusterState) -> CompiledStatement:
+    """Return a statement that is still valid as the compiler would make it for this later state."""
+    plan = follow_refreshes(compiled.plan, state) if type(compiled.plan) is QueryPlan else compiled.plan
+    return msgspec.structs.replace(compiled, plan=plan, state_version=state.version)
 
 
 def _only_statement(compiled: list[CompiledStatement]) -> CompiledStatement:

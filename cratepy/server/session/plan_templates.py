@@ -18,7 +18,6 @@ from __future__ import annotations
 import functools
 import operator
 import re
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -27,6 +26,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError
 from cratepy.functions.shard_pruning import can_prune, prune_phases
 from cratepy.model.catalog.cut_keys import has_finer_digits
@@ -98,7 +98,6 @@ class PlanTemplate:
     """A query that was compiled with parameters in place of some literals."""
 
     compiled: CompiledStatement
-    state: ClusterState
     #: For each parameter: the index of its literal, how that is converted, and the resulting type.
     slots: tuple[tuple[int, _Converter, DataType], ...]
     #: The index and the text of each literal that is a constant of the plan.
@@ -106,7 +105,7 @@ class PlanTemplate:
     build_plan: _Builder
     can_prune: bool
 
-    def fill_in(self, split: SplitText) -> CompiledStatement | None:
+    def fill_in(self, split: SplitText, state: ClusterState) -> CompiledStatement | None:
         """Return the template's compiled statement with the literals of a text that differs only in those.
 
         Return None if the literals do not fit the template, so that the text has to be compiled.
@@ -123,7 +122,7 @@ class PlanTemplate:
                 values.append(Literal(value, data_type))
             plan = self.build_plan(values)
             if self.can_prune:
-                plan = _prune_shards(plan, self.state)
+                plan = _prune_shards(plan, state)
         except CrateError:
             return None  # The compiler words the error.
         return replace(self.compiled, text=split.text.strip(_STATEMENT_PADDING), plan=plan)
@@ -134,53 +133,58 @@ class _Shape:
     """What is known about the texts of one shape."""
 
     first_literals: list[str]
+    #: Returns True as long as nothing has changed that the template, or else the first plan, was made from.
+    is_valid: Callable[[], bool]
     #: The indexes of the literals that have had different values.
     varied: frozenset[int] = frozenset()
     template: PlanTemplate | None = None
     failures: int = 0
+    is_outdated: bool = False
 
 
 class PlanTemplates:
-    """An LRU cache of plan templates by shape and session view. Its owner clears it whenever plans become invalid."""
+    """A cache of plan templates by shape and session view. A hit is a text that a template has served."""
 
-    def __init__(self, entries_max: int = limits.PLAN_CACHE_ENTRIES_MAX) -> None:
-        self._shapes: OrderedDict[tuple[Any, ...], _Shape] = OrderedDict()
-        self._entries_max = entries_max
+    def __init__(self, entries_max: int) -> None:
+        self._shapes: Cache[tuple[Any, ...], _Shape] = Cache(CacheName.PLAN_TEMPLATES, entries_max)
 
-    def clear(self) -> None:
-        self._shapes.clear()
-
-    def find(self, split: SplitText, view_key: tuple[Any, ...]) -> CompiledStatement | None:
+    def find(self, split: SplitText, view_key: tuple[Any, ...], state: ClusterState) -> CompiledStatement | None:
         """Return the compiled statement for the text from a cached plan template, or None if it has to be compiled.
 
         A template is the plan of an earlier text that differs only in its literals.
         """
-        shape = self._shapes.get(key := (split.shape, view_key))
-        if shape is None or shape.template is None:
-            return None
-        self._shapes.move_to_end(key)
-        return shape.template.fill_in(split)
 
-    def note_compiled(self, split: SplitText, view_key: tuple[Any, ...]) -> frozenset[int]:
+        def fill_in(shape: _Shape) -> CompiledStatement | None:
+            shape.is_outdated = shape.is_outdated or not shape.is_valid()
+            return None if shape.is_outdated or shape.template is None else shape.template.fill_in(split, state)
+
+        return self._shapes.get_through((split.shape, view_key), fill_in)
+
+    def note_compiled(
+        self, split: SplitText, view_key: tuple[Any, ...], is_valid: Callable[[], bool]
+    ) -> frozenset[int]:
         """Record that a text was compiled, and return the indexes of the literals that a new template should replace.
 
         The set is empty if no template should be made.
         """
-        shape = self._shapes.setdefault((split.shape, view_key), _Shape(split.literals))
-        if len(self._shapes) > self._entries_max:
-            self._shapes.popitem(last=False)
+        shape = self._shapes.peek(key := (split.shape, view_key))
+        if shape is None or shape.is_outdated:
+            shape = self._shapes.put(key, _Shape(split.literals, is_valid))
         shape.varied |= {index for index, first in enumerate(shape.first_literals) if first != split.literals[index]}
         is_covered = shape.template is not None and len(shape.template.slots) == len(shape.varied)
         return frozenset() if is_covered or shape.failures >= limits.PLAN_TEMPLATE_FAILURES_MAX else shape.varied
 
-    def add(self, split: SplitText, view_key: tuple[Any, ...], template: PlanTemplate | None) -> None:
+    def add(
+        self, split: SplitText, view_key: tuple[Any, ...], template: PlanTemplate | None, is_valid: Callable[[], bool]
+    ) -> None:
         """Keep a plan template for the texts that differ from this one only in the literals that they compare with.
 
         None counts as a failed attempt to make one, and leaves an earlier template in place.
         """
-        if (shape := self._shapes.get((split.shape, view_key))) is not None:
-            shape.template = template or shape.template
+        if (shape := self._shapes.peek((split.shape, view_key))) is not None:
             shape.failures += template is None
+            if template is not None:
+                shape.template, shape.is_valid = template, is_valid
 
 
 def split_text(text: str) -> SplitText | None:
@@ -258,13 +262,12 @@ def make_template(
             return None
         template = PlanTemplate(
             replace(generic, parameter_types=()),
-            state,
             tuple((index, choose(kind, data_type), data_type) for index, kind, data_type in slots),
             tuple((index, split.literals[index]) for index in _find_operands(split.pieces) if index not in varied),
             build_plan,
             _can_prune(generic.plan),
         )
-        return template if _is_equivalent(template.fill_in(split), compiled) else None
+        return template if _is_equivalent(template.fill_in(split, state), compiled) else None
     except (CrateError, RecursionError, _Unsuitable):
         return None
 

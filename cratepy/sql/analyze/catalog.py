@@ -40,7 +40,7 @@ from cratepy.model.catalog.system_tables import SystemColumns, system_tables, wi
 from cratepy.model.catalog.table_blocks import check_blocks, check_replication, operation_display_name
 from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.view_dependencies import list_materialized_views
+from cratepy.model.cluster.view_dependencies import find_filled_view
 from cratepy.model.cluster.visibility import filter_visible
 from cratepy.sql.analyze.similar_names import similar_names
 from cratepy.sql.analyze.view_binding import ViewBinding
@@ -63,8 +63,8 @@ class _Index(msgspec.Struct, frozen=True):
 
     relations: dict[RelationName, TableDefinition | ViewDefinition | ForeignTable]
     schemas: frozenset[str]
-    #: The rollups by the name of the relation that they read.
-    rollups: dict[RelationName, list[TableDefinition]]
+    #: The uuids of the rollups, by the name of the relation that they read.
+    rollups: dict[RelationName, list[str]]
 
 
 #: The indexes by the ``id`` of their cluster state. The state is the entry's version, which keeps that id in use.
@@ -92,11 +92,29 @@ def _get_index(state: ClusterState) -> _Index:
             *(name.schema for name in (*relations, *(one.name for one in state.sequences.values()))),
         }
     )
-    rollups: dict[RelationName, list[TableDefinition]] = {}
+    rollups: dict[RelationName, list[str]] = {}
     for relation in relations.values():
         if isinstance(relation, TableDefinition) and relation.materialized is not None and relation.rollup is not None:
-            rollups.setdefault(relation.materialized.sources[0].name, []).append(relation)
+            rollups.setdefault(relation.materialized.sources[0].name, []).append(relation.uuid)
     return _INDEX_CACHE.put(id(state), _Index(relations, schemas, rollups), state)
+
+
+def list_rollups(state: ClusterState, source: RelationName) -> Sequence[str]:
+    """Return the uuids of the rollups that read a relation, whether or not the user may see them."""
+    return _get_index(state).rollups.get(source, ())
+
+
+def _find_relation(state: ClusterState, name: RelationName) -> CatalogRelation | None:
+    return _get_index(state).relations.get(name)
+
+
+def _list_functions(state: ClusterState, name: str) -> list[UserFunction]:
+    """Return the user-defined functions of all schemas that have this name."""
+    return [known for known in state.objects_of_kind(UserFunction) if known.name.name == name]
+
+
+def _list_visible_type_oids(state: ClusterState, user: str) -> set[int]:
+    return set(map(type_oid, filter_visible(state, Access(state.roles, user)).user_types()))
 
 
 #: The permission that each table operation requires. All other operations require DDL.
@@ -139,14 +157,12 @@ class CatalogView:
         self._types_of_views: set[int] = set()
         self.search_path = search_path
         self.access = Access(state.roles, user, is_ingest=is_ingest)
-        self._index = _get_index(state)
 
     def maintain(self, table: TableDefinition) -> None:
         """Make this the catalog of a refresh that fills a table, which is a materialized view or its staging table."""
         self.maintained = table
-        for known, view in list_materialized_views(self.state):
-            if table.uuid in (known.uuid, view.claim and view.claim.staging_uuid):
-                self.binding = ViewBinding(view)
+        if (view := self.state.look_up(find_filled_view, table.uuid)) is not None:
+            self.binding = ViewBinding(view)
 
     @property
     def is_in_stored_sql(self) -> bool:
@@ -154,9 +170,9 @@ class CatalogView:
         return self.binding is not None or self.is_in_stored_expression
 
     @property
-    def rollups(self) -> dict[RelationName, list[TableDefinition]]:
-        """Return all rollups, whether or not the user may see them, by the name of the relation that they read."""
-        return self._index.rollups
+    def _index(self) -> _Index:
+        """The index of all relations. A plan whose compilation reads it depends on all of them."""
+        return self.state.look_up(_get_index)
 
     @property
     def schemas(self) -> frozenset[str]:
@@ -217,9 +233,8 @@ class CatalogView:
         """Return the overloads of a user-defined function from the first schema in which the user can see any."""
         named = [
             known
-            for known in self.state.objects_of_kind(UserFunction)
-            if known.name.name == parts[-1]
-            and (self._is_stored_name(parts) or self.access.sees(known.name.schema, known.name.name))
+            for known in self.state.look_up(_list_functions, parts[-1])
+            if self._is_stored_name(parts) or self.access.sees(known.name.schema, known.name.name)
         ]
         by_schema = (
             [known for known in named if known.name == name] for name in (self.candidates(parts) if named else ())
@@ -248,7 +263,7 @@ class CatalogView:
 
     @cached_property
     def _visible_type_oids(self) -> set[int]:
-        return set(map(type_oid, filter_visible(self.state, self.access).user_types()))
+        return self.state.look_up(_list_visible_type_oids, self.access.user)
 
     def _is_stored_name(self, parts: tuple[str, ...]) -> bool:
         """Return True for a schema-qualified name in a stored expression, which needs no visibility check.
@@ -361,7 +376,7 @@ class CatalogView:
 
     def _find_exact(self, name: RelationName) -> CatalogRelation | None:
         """Return the user or system relation with this qualified name, or None. Privileges are not checked."""
-        found = self._index.relations.get(name)
+        found = self.state.look_up(_find_relation, name)
         if found is not None:
             return found
         columns = system_tables().get(name) if name.schema in SYSTEM_SCHEMAS else None

@@ -18,10 +18,10 @@ import msgspec
 
 from cratepy.errors import NO_MASTER, NoMaster, ShardUnavailable, UnsupportedFeature, VersioningValidation
 from cratepy.functions.partition_pruning import filters_whole_partitions
-from cratepy.model.catalog.catalog_objects import ForeignTable
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_secrets
+from cratepy.model.plan.external import ForeignQuery
 from cratepy.model.plan.plans import (
     CreateTableAsPlan,
     DeclarePlan,
@@ -38,9 +38,10 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
     direct_leaf,
 )
-from cratepy.model.plan.relations import OutputColumn, Project, Relation, Scan, output_columns
+from cratepy.model.plan.relations import ExternalScan, OutputColumn, Project, Relation, Scan, output_columns
 from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.model.plan.row_conversions import RowConversion, RowUpdate
+from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.sql.analyzed_statements import (
@@ -99,7 +100,7 @@ class PlannerContext:
     materialized: tuple[Relation, ...] = ()
     #: True while planning one step of a multi-step statement.
     is_step: bool = False
-    #: None if the cluster has no rollups.
+    #: None if rollups are not to be considered.
     rollups: RollupCatalog | None = None
 
     def with_materialized(self, queries: tuple[Relation, ...]) -> PlannerContext:
@@ -227,10 +228,11 @@ def _plan_phases(
     relation = with_unique_columns(query.relation)
     columns = output_columns(relation)
     reads: list[RollupRead] = []
-    if context.rollups is not None:
+    steps = list(operators(relation))
+    if context.rollups is not None and any(map(context.rollups.concerns, steps)):
         relation, reads = read_rollups(relation, context.rollups, context.settings, context.fold)
     optimized = optimize(relation, context.fold, context.settings, context.estimates)
-    if context.state.objects_of_kind(ForeignTable):
+    if any(isinstance(step, ExternalScan) and isinstance(step.origin, ForeignQuery) for step in steps):
         from cratepy.sql.plan.foreign_pushdown import push_down_to_foreign
 
         subqueries = tuple(replace(one, relation=push_down_to_foreign(one.relation)) for one in optimized.subqueries)

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from cratepy.errors import CrateError, ViewCycle
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ViewDefinition
+from cratepy.model.cluster.state_reads import get_whole_state
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.query.queries import analyze_query
@@ -19,7 +20,7 @@ def refuse_view_cycle(context: Context, view: ViewDefinition, *, replaces: Relat
     The view is expanded in the state that the statement would leave. The current state is not enough, because the
     view's new name can also hide a relation that comes later in a search path.
     """
-    state = context.catalog.state
+    state = get_whole_state(context.catalog.state)
     others = {key: known for key, known in state.views.items() if known.name != replaces}
     catalog = CatalogView(replace(state, views={**others, str(view.name): view}), context.catalog.search_path)
     select = tree.Select((), tables=(tree.TableName((view.name.schema, view.name.name)),))

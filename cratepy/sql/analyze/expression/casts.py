@@ -236,7 +236,7 @@ def _resolve_regclass(a: ExpressionAnalyzer, text: str) -> Expression:
     if text.isascii() and text.removeprefix("-").isdigit():
         return cast_to(a.context, Literal(text, TEXT), REGCLASS)
     found = a.context.catalog.find(split_qualified_name(text))
-    oid = relation_oid(a.context.catalog.state, found.name) if found is not None else None
+    oid = a.context.catalog.state.look_up(relation_oid, found.name) if found is not None else None
     if oid is None and (sequence := a.context.catalog.sequence(split_qualified_name(text))) is not None:
         oid = sequence.oid
     if oid is None:

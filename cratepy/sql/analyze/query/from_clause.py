@@ -23,6 +23,7 @@ from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.stored_sql import FILE_FUNCTIONS
 from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.external import ForeignQuery
 from cratepy.model.plan.relations import (
@@ -604,6 +605,7 @@ def with_applies(relation: Relation, applies: list[PendingApply]) -> Relation:
 
 def foreign_scan(context: Context, table: ForeignTable) -> ExternalScan:
     """Return the scan of a foreign table. Inside a view, it uses the user mapping of the view's owner."""
+    leave_event_loop()  # Planning the first such scan imports sqlglot.
     origin = ForeignQuery(
         server=table.server,
         user=context.catalog.access.user,

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import dataclasses
 import itertools
 from typing import Final
 
 from msgspec.structs import replace
 
+from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import ColumnUnknown, CrateError, RelationUnknown, SchemaUnknown, TypeMismatch, VersionConflict
 from cratepy.model.catalog.rollups import EXPIRED_COLUMN, GENERATION_COLUMN
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.state_reads import StateReads, StateRecorder
 from cratepy.model.cluster.view_dependencies import has_same_shape, reads_itself
 from cratepy.model.plan.external import FilesWanted
 from cratepy.model.plan.relations import Scan
@@ -30,35 +34,44 @@ from cratepy.sql.plan.rules.constants import fold_constants
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import BIGINT, BOOLEAN, unbounded
 
-#: The rollups that have been analyzed in the last cluster state, by uuid.
-_DESCRIBED: Final[list[tuple[ClusterState | None, dict[str, Rollup]]]] = [(None, {})]
+#: The analyzed rollups by uuid and folding function, each with what its analysis has read.
+_DESCRIBED: Final = Cache[tuple[str, Fold], tuple[Rollup, StateReads]](
+    CacheName.ROLLUP_QUERIES, limits.PLAN_CACHE_ENTRIES_MAX
+)
 
 
 def describe_rollup(table: TableDefinition, state: ClusterState, fold: Fold) -> Rollup:
     """Return the analyzed query of a rollup as this cluster state has it. Raise a CrateError if it is invalid."""
     if table.uuid not in state.tables:
         raise VersionConflict(f"Materialized view '{table.name}' was dropped or resized")
-    table = state.tables[table.uuid].definition
-    known_state, described = _DESCRIBED[0]
-    if known_state is not state:
-        _DESCRIBED[0] = state, (described := {})
-    if table.uuid not in described:
-        assert table.materialized is not None
-        try:
-            if table.materialized.notice and reads_itself(state, table):
-                raise NotIncremental("it reads itself")
-            described[table.uuid] = analyze_rollup(table, state, fold, is_new=False)
-        except (RelationUnknown, SchemaUnknown, ColumnUnknown) as error:
-            if not table.materialized.notice:
-                raise
-            raise type(error)(
-                f"Materialized view '{table.name}' cannot be read. {table.materialized.notice}"
-            ) from error
-        except NotIncremental as reason:
-            raise TypeMismatch(
-                f"Materialized view '{table.name}' can no longer be maintained: {reason}. Drop it and create it again"
-            ) from None
-    return described[table.uuid]
+
+    def renew(known: tuple[Rollup, StateReads]) -> Rollup | None:
+        return _with_current_tables(known[0], state) if known[1].hold_in(state, ignores_refreshes=True) else None
+
+    if (found := _DESCRIBED.get_through((table.uuid, fold), renew)) is not None:
+        return found
+    recorder = StateRecorder(state)
+    table = recorder.state.tables[table.uuid].definition
+    assert table.materialized is not None
+    try:
+        if table.materialized.notice and reads_itself(recorder.state, table):
+            raise NotIncremental("it reads itself")
+        rollup = analyze_rollup(table, recorder.state, fold, is_new=False)
+    except (RelationUnknown, SchemaUnknown, ColumnUnknown) as error:
+        if not table.materialized.notice:
+            raise
+        raise type(error)(f"Materialized view '{table.name}' cannot be read. {table.materialized.notice}") from error
+    except NotIncremental as reason:
+        raise TypeMismatch(
+            f"Materialized view '{table.name}' can no longer be maintained: {reason}. Drop it and create it again"
+        ) from None
+    return _DESCRIBED.put((table.uuid, fold), (rollup, recorder.list_reads()))[0]
+
+
+def _with_current_tables(rollup: Rollup, state: ClusterState) -> Rollup:
+    """Return an analyzed rollup with the progress that it, and those below it, have in this state."""
+    lower = rollup.lower and _with_current_tables(rollup.lower, state)
+    return dataclasses.replace(rollup, table=state.tables[rollup.table.uuid].definition, lower=lower)
 
 
 def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold, *, is_new: bool = True) -> Rollup:

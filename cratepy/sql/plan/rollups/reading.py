@@ -4,7 +4,7 @@ Either way, the groups come from two places, and each bucket from exactly one::
 
     Aggregation                                merges partial aggregates; left out if each group has one row
     └ Union all
-      ├ Filter _is_stored(bucket)              and the rows count in the view's generation
+      ├ Filter _is_stored(bucket)              and _is_counted(…), for the rows of the view's generation
       │ └ Scan of the view's table
       └ Aggregation                            partial aggregates
         └ Filter _is_recomputed(time)          and the view's WHERE
@@ -69,7 +69,7 @@ from cratepy.records import dataclass
 from cratepy.sql.plan.rollups.definition import COUNT_ALL, GroupedScan, Rollup, as_grouped_scan, cast_if_needed
 from cratepy.sql.plan.rollups.group_parts import GroupParts
 from cratepy.sql.plan.rollups.matching import INEQUALITIES, GroupInputs, Match, match_rollup
-from cratepy.sql.plan.rollups.stored_rows import StoredRows
+from cratepy.sql.plan.rollups.stored_rows import StoredRows, build_counted_condition
 from cratepy.sql.plan.rules.constants import Fold, fold_constants
 from cratepy.types.data_types import TypeKind
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, NULL_TIME, Spans, subtract, unite
@@ -81,12 +81,19 @@ class RollupCatalog:
 
     state: ClusterState
     access: Access
-    #: The rollups by the name of the relation that they read.
-    by_source: Mapping[RelationName, Sequence[TableDefinition]]
+    #: Returns the uuids of the rollups that read a relation.
+    list_rollups: Callable[[RelationName], Sequence[str]]
     #: Analyzes the query of a rollup. Raises a CrateError if it is no longer valid.
     describe: Callable[[TableDefinition], Rollup]
     #: The view that the session refreshes, whose table it reads as it is.
     maintained_uuid: str
+
+    def concerns(self, step: Relation) -> bool:
+        """Return True if the operator scans a rollup, or groups the rows of a relation that has one."""
+        if isinstance(step, Aggregation):
+            return (scan := _find_grouped_scan(step)) is not None and bool(self.list_rollups(scan.table))
+        table = self.state.tables.get(step.table_uuid) if isinstance(step, Scan) else None
+        return table is not None and table.definition.rollup is not None
 
 
 def read_rollups(
@@ -103,6 +110,36 @@ def attach_reads(plan: QueryPlan, reads: Sequence[RollupRead]) -> QueryPlan:
     slots = {found[2] for one in expressions for node in subexpressions(one) if (found := as_placeholder(node))}
     subplans = tuple(replace(one, plan=attach_reads(one.plan, reads)) for one in plan.subplans)
     return replace(plan, rollups=tuple(read for read in reads if read.slot in slots), subplans=subplans)
+
+
+def follow_refreshes(plan: QueryPlan, state: ClusterState) -> QueryPlan:
+    """Return a cached plan as the compiler would make it now, if only refreshes of its rollups have happened since."""
+    if not plan.rollups and not plan.subplans:
+        return plan
+    subplans = tuple([replace(one, plan=follow_refreshes(one.plan, state)) for one in plan.subplans])
+    reads = tuple([_with_last_refresh(read, state) for read in plan.rollups])
+    is_current = reads == plan.rollups and subplans == plan.subplans
+    return plan if is_current else replace(plan, rollups=reads, subplans=subplans)
+
+
+def _with_last_refresh(read: RollupRead, state: ClusterState) -> RollupRead:
+    """Return the read with its rollup's generation. No other part of a query's plan may depend on that."""
+    tables = state.tables
+    view = tables[read.view_uuid].definition
+    progress = view.rollup
+    assert progress is not None
+    marks, changed = (progress.marks, progress.pending) if read.fingerprint == progress.fingerprint else ({}, ALL_TIMES)
+    if read.base_uuid:
+        present = {uuid for uuid in tables_with_shards(state, read.base_uuid) if not tables[uuid].definition.is_closed}
+        gone = (span for key, mark in marks.items() if table_of_shard(key) not in present for span in mark.extent)
+        changed = unite((*changed, *gone))
+    return replace(
+        read,
+        generation=progress.generation,
+        counted=build_counted_condition(view),
+        marks=marks,
+        changed=changed if read.base_uuid else (),
+    )
 
 
 def describe_reads(plan: QueryPlan) -> Iterator[str]:
@@ -248,10 +285,8 @@ class _Rewriter:
 
     def _find_match(self, aggregation: Aggregation) -> tuple[GroupedScan, Match] | None:
         """Return an aggregation in canonical form with the smallest rollup that can answer it, or None."""
-        scan = aggregation.child
-        while isinstance(scan, Filter | Project):
-            scan = scan.child
-        if not isinstance(scan, Scan) or not (views := self._catalog.by_source.get(scan.table)):
+        scan = _find_grouped_scan(aggregation)
+        if scan is None or not (views := self._catalog.list_rollups(scan.table)):
             return None
         folded = fold_constants(aggregation, self._fold)
         query = as_grouped_scan(folded) if isinstance(folded, Aggregation) else None
@@ -262,13 +297,13 @@ class _Rewriter:
                 return query, found
         return None
 
-    def _list_usable(self, views: Sequence[TableDefinition]) -> list[Rollup]:
+    def _list_usable(self, uuids: Sequence[str]) -> list[Rollup]:
         """Return those rollups of a table that have current rows and can be read.
 
         A query never fails for the others.
         """
         usable = []
-        for view in views:
+        for view in (self._state.tables[uuid].definition for uuid in uuids):
             if view.uuid == self._catalog.maintained_uuid or not _is_readable(self._state, view):
                 continue
             try:
@@ -306,27 +341,19 @@ class _Rewriter:
         progress, lowest = rollup.progress, rollup.levels[0]
         revisions = sum(level.progress.revision for level in rollup.levels[:-1])
         fingerprint = f"{rollup.fingerprint}/{revisions}" if revisions else rollup.fingerprint
-        base_uuid, is_current = lowest.groups.scan.table_uuid, fingerprint == progress.fingerprint
-        tables = self._state.tables
-        present = {uuid for uuid in tables_with_shards(self._state, base_uuid) if not tables[uuid].definition.is_closed}
-        gone = (mark.extent for key, mark in progress.marks.items() if table_of_shard(key) not in present)
-        changed = unite(span for spans in (progress.pending, *gone) for span in spans) if is_current else ALL_TIMES
         read = RollupRead(
             slot=len(self.reads),
             name=name,
             view_uuid=rollup.table.uuid,
-            generation=progress.generation,
-            base_uuid=base_uuid if is_fresh else "",
+            base_uuid=lowest.groups.scan.table_uuid if is_fresh else "",
             time_source=f"c{lowest.bucketing.column.id}",
             buckets=tuple(level.bucketing.expression for level in rollup.levels),
             fingerprint=fingerprint,
-            marks=progress.marks if is_current else {},
-            changed=changed if is_fresh else (),
             wanted=_list_times_from(progress.start),
             skipped=progress.skipped,
         )
-        self.reads.append(read)
-        return read
+        self.reads.append(_with_last_refresh(read, self._state))
+        return self.reads[-1]
 
     def _read_groups(
         self,
@@ -377,6 +404,14 @@ class _Rewriter:
             tuple(item for item in items if isinstance(item.expression, Aggregate)),
         )
         return Project(groups, tuple(replace(item, expression=item_reference(item)) for item in items))
+
+
+def _find_grouped_scan(aggregation: Aggregation) -> Scan | None:
+    """Return the scan whose rows an aggregation groups, after filters and projections only, or None."""
+    scan = aggregation.child
+    while isinstance(scan, Filter | Project):
+        scan = scan.child
+    return scan if isinstance(scan, Scan) else None
 
 
 def _find(inputs: GroupInputs, expression: Expression) -> Column:

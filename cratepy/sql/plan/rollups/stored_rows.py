@@ -3,23 +3,52 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
 from cratepy.errors import TypeMismatch, UnsupportedFeature
 from cratepy.functions.span_conditions import build_span_condition
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.rollups import BUCKET_COLUMN, EXPIRED_COLUMN, GENERATION_COLUMN, ObsoleteRows
-from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.model.catalog.rollups import BUCKET_COLUMN, EXPIRED_COLUMN, GENERATION_COLUMN
+from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.partitions import partition_columns
-from cratepy.model.plan.expressions import Call, Column, Expression, Literal
+from cratepy.model.plan.expressions import FALSE, Call, Column, Expression, Literal
 from cratepy.model.plan.relations import Filter, Item, PartitionColumn, Project, Relation, Scan, ScanColumn
-from cratepy.model.plan.rollup_reads import IS_KEPT, IS_STORED, build_placeholder
+from cratepy.model.plan.rollup_reads import IS_COUNTED, IS_KEPT, IS_STORED, build_placeholder
 from cratepy.model.plan.walk import column_ids, conjunction, disjunction, substitute
 from cratepy.sql.plan.rollups.definition import Rollup, StoredValue, canonical_key, cast_if_needed
 from cratepy.sql.plan.rollups.widening import find_columns, find_quotient
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE
 from cratepy.types.time_spans import complement
+
+#: The columns that decide whether a row counts.
+_COUNTED_BY: Final = (BUCKET_COLUMN, GENERATION_COLUMN, EXPIRED_COLUMN)
+
+
+def build_counted_condition(view: TableDefinition) -> Expression:
+    """Return the condition for the rows of a rollup's table that count. Its column ids index ``_COUNTED_BY``."""
+    progress = view.rollup
+    assert progress is not None
+    types = {column.name: column.type for column in view.columns}
+    bucket, generation, is_expired = (Column(index, name, types[name]) for index, name in enumerate(_COUNTED_BY))
+
+    def compare(operator: str, value: int) -> Expression:
+        return Call(operator, (generation, Literal(value, BIGINT)), BOOLEAN)
+
+    conditions = [compare("op_<=", progress.generation)]
+    for obsolete in progress.list_obsolete_rows(progress.aborted):
+        reasons = [compare("op_>", obsolete.last_generation)]
+        if obsolete.first_generation:
+            reasons.append(compare("op_<", obsolete.first_generation))
+        if obsolete.kind == "expired":
+            reasons.append(Call("op_not", (is_expired,), BOOLEAN))
+        elif obsolete.kind == "live" and progress.has_expired_rows:
+            reasons.append(is_expired)
+        if others := complement(obsolete.buckets):
+            reasons.append(build_span_condition(bucket, others))
+        conditions.append(disjunction(reasons))
+    return conjunction(conditions)
 
 
 class StoredRows:
@@ -40,7 +69,9 @@ class StoredRows:
                 is_read = disjunction([conjunction([is_expired, build_placeholder(IS_KEPT, bucket, slot)]), is_read])
         items = tuple(Item(self._new_id(), value.label, self._read_value(value)) for value in values)
         items += tuple(Item(self._new_id(), name, self._read_named(name)) for name in names)
-        return self._build_scan(items, is_read)
+        expired = self._read_named(EXPIRED_COLUMN) if progress.has_expired_rows or progress.removed else FALSE
+        counts = build_placeholder(IS_COUNTED, bucket, slot, self._read_named(GENERATION_COLUMN), expired)
+        return self._build_scan(items, [is_read, counts])
 
     def build_expired(self, columns: Sequence[ScanColumn]) -> Relation:
         """Return some columns of all expired rows, also of those that the view no longer shows.
@@ -61,16 +92,13 @@ class StoredRows:
                     f"Select expired buckets of '{rollup.table.name}' by their time and keys, not by '{column.name}'"
                 )
             items.append(Item(column.id, column.name, cast_if_needed(value, column.type)))
-        return self._build_scan(tuple(items), self._read_named(EXPIRED_COLUMN))
+        read_columns = dict(enumerate(map(self._read_named, _COUNTED_BY)))
+        counts = substitute(build_counted_condition(rollup.table), read_columns)
+        return self._build_scan(tuple(items), [self._read_named(EXPIRED_COLUMN), counts])
 
-    def _build_scan(self, items: tuple[Item, ...], is_read: Expression) -> Relation:
-        """Return the items of the rows that count and satisfy a condition."""
-        table, progress = self._rollup.table, self._rollup.progress
-        conditions = [
-            is_read,
-            self._compare_generation("op_<=", progress.generation),
-            *map(self._exclude, progress.list_obsolete_rows(progress.aborted)),
-        ]
+    def _build_scan(self, items: tuple[Item, ...], conditions: Sequence[Expression]) -> Relation:
+        """Return the items of the rows that satisfy the conditions."""
+        table = self._rollup.table
         scan = Scan(
             table_uuid=table.uuid,
             table=self._shown_name,
@@ -78,22 +106,6 @@ class StoredRows:
             partition_columns=tuple(PartitionColumn(part.source, part.type) for part in partition_columns(table)),
         )
         return Project(Filter(scan, conjunction(conditions)), items)
-
-    def _exclude(self, obsolete: ObsoleteRows) -> Expression:
-        """Return the condition that a row is not among the obsolete rows."""
-        reasons = [self._compare_generation("op_>", obsolete.last_generation)]
-        if obsolete.first_generation:
-            reasons.append(self._compare_generation("op_<", obsolete.first_generation))
-        if obsolete.kind == "expired":
-            reasons.append(Call("op_not", (self._read_named(EXPIRED_COLUMN),), BOOLEAN))
-        elif obsolete.kind == "live" and self._rollup.progress.has_expired_rows:
-            reasons.append(self._read_named(EXPIRED_COLUMN))
-        return disjunction(
-            [*reasons, build_span_condition(self._read_named(BUCKET_COLUMN), complement(obsolete.buckets))]
-        )
-
-    def _compare_generation(self, operator: str, generation: int) -> Expression:
-        return Call(operator, (self._read_named(GENERATION_COLUMN), Literal(generation, BIGINT)), BOOLEAN)
 
     def _read_value(self, value: StoredValue) -> Expression:
         """Return a stored value. Rows from before a column of the base table was widened have it in another column.
