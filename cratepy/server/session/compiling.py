@@ -27,10 +27,10 @@ from cratepy.model.cluster.state_reads import StateReads, StateRecorder, identif
 from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import CompiledStatement, QueryPlan
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, Declined, PlanningScope, run_path_async
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.records import dataclass
-from cratepy.server.session.plan_templates import PlanTemplates, make_template, split_text
+from cratepy.server.session.plan_templates import PlanTemplates, SplitText, make_template, split_text
 from cratepy.sql.plan.rollups.reading import follow_refreshes
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import DataType
@@ -217,18 +217,27 @@ class Compiler:
             _CachedPlan(compiled, basis),
             size=1 + basis.reads.count_records() // limits.PLAN_CACHE_RECORDS_PER_ENTRY,
         )
-        is_plain_query = is_query and not compiled.parameter_types
-        if split is not None and is_plain_query and is_open(AccessPath.PLAN_TEMPLATES, view.settings):
-            if varied := self._templates.note_compiled(split, view_key, partial(self._holds, basis)):
-                make = partial(make_template, split, varied, compiled, state, compile_text, view.zone)
-                template = await self.run(text, make, off_loop)
-                if template is None and view.is_postgres:
-                    # A parameter has microseconds, but a literal in whole milliseconds takes its column's type.
-                    coarse = partial(compile_text, view=msgspec.structs.replace(view, has_exact_times=False))
-                    make = partial(make_template, split, varied, compiled, state, coarse, view.zone)
-                    template = await self.run(text, partial(make, may_cut_times=False), off_loop)
-                basis = _Basis(reads=recorder.list_reads(), is_query=True, cluster=cluster, versions=versions)
-                self._templates.add(split, view_key, template, partial(self._holds, basis))
+        if split is None or not is_query or compiled.parameter_types:
+            return compiled
+
+        async def make_template_for_later(split: SplitText) -> Declined:
+            varied = self._templates.note_compiled(split, view_key, partial(self._holds, basis))
+            if isinstance(varied, Declined):
+                return varied
+            make = partial(make_template, split, varied, compiled, state, compile_text, view.zone)
+            template = await self.run(text, make, off_loop)
+            if isinstance(template, Declined) and view.is_postgres:
+                # A parameter has microseconds, but a literal in whole milliseconds takes its column's type.
+                coarse = partial(compile_text, view=msgspec.structs.replace(view, has_exact_times=False))
+                make = partial(make_template, split, varied, compiled, state, coarse, view.zone)
+                template = await self.run(text, partial(make, may_cut_times=False), off_loop)
+            wider = _Basis(reads=recorder.list_reads(), is_query=True, cluster=cluster, versions=versions)
+            self._templates.add(split, view_key, template, partial(self._holds, wider))
+            return template if isinstance(template, Declined) else Declined("the template was made from this query")
+
+        # The path is taken by the texts that a template serves. A template's statement has that note already.
+        paths = PlanningScope(view.settings, compiled.path_notes)
+        await run_path_async(AccessPath.PLAN_TEMPLATES, paths, make_template_for_later, split)
         return compiled
 
     def _renew(self, cached: _CachedPlan) -> CompiledStatement | None:

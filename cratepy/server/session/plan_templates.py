@@ -35,6 +35,7 @@ from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import Literal, Parameter
 from cratepy.model.plan.plans import CompiledStatement, QueryPlan
 from cratepy.model.plan.relations import Aggregation, Apply, Join
+from cratepy.model.settings.access_paths import TAKEN, AccessPath, Declined
 from cratepy.sql.analyze.expression.literals import number_literal
 from cratepy.sql.analyze.expression.postgres_casts import COMPACT_DATE
 from cratepy.sql.analyze.expression.time_comparisons import find_rounded_bound
@@ -73,6 +74,7 @@ _LOOK_BEHIND_CHARS: Final = 100
 #: The characters that are stripped from both ends of a statement.
 _STATEMENT_PADDING: Final = " \t\n\r\f\v;"
 _INTEGER_MAX: Final = INTEGER_RANGES[TypeKind.INTEGER][1]
+_NEEDS_VALUES: Final = Declined("the plan depends on the values of the literals")
 
 #: Compiles a text with these parameter types.
 Compile = Callable[[str, Sequence[DataType | None]], list[CompiledStatement]]
@@ -139,6 +141,7 @@ class _Shape:
     varied: frozenset[int] = frozenset()
     template: PlanTemplate | None = None
     failures: int = 0
+    last_failure: Declined | None = None
     is_outdated: bool = False
 
 
@@ -162,29 +165,38 @@ class PlanTemplates:
 
     def note_compiled(
         self, split: SplitText, view_key: tuple[Any, ...], is_valid: Callable[[], bool]
-    ) -> frozenset[int]:
+    ) -> frozenset[int] | Declined:
         """Record that a text was compiled, and return the indexes of the literals that a new template should replace.
 
-        The set is empty if no template should be made.
+        If no template should be made, return the reason why the text had none.
         """
         shape = self._shapes.peek(key := (split.shape, view_key))
         if shape is None or shape.is_outdated:
             shape = self._shapes.put(key, _Shape(split.literals, is_valid))
         shape.varied |= {index for index, first in enumerate(shape.first_literals) if first != split.literals[index]}
-        is_covered = shape.template is not None and len(shape.template.slots) == len(shape.varied)
-        return frozenset() if is_covered or shape.failures >= limits.PLAN_TEMPLATE_FAILURES_MAX else shape.varied
+        if shape.template is not None and len(shape.template.slots) == len(shape.varied):
+            return Declined("a literal does not convert exactly to the type that the template has for it")
+        if shape.last_failure is not None and shape.failures >= limits.PLAN_TEMPLATE_FAILURES_MAX:
+            return shape.last_failure
+        return shape.varied or Declined("it was the first query of its shape to be compiled")
 
     def add(
-        self, split: SplitText, view_key: tuple[Any, ...], template: PlanTemplate | None, is_valid: Callable[[], bool]
+        self,
+        split: SplitText,
+        view_key: tuple[Any, ...],
+        template: PlanTemplate | Declined,
+        is_valid: Callable[[], bool],
     ) -> None:
         """Keep a plan template for the texts that differ from this one only in the literals that they compare with.
 
-        None counts as a failed attempt to make one, and leaves an earlier template in place.
+        A failed attempt to make one is counted, and leaves an earlier template in place.
         """
-        if (shape := self._shapes.peek((split.shape, view_key))) is not None:
-            shape.failures += template is None
-            if template is not None:
-                shape.template, shape.is_valid = template, is_valid
+        if (shape := self._shapes.peek((split.shape, view_key))) is None:
+            return
+        if isinstance(template, Declined):
+            shape.failures, shape.last_failure = shape.failures + 1, template
+        else:
+            shape.template, shape.is_valid = template, is_valid
 
 
 def split_text(text: str) -> SplitText | None:
@@ -238,10 +250,10 @@ def make_template(
     zone: TimeZone | None = None,
     *,
     may_cut_times: bool = True,
-) -> PlanTemplate | None:
+) -> PlanTemplate | Declined:
     """Make a plan template by compiling the text with parameters for the literals at the ``varied`` indexes.
 
-    ``compiled`` is what the compiler made of the text itself, in the time zone ``zone``. Return None if the statement
+    ``compiled`` is what the compiler made of the text itself, in the time zone ``zone``. Decline if the statement
     is unsuitable, or if filling the template with the text's own literals does not give an equivalent plan. Without
     ``may_cut_times``, a parameter in milliseconds takes only the literals that have no finer digits.
     """
@@ -253,23 +265,27 @@ def make_template(
             _parameterize(split, indexes), [DOUBLE if k == "double" else None for k in kinds]
         )
         if others or not generic.is_cacheable or len(generic.parameter_types) != len(indexes):
-            return None
+            return _NEEDS_VALUES
         slots = zip(indexes, kinds, generic.parameter_types, strict=True)
         choose = functools.partial(_choose_converter, zone=zone, may_cut_times=may_cut_times)
         copier = _PlanCopier(generic.parameter_types)
         build_plan = copier.make_builder(generic.plan)
         if build_plan is None or len(copier.used) != len(indexes) or not isinstance(generic.plan, QueryPlan):
-            return None
+            return _NEEDS_VALUES
+        notes = compiled.path_notes | {(AccessPath.PLAN_TEMPLATES, TAKEN): None}
         template = PlanTemplate(
-            replace(generic, parameter_types=()),
+            replace(generic, parameter_types=(), path_notes=notes),
             tuple((index, choose(kind, data_type), data_type) for index, kind, data_type in slots),
             tuple((index, split.literals[index]) for index in _find_operands(split.pieces) if index not in varied),
             build_plan,
             _can_prune(generic.plan),
         )
-        return template if _is_equivalent(template.fill_in(split, state), compiled) else None
-    except (CrateError, RecursionError, _Unsuitable):
-        return None
+        is_equivalent = _is_equivalent(template.fill_in(split, state), replace(compiled, path_notes=notes))
+    except _Unsuitable as unsuitable:
+        return Declined(str(unsuitable))
+    except (CrateError, RecursionError):
+        return _NEEDS_VALUES
+    return template if is_equivalent else _NEEDS_VALUES
 
 
 def _parameterize(split: SplitText, indexes: Sequence[int]) -> str:
@@ -283,7 +299,7 @@ def _parameterize(split: SplitText, indexes: Sequence[int]) -> str:
 
 
 class _Unsuitable(Exception):
-    """The query cannot have a template."""
+    """The query cannot have a template. The message is the reason."""
 
 
 def _choose_converter(kind: str, target: DataType, zone: TimeZone | None, *, may_cut_times: bool) -> _Converter:
@@ -308,7 +324,7 @@ def _choose_converter(kind: str, target: DataType, zone: TimeZone | None, *, may
         return lambda literal: value if abs(value := int(literal)) <= largest else None
     if kind in ("integer", "bigint") and target.kind in TIMESTAMP_KINDS | FLOAT_KINDS:
         return lambda literal: convert(int(literal), BIGINT, target, is_implicit=True)
-    raise _Unsuitable
+    raise _Unsuitable("the meaning of a literal of this type depends on its value")
 
 
 def _convert_time(text: str, target: DataType, zone: TimeZone | None) -> Any:
@@ -340,11 +356,13 @@ class _PlanCopier:
             return None
         spend(1)
         self._nodes_left -= 1
-        if self._nodes_left < 0 or isinstance(node, Join | Apply):
-            raise _Unsuitable
+        if self._nodes_left < 0:
+            raise _Unsuitable("the plan is too large")
+        if isinstance(node, Join | Apply):
+            raise _Unsuitable("the query has a join or a correlated subquery, whose best plan depends on the values")
         if isinstance(node, Parameter):
             if node.type != self._types[node.index]:
-                raise _Unsuitable
+                raise _Unsuitable("a literal is used with several types")
             self.used.add(node.index)
             return operator.itemgetter(node.index)
         if (bound := find_rounded_bound(node)) is not None and (time := self.make_builder(bound[0])) is not None:
