@@ -11,10 +11,10 @@ from cratepy.cluster.allocation.gateway import GatewayOptions
 from cratepy.cluster.coordination.settings import CoordinationSettings
 from cratepy.config import NODE_SETTINGS, load_config
 from cratepy.errors import SQLParseError
-from cratepy.execution.scan.block_rows import forces_optimizations
 from cratepy.execution.system.information_schema import table_settings
 from cratepy.model.cluster.watermarks import LEVELS
 from cratepy.model.plan.plans import StatementContext
+from cratepy.model.settings import access_paths
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.model.settings.no_effect import find_no_effect_warnings
 from cratepy.model.settings.table_settings import TABLE_SETTINGS
@@ -84,7 +84,7 @@ def test_optimizations_are_forced_by_their_setting_and_by_the_older_switch(
     session = SessionSettings()
     session.set(name, value)
     context = StatementContext(job_id="j", handler_id="n", user="u", text="", now_ms=0, settings=session.changed_values)
-    assert forces_optimizations(context) is is_forced
+    assert access_paths.is_forced(context) is is_forced
 
 
 def test_a_session_refuses_a_keyword_that_is_not_declared() -> None:

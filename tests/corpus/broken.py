@@ -23,7 +23,7 @@ from tests.corpus.executors import BothExecutors
 PLACES: Final = {
     AccessPath.KEY_READS: ((key_reads.KeyReads, "read_nowait"), (key_reads.KeyReads, "read")),
     AccessPath.FEW_ROWS: ((executor, "_rows_of"),),
-    AccessPath.TOP_K: ((top_k.TopKSearch, "merge_rows"), (inline_searches, "_merge_hits")),
+    AccessPath.LEADING_ROWS: ((top_k.TopKSearch, "merge_rows"), (inline_searches, "_merge_hits")),
 }
 
 

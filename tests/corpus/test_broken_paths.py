@@ -20,7 +20,7 @@ from tests.corpus.running import Sessions, groups, run_group, schema_of
 TAKEN_BY = {
     AccessPath.KEY_READS: "keys-of-a-list-in-the-order-asked-for",
     AccessPath.FEW_ROWS: "filter-by-a-part",
-    AccessPath.TOP_K: "best-match-first",
+    AccessPath.LEADING_ROWS: "best-match-first",
 }
 
 

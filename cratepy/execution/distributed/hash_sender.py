@@ -18,10 +18,10 @@ from cratepy.execution.distributed.query_context import QueryContext
 from cratepy.execution.distributed.side_streams import SideStreams
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.engine.partitioning import Partitioning, Parts, Route
-from cratepy.execution.scan.block_rows import forces_optimizations
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.plans import HashPartition, JoinFilter, Phase, SkewedKeys, TopGroups
 from cratepy.model.plan.relations import Limit, output_columns
+from cratepy.model.settings.access_paths import is_forced
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.data_types import IDENTICAL_KINDS, TypeKind
 
@@ -63,7 +63,7 @@ class HashSender:
             case JoinFilter(self._phase.id):
                 source = KeyCollector(partitions=partitions, senders=len(self._phase.nodes))
             case SkewedKeys(self._phase.id):
-                source = SkewSpreader(partitions=partitions, is_forced=forces_optimizations(context))
+                source = SkewSpreader(partitions=partitions, is_forced=is_forced(context))
             case JoinFilter():
                 summaries = await self._streams.exchange(None)
                 route = await self._workers.compute(key_summaries.route_listed_keys, summaries, partitions)

@@ -12,16 +12,16 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.distributed.messages import RunPlan
 from cratepy.execution.distributed.side_streams import SideStreams
-from cratepy.execution.scan.block_rows import forces_optimizations
 from cratepy.execution.scan.sources import count_late_values
 from cratepy.model.plan.plans import Phase
+from cratepy.model.settings.access_paths import pays
 from cratepy.records import dataclass
 
 
 def exchanges_top_k_keys(phase: Phase, plan: RunPlan) -> bool:
     """Return True if the nodes of this phase exchange top-k sort keys. Every node reaches the same decision."""
     values = count_late_values(phase, plan.context) if plan.engine_hash_and_top_k else None
-    return values is not None and (values >= limits.TOP_K_PEER_VALUES_MIN or forces_optimizations(plan.context))
+    return values is not None and pays(plan.context, values >= limits.TOP_K_PEER_VALUES_MIN)
 
 
 @dataclass(slots=True)

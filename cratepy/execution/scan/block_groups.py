@@ -21,6 +21,8 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.execution.batches import array_bytes, batch_of
+from cratepy.execution.rows import executor
+from cratepy.execution.rows.array_executor import needs_engine
 from cratepy.execution.rows.array_groups import (
     GROUPED_KINDS,
     Groups,
@@ -31,12 +33,13 @@ from cratepy.execution.rows.array_groups import (
     group_rows,
     is_plain_aggregate,
 )
-from cratepy.execution.rows.executor import Declined
 from cratepy.execution.scan.block_rows import BlockRows, row_count
+from cratepy.execution.scan.pre_execution import PreExecution
 from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.model.plan.expressions import Aggregate, Column, Expression
-from cratepy.model.plan.relations import Aggregation, output_columns
+from cratepy.model.plan.relations import Aggregation, ExchangeInput, Filter, Relation, output_columns
 from cratepy.model.plan.walk import expression_key, substitute
+from cratepy.model.settings.access_paths import Declined, pays
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import BIGINT, DataType, TypeKind
@@ -47,24 +50,34 @@ _ARRAY_BYTES: Final = 512
 _BLOCK_COST_ROWS: Final = 8_192
 
 
-def can_group_blocks(step: Aggregation, blocks: Sequence[BlockRows], *, is_forced: bool) -> bool:
-    """Return True if the keys and aggregates are plain enough for :func:`group_blocks`, and the scan is not too large.
+async def group_by_blocks(step: Aggregation, steps: PreExecution) -> Relation | Declined | None:
+    """Return a leaf with the groups of an aggregation that reads a scan directly."""
+    leaf = step.child.child if isinstance(step.child, Filter) else step.child
+    if not step.keys or not isinstance(leaf, ExchangeInput) or not (blocks := steps.blocks(leaf.phase)):
+        return None
+    if leaf is not step.child or needs_engine(steps.context):
+        return Declined("the engine has to filter the rows or to spill the groups")
+    if not pays(steps.context, len(step.keys) > 1 or not isinstance(step.keys[0].expression, Column)):
+        return Declined("the engine groups by a single column as fast")
+    if reason := find_obstacle(step, blocks):
+        return Declined(reason)
+    if (groups := await steps.workers.compute(group_blocks, step, blocks)) is None:
+        return Declined("the blocks have too many groups, or values that need the engine")
+    return steps.add_batches(output_columns(step), [groups])
 
-    A single key column is left to the engine, which groups it as fast, unless ``is_forced`` is set.
-    """
-    keys = [item.expression for item in step.keys]
+
+def find_obstacle(step: Aggregation, blocks: Sequence[BlockRows]) -> str:
+    """Return why :func:`group_blocks` cannot compute the aggregation, or an empty string if it can."""
     # The virtual columns of a block, such as its row numbers, may differ from one statement to the next.
-    if any(column.source.startswith("_") for column in blocks[0].columns):
-        return False
-    if not keys or (len(keys) == 1 and isinstance(keys[0], Column) and not is_forced):
-        return False
+    is_stored = not any(column.source.startswith("_") for column in blocks[0].columns)
+    if not is_stored or not all(_is_plain_key(item.expression) for item in step.keys):
+        return "a key is neither a stored column nor a time bucket of one length"
+    if not all(is_plain_aggregate(one) and _has_column_arguments(one) for one in _list_aggregates(step)):
+        return "an aggregate is not the count, min, max, sum or avg of a column"
     # Reading some rows of a block may decode all of them.
     rows = sum([max(block.block.row_count, _BLOCK_COST_ROWS) for block in blocks])
-    return (
-        rows * (len(keys) + len(step.aggregates)) <= limits.BLOCK_GROUPS_VALUES_MAX
-        and all(map(_is_plain_key, keys))
-        and all(is_plain_aggregate(one) and _has_column_arguments(one) for one in _list_aggregates(step))
-    )
+    is_small = rows * (len(step.keys) + len(step.aggregates)) <= limits.BLOCK_GROUPS_VALUES_MAX
+    return "" if is_small else "the scan is too large to be grouped on one thread"
 
 
 def group_blocks(step: Aggregation, blocks: Sequence[BlockRows]) -> pa.RecordBatch | None:
@@ -87,7 +100,7 @@ def group_blocks(step: Aggregation, blocks: Sequence[BlockRows]) -> pa.RecordBat
             if found * total > limits.BLOCK_GROUPS_MAX * rows or size > limits.BLOCK_GROUPS_BYTES_MAX:
                 return None  # At this rate there would be too many groups, or their keys are too long.
         return _merge(step, [pa.concat_arrays(column) for column in zip(*parts, strict=True)], found)
-    except Declined:
+    except executor.Declined:
         return None
 
 
@@ -132,12 +145,12 @@ def _encode_key(key: Expression, block: BlockRows) -> Codes:
         if key.type.kind == TypeKind.TEXT:
             chunk = block.statistics(source)
             if chunk is None or max(chunk.size, chunk.raw_size) > limits.BLOCK_GROUPS_BYTES_MAX // 4:
-                raise Declined
+                raise executor.Declined
         return block.codes(source) or encode_values(block.column(source))
     bucket = as_time_bucket(key)
     assert bucket is not None
     if (codes := encode_buckets(bucket, block.column(block.source_of(bucket.column.id)))) is None:
-        raise Declined
+        raise executor.Declined
     return codes
 
 

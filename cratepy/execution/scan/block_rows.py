@@ -12,12 +12,9 @@ import pyarrow as pa
 from cratepy.errors import StaleRouting
 from cratepy.execution.batches import batch_of
 from cratepy.model.catalog.guessed_types import find_widened
-from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, ScanColumn, output_columns
-from cratepy.model.settings.access_paths import AccessPath, is_forced, is_open
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
-from cratepy.storage.read.column_index import IndexSearch
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.column_cache import VIEW_BYTES
 from cratepy.storage.segment.dictionary_codes import Codes
@@ -57,11 +54,6 @@ class BlockRows(msgspec.Struct, frozen=True):
     @property
     def row_count(self) -> int:
         return self.block.row_count if self.positions is None else len(self.positions)
-
-    @property
-    def has_all_rows(self) -> bool:
-        """Return True if every row stored in the block is selected, so none was deleted or filtered out."""
-        return self.row_count == self.block.stored.row_count
 
     def source_of(self, column_id: int) -> str:
         """Return the storage source name of the scan column with this id."""
@@ -187,14 +179,6 @@ def _read_column(blocks: Sequence[BlockRows], column: ScanColumn, kind: pa.DataT
     return pa.concat_arrays([block.column(column.source) for block in blocks])
 
 
-def forces_optimizations(context: StatementContext) -> bool:
-    """Return True if scan optimizations apply whatever the input size.
-
-    Tests use this to reach them with small tables. Disabling the ``short_fragments`` access path implies it.
-    """
-    return is_forced(context)
-
-
 def list_block_rows(
     scan: Scan, shards: Sequence[Shard], ranges: Sequence[ColumnRange], schema: pa.Schema | None = None
 ) -> list[BlockRows]:
@@ -209,21 +193,6 @@ def list_block_rows(
         _check_columns(scan, blocks)
         found += [BlockRows(block, scan.columns, schema, number) for number, block in enumerate(blocks, len(found))]
     return found
-
-
-def search_column_indexes(
-    blocks: Sequence[BlockRows], ranges: Sequence[ColumnRange], context: StatementContext
-) -> Sequence[BlockRows]:
-    """Narrow the blocks to the rows that their column indexes report as candidates for the ranges.
-
-    Blocks without candidates are dropped. A block that is already narrowed, or that no index can narrow, is kept
-    unchanged, so the result may have rows outside the ranges.
-    """
-    if not ranges or not is_open(AccessPath.COLUMN_INDEX, context.settings):
-        return blocks
-    search = IndexSearch(ranges, is_forced=forces_optimizations(context))
-    found = ((block, search.candidate_rows(block.block) if block.positions is None else None) for block in blocks)
-    return [block if rows is None else block.with_positions(rows) for block, rows in found if rows is None or len(rows)]
 
 
 def select_unsearched_rows(

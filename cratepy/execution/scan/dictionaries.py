@@ -13,6 +13,8 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.batches import distinct_values
 from cratepy.execution.scan.block_rows import BlockRows, row_count
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.settings.access_paths import is_forced
 from cratepy.records import dataclass
 from cratepy.storage.segment.dictionary_codes import Codes
 
@@ -35,15 +37,13 @@ class ScanDictionary:
         return table[self.value_indexes[block_index]]
 
 
-def build_scan_dictionary(
-    blocks: Sequence[BlockRows], source: str, *, is_forced: bool = False
-) -> ScanDictionary | None:
+def build_scan_dictionary(blocks: Sequence[BlockRows], source: str, context: StatementContext) -> ScanDictionary | None:
     """Merge the blocks' dictionaries of a column into one. Return None if there are too many values.
 
     In a block that has no codes, such as a small new one, each row counts as a value.
     """
     values_left = limits.DICTIONARY_VALUES_MAX
-    if not is_forced:
+    if not is_forced(context):
         values_left = min(values_left, row_count(blocks) // _ROWS_PER_VALUE_MIN)
     all_codes: list[Codes] = []
     listed: list[int] = []

@@ -13,19 +13,23 @@ from itertools import islice
 from typing import Final
 
 import numpy as np
-import pyarrow as pa
 
-from cratepy.execution.scan.block_rows import BlockRows
+from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.scan.block_rows import BlockRows, row_count
+from cratepy.execution.scan.block_scan import narrow_scan
 from cratepy.execution.scan.dictionaries import ScanDictionary, build_scan_dictionary
-from cratepy.execution.scan.pre_execution import PreExecution, only_column, take_sample
+from cratepy.execution.scan.pre_execution import PreExecution, only_column
+from cratepy.execution.scan.pruning import column_ranges
+from cratepy.execution.scan.row_selection import mask_numbers
 from cratepy.model.plan.expressions import Call, Column, Expression, InList, Literal, conjuncts
-from cratepy.model.plan.relations import ExchangeInput, Filter, Relation
+from cratepy.model.plan.relations import ExchangeInput, Filter, Relation, output_columns
 from cratepy.model.plan.walk import conjunction, has_columns, subexpressions
-from cratepy.storage.operations import ColumnRange
+from cratepy.model.settings.access_paths import Declined, pays
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.fixed_width import is_fixed_width
-from cratepy.types.temporal import TICKS_PER_DAY
 
+#: Selecting rows early is worthwhile if at most this fraction of them remains in a sample of about this many blocks.
+_SELECTIVITY_MAX: Final = 0.3
+_SAMPLE_BLOCKS: Final = 3
 #: The most intervals of passing codes that are tested by comparison, which is twenty times as fast as a table lookup.
 _INTERVALS_MAX: Final = 8
 #: The least condition cost for which filtering here pays. If the columns fit in the cache, the engine evaluates simpler
@@ -39,38 +43,41 @@ _CONNECTIVES: Final = frozenset({"op_and", "op_or", "op_not", "op_isnull"})
 RowTest = Callable[[int], np.ndarray | None]
 
 
-async def filter_by_codes(step: Filter, ranges: Sequence[ColumnRange], steps: PreExecution) -> Relation:
-    """Drop rows from the scan directly below a filter by testing dictionary values, if that is worthwhile.
-
-    Single-column conditions are evaluated once for each value in the column's dictionary, not for each row. Rows
-    outside the numeric ``ranges`` are dropped too. The scan's input in ``steps`` is replaced. Return the filter without
-    the conditions that were fully applied, or only its child if none remain.
-    """
-    leaf = step.child
-    assert isinstance(leaf, ExchangeInput)
-    blocks, conditions = steps.blocks(leaf.phase), conjuncts(step.predicate)
+async def filter_by_codes(step: Filter, steps: PreExecution) -> Relation | Declined | None:
+    """Drop rows from the scan directly below its filter. Return the filter that remains, or only its input."""
+    leaf, context = step.child, steps.context
+    if not isinstance(leaf, ExchangeInput) or leaf.phase in steps.limited or not (blocks := steps.blocks(leaf.phase)):
+        return None
+    scan, conditions = steps.scans.get(leaf.phase), conjuncts(step.predicate)
+    if scan is None or scan.filter is not step.predicate:
+        return None
     by_column = _group_by_column(conditions, steps)
     is_costly = sum(_estimate_cost(one) for own in by_column.values() for one in own) >= _COST_MIN
-    if not (is_costly or steps.is_forced or steps.is_large(leaf.phase)):
-        return step
+    if not pays(context, is_costly or steps.is_large(leaf.phase)):
+        return Declined("the engine tests the remaining conditions faster than a dictionary would")
     tests: list[RowTest] = []
-    sources = {column.id: column.source for column in blocks[0].columns}
+    numbers = {column.source for column in scan.columns if _is_plain_number(column.type)}
     for column, own in by_column.items():
-        source = sources[column.id]
-        dictionary = await steps.workers.compute(
-            partial(build_scan_dictionary, blocks, source, is_forced=steps.is_forced)
-        )
+        source = blocks[0].source_of(column.id)
+        dictionary = await steps.workers.compute(build_scan_dictionary, blocks, source, context)
         if (
             dictionary
             and (passing := await steps.evaluate_for_values(conjunction(own), column, dictionary.values)) is not None
         ):
             tests.append(partial(mask_by_codes, dictionary, passing.fill_null(False).to_numpy(zero_copy_only=False)))
             conditions = [one for one in conditions if not any(one is other for other in own)]
-            ranges = [one for one in ranges if one.source != source]
-    tests += [partial(_mask_by_range, blocks, one) for one in ranges if (one.minimum, one.maximum) != (None, None)]
-    if not tests or not await apply_row_tests(leaf.phase, tests, steps):
-        return step
-    return Filter(leaf, conjunction(conditions)) if conditions else leaf
+            numbers.discard(source)
+    bounded = [one for one in column_ranges(scan, context) if (one.minimum, one.maximum) != (None, None)]
+    tests += [partial(mask_numbers, blocks, one) for one in bounded if one.source in numbers]
+    if not tests:
+        return Declined("the columns of the remaining conditions have too many values for a dictionary")
+    if not await apply_row_tests(leaf.phase, tests, steps):
+        return Declined("too many rows pass the conditions on dictionaries")
+    remaining = conjunction(conditions) if conditions else None
+    rest, kept = narrow_scan(scan, remaining, steps.fragment, steps.blocks(leaf.phase))
+    leaf = steps.add_input(FragmentInput(output_columns(rest), [], kept))
+    steps.filtered.add(leaf.phase)
+    return leaf if remaining is None else Filter(leaf, remaining)
 
 
 async def apply_row_tests(number: int, tests: Sequence[RowTest], steps: PreExecution) -> bool:
@@ -87,9 +94,9 @@ async def apply_row_tests(number: int, tests: Sequence[RowTest], steps: PreExecu
                 flags = more if flags is None else np.logical_and(flags, more, out=flags)
         return blocks[block_index] if flags is None else blocks[block_index].take(flags.nonzero()[0])
 
-    if not steps.is_selective(
-        await steps.workers.compute_each(passing, take_sample(range(len(blocks)))), take_sample(blocks)
-    ):
+    sample = range(0, len(blocks), len(blocks) // _SAMPLE_BLOCKS + 1)
+    passed = row_count(await steps.workers.compute_each(passing, sample))
+    if not pays(steps.context, passed <= _SELECTIVITY_MAX * row_count(blocks[:: sample.step])):
         return False
     steps.replace_blocks(number, await steps.workers.compute_each(passing, range(len(blocks))))
     return True
@@ -97,11 +104,11 @@ async def apply_row_tests(number: int, tests: Sequence[RowTest], steps: PreExecu
 
 def may_have_dictionary(kind: DataType) -> bool:
     """Return True if columns of this type may be stored as dictionary codes."""
-    return (
-        kind.is_integer
-        or kind.is_timestamp
-        or kind.kind in (TypeKind.TEXT, TypeKind.DATE, TypeKind.REAL, TypeKind.DOUBLE)
-    )
+    return _is_plain_number(kind) or kind.kind in (TypeKind.TEXT, TypeKind.DATE)
+
+
+def _is_plain_number(kind: DataType) -> bool:
+    return kind.is_integer or kind.is_timestamp or kind.kind in (TypeKind.REAL, TypeKind.DOUBLE)
 
 
 def mask_by_codes(dictionary: ScanDictionary, passing: np.ndarray, block_index: int) -> np.ndarray | None:
@@ -152,30 +159,3 @@ def _group_by_column(conditions: Sequence[Expression], steps: PreExecution) -> d
         if column is not None and may_have_dictionary(column.type) and steps.is_repeatable(condition):
             found.setdefault(column.id, (column, []))[1].append(condition)
     return dict(found.values())
-
-
-def _mask_by_range(blocks: Sequence[BlockRows], wanted: ColumnRange, block_index: int) -> np.ndarray | None:
-    """Return a mask of one block's rows that are within the range, or None if all rows should be kept.
-
-    NULLs may pass. Only numeric bounds are tested. A block without min/max statistics is not tested: it contains NaN,
-    which NumPy compares differently from the engine.
-    """
-    known = blocks[block_index].statistics(wanted.source)
-    if known is None or not isinstance(known.minimum, int | float) or not isinstance(known.maximum, int | float):
-        return None
-    low = wanted.minimum if isinstance(wanted.minimum, int | float) and wanted.minimum > known.minimum else None
-    high = wanted.maximum if isinstance(wanted.maximum, int | float) and wanted.maximum < known.maximum else None
-    if (low is None and high is None) or not is_fixed_width((column := blocks[block_index].column(wanted.source)).type):
-        return None
-    width, is_float = column.type.byte_width, pa.types.is_floating(column.type)
-    values = np.frombuffer(
-        column.buffers()[1], f"{'f' if is_float else 'i'}{width}", len(column), column.offset * width
-    )
-
-    def bound(value: float) -> float:
-        return value / TICKS_PER_DAY if pa.types.is_date32(column.type) else np.float64(value) if is_float else value
-
-    if low is None or high is None:
-        flags: np.ndarray = values <= bound(high) if high is not None else values >= bound(low or 0)
-        return flags
-    return (values >= bound(low)) & (values <= bound(high))

@@ -11,7 +11,6 @@ enough to be inlined in an Arrow string view are left alone: hashing them is as 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 
 import msgspec
 import numpy as np
@@ -24,6 +23,7 @@ from cratepy.execution.scan.dictionaries import ScanDictionary, build_scan_dicti
 from cratepy.execution.scan.dictionary_filters import may_have_dictionary
 from cratepy.execution.scan.pre_execution import PreExecution, only_column
 from cratepy.model.plan.expressions import Call, Column
+from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
     Aggregation,
     ExchangeInput,
@@ -36,6 +36,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import identity_items, reference, referenced_column_ids
+from cratepy.model.settings.access_paths import is_forced
 from cratepy.records import dataclass
 from cratepy.storage.segment.column_cache import VIEW_BYTES
 from cratepy.types.arrow import arrow_schema
@@ -82,15 +83,13 @@ class _CodedRows:
         return batch_of(self.schema, [*self.rows.read().columns, *codes], self.row_count)
 
 
-async def group_by_codes(step: Aggregation, leaf: ExchangeInput, steps: PreExecution) -> Relation:
-    """Rewrite an aggregation to group by dictionary codes where that is worthwhile. The result is the same.
-
-    The aggregation must be directly above the leaf, or above the leaf's filter.
-    """
-    blocks = steps.blocks(leaf.phase)
-    keys = [one for key in step.keys if (one := await _encode_key(key, blocks, steps))]
-    if not keys:
-        return step
+async def group_by_codes(step: Aggregation, steps: PreExecution) -> Relation | None:
+    """Rewrite an aggregation of a scan, or of its filter, to group by dictionary codes where that is worthwhile."""
+    leaf = step.child.child if isinstance(step.child, Filter) else step.child
+    if not isinstance(leaf, ExchangeInput) or not (blocks := steps.blocks(leaf.phase)):
+        return None
+    if not (keys := [one for key in step.keys if (one := await _encode_key(key, blocks, steps))]):
+        return None
     inner = {one.key.id: Item(steps.new_id(), one.key.name, reference(one.code)) for one in keys}
     grouped = msgspec.structs.replace(step, keys=tuple(inner.get(key.id, key) for key in step.keys))
     named = referenced_column_ids(grouped)
@@ -118,9 +117,7 @@ async def _encode_key(key: Item, blocks: Sequence[BlockRows], steps: PreExecutio
     if not (kind == TEXT or kind.is_integer or kind.is_timestamp) or not steps.is_repeatable(key.expression):
         return None
     source = blocks[0].source_of(column.id)
-    dictionary = await steps.workers.compute(
-        partial(_dictionary_if_worthwhile, blocks, source, key, is_forced=steps.is_forced)
-    )
+    dictionary = await steps.workers.compute(_dictionary_if_worthwhile, blocks, source, key, steps.context)
     if dictionary is None:
         return None
     values = dictionary.values
@@ -133,14 +130,14 @@ async def _encode_key(key: Item, blocks: Sequence[BlockRows], steps: PreExecutio
 
 
 def _dictionary_if_worthwhile(
-    blocks: Sequence[BlockRows], source: str, key: Item, *, is_forced: bool
+    blocks: Sequence[BlockRows], source: str, key: Item, context: StatementContext
 ) -> ScanDictionary | None:
     """Return the scan's dictionary for a key's column, or None if its values are too many or too short to benefit."""
-    if isinstance(key.expression, Column) and not is_forced:
+    if isinstance(key.expression, Column) and not is_forced(context):
         codes = max(blocks, key=lambda block: block.row_count).block.codes(source)
         if codes is None or batch_bytes(pa.record_batch([codes.dictionary], [""])) < 2 * VIEW_BYTES * codes.count:
             return None
-    return build_scan_dictionary(blocks, source, is_forced=is_forced)
+    return build_scan_dictionary(blocks, source, context)
 
 
 def _join_key_values(groups: Relation, code: Item, key: _CodedKey, steps: PreExecution) -> Relation:

@@ -28,7 +28,7 @@ from cratepy.model.plan.expressions import Call, Column, Expression, InList, con
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, TextMatch
 from cratepy.model.plan.walk import column_ids, has_columns
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, may_try, take_path
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange, SearchRequest
 from cratepy.types import lazy_compute as pc
@@ -84,7 +84,9 @@ def build_scan_reader(scan: Scan, context: StatementContext, ranges: Sequence[Co
     def selective_in(shard: Shard) -> tuple[TextQuery, ...]:
         if not queries or (rows := shard.row_count()) < limits.INDEXED_SCAN_ROWS_MIN:
             return ()
-        return tuple(query for query in queries if shard.estimate_hits(query) * _ROWS_PER_HIT_MIN <= rows)
+        selective = tuple(query for query in queries if shard.estimate_hits(query) * _ROWS_PER_HIT_MIN <= rows)
+        take_path(AccessPath.TEXT_INDEX, context, unless="" if selective else "too many rows have the value")
+        return selective
 
     def read(shard: Shard) -> list[pa.RecordBatch]:
         selective = selective_in(shard)
@@ -294,7 +296,7 @@ def _exact_index_queries(scan: Scan, context: StatementContext) -> list[TextQuer
 
     A query may find more rows than its conjunct accepts, since only the fixed prefix of a LIKE pattern is looked up.
     """
-    if not scan.exact_indexes or scan.filter is None or not is_open(AccessPath.TEXT_INDEX, context.settings):
+    if not scan.exact_indexes or scan.filter is None or not may_try(AccessPath.TEXT_INDEX, context):
         return []
     by_source = dict(scan.exact_indexes)
     indexes = {

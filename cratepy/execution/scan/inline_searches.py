@@ -101,7 +101,7 @@ def _prepare_search(plan: QueryPlan, node_id: str) -> _Search | None:
         return None
     phase = plan.phases[0]
     best = as_top_k_plan(phase.relation)
-    if best is None or best.any_of or len(best.scan.matches) != 1 or len(phase.shards) != 1:
+    if best is None or len(best.scan.matches) != 1 or len(phase.shards) != 1:
         return None
     (source,) = phase.shards
     constants: list[Expression | None] = [best.scan.matches[0].text, best.count, best.offset]

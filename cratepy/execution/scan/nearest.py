@@ -23,7 +23,7 @@ from cratepy.model.plan.expressions import conjuncts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, NEAREST, Item, Scan, ScanColumn, TextMatch
 from cratepy.model.plan.walk import column_ids, conjunction
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, take_path
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.read.vectors import find_nearest
@@ -109,7 +109,9 @@ class _KnnSearch:
         target, length = np.array(vector, np.float32), blocks[0].layout.type_of(source).length or 1
         if len(target) != length or not np.isfinite(target).all():
             raise BadRequest(f"knn_match needs a vector of {length} finite numbers, as its column has")
-        uses_index = is_open(AccessPath.VECTOR_INDEX, self._context.settings)
+        has_index = any(source in block.live.segment.vector_files for block in blocks)
+        reason = "" if has_index else "no segment is large enough to have an index"
+        uses_index = take_path(AccessPath.VECTOR_INDEX, self._context, unless=reason)
         near = find_nearest(blocks, list(map(self._prefilter, blocks)), source, target, count, uses_index=uses_index)
         batches = []
         for number, group in itertools.groupby(sorted(near, key=lambda one: one.block), lambda one: one.block):

@@ -7,8 +7,8 @@ threads.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Sequence
-from typing import Final, TypeVar
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import Final, Protocol
 
 import numpy as np
 import pyarrow as pa
@@ -19,33 +19,45 @@ from cratepy.execution.batches import batch_bytes, batch_of, batch_of_rows
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput, LazyRows, unread_bytes
 from cratepy.execution.local_operators import run_operators
-from cratepy.execution.scan.block_rows import (
-    CELL_ROWS_MAX,
-    BlockRows,
-    UnsearchedRows,
-    forces_optimizations,
-    read_all,
-    row_count,
-)
+from cratepy.execution.scan.block_rows import CELL_ROWS_MAX, BlockRows, UnsearchedRows, read_all
+from cratepy.execution.scan.cutoffs import can_rank_blocks
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.relations import ExchangeInput, Item, OutputColumn, Project, Relation, output_columns
-from cratepy.model.plan.walk import operators, subexpressions
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.plan.relations import (
+    ExchangeInput,
+    Filter,
+    Item,
+    Limit,
+    OutputColumn,
+    Project,
+    Relation,
+    Scan,
+    Sort,
+    SystemScan,
+    children,
+    output_columns,
+    with_children,
+)
+from cratepy.model.plan.walk import largest_id, operators, subexpressions
+from cratepy.model.settings.access_paths import pays
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.storage.segment.column_cache import take_rows
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import INTEGER
 
-_T = TypeVar("_T")
-
-#: Selecting rows early is worthwhile if at most this fraction of them remains.
-_SELECTIVITY_MAX: Final = 0.3
-#: The number of blocks sampled to estimate selectivity.
-_SAMPLE_BLOCKS: Final = 3
 #: The number of blocks whose selected rows are read into one batch.
 _BLOCKS_PER_BATCH: Final = 16
+
+
+class TopKPeers(Protocol):
+    """The peer nodes that compute the same distributed top-k."""
+
+    #: The index of this node among all participating nodes.
+    node_index: int
+
+    async def exchange_keys(self, keys: pa.RecordBatch) -> list[pa.RecordBatch]:
+        """Send the sort keys of this node's candidates to the peers, and return theirs. Call this only once."""
 
 
 class PreExecution:
@@ -54,20 +66,50 @@ class PreExecution:
     The fragment's leaves are replaced by ExchangeInputs whose ``phase`` is an index into ``inputs``.
     """
 
-    def __init__(self, context: StatementContext, engine: Engine, workers: Workers, *, first_id: int) -> None:
-        self.context, self.workers, self._engine = context, workers, engine
-        #: True if optimizations are applied without checking that they are worthwhile.
-        self.is_forced = forces_optimizations(context)
+    def __init__(
+        self, fragment: Relation, context: StatementContext, engine: Engine, workers: Workers, peers: TopKPeers | None
+    ) -> None:
+        self.fragment, self.context, self.workers, self.peers, self._engine = fragment, context, workers, peers, engine
         self.held_bytes_max = engine.held_bytes_max(context)
         #: Returns an unused column id on each call.
-        self.new_id = itertools.count(first_id).__next__
+        self.new_id = itertools.count(largest_id(fragment) + 1).__next__
         self.inputs: list[FragmentInput] = []
+        #: The table scan behind each input that is one, by the input's number.
+        self.scans: dict[int, Scan] = {}
+        #: The numbers of the inputs that have been filtered, and of those of which a limit needs only a few blocks.
+        self.filtered: set[int] = set()
+        self.limited: set[int] = set()
+        #: Applies the steps after the current one to a part of the fragment.
+        self.run_later_steps: Callable[[Relation], Awaitable[Relation]] | None = None
         self._bytes_left = self.held_bytes_max // 2
+
+    def number_inputs(
+        self, relation: Relation, inputs: Iterator[FragmentInput], *, is_limited: bool = False
+    ) -> Relation:
+        """Return the relation with its leaves replaced by numbered inputs, and their filters as operators."""
+        if not isinstance(relation, Scan | SystemScan | ExchangeInput):
+            is_limited = isinstance(relation, Limit) or (
+                is_limited and isinstance(relation, Sort) and can_rank_blocks(relation.keys[0])
+            )
+            below = [self.number_inputs(child, inputs, is_limited=is_limited) for child in children(relation)]
+            return with_children(relation, below)
+        leaf = self.add_input(given := next(inputs))
+        if given.remaining_scan is not None:
+            self.filtered.add(leaf.phase)
+        if is_limited:
+            self.limited.add(leaf.phase)
+        if isinstance(relation, Scan):
+            self.scans[leaf.phase] = relation
+        return leaf if isinstance(relation, ExchangeInput) or relation.filter is None else Filter(leaf, relation.filter)
 
     def add_input(self, fragment_input: FragmentInput) -> ExchangeInput:
         """Register an input and return a plan leaf that reads it."""
         self.inputs.append(fragment_input)
         return ExchangeInput(len(self.inputs) - 1, fragment_input.columns)
+
+    def add_batches(self, columns: tuple[OutputColumn, ...], batches: list[pa.RecordBatch]) -> ExchangeInput:
+        """Register rows that are in memory as an input, and return a plan leaf that reads them."""
+        return self.add_input(FragmentInput(columns, [batches]))
 
     def blocks(self, number: int) -> list[BlockRows]:
         """Return the unread blocks of input ``number``.
@@ -88,19 +130,9 @@ class PreExecution:
         )
         return [part for part in found if part.row_count]
 
-    def can_apply(self, path: AccessPath, leaf: ExchangeInput) -> bool:
-        """Return True if the access path is enabled and the leaf has unread blocks to apply it to."""
-        return bool(self.blocks(leaf.phase)) and is_open(path, self.context.settings)
-
     def replace_blocks(self, number: int, blocks: Sequence[LazyRows]) -> None:
         """Replace the contents of input ``number`` with these blocks, dropping empty ones."""
         self.inputs[number] = FragmentInput(self.inputs[number].columns, [], [p for p in blocks if p.row_count])
-
-    def is_selective(self, remaining: Sequence[BlockRows], original: Sequence[BlockRows]) -> bool:
-        """Return True if the remaining rows are a small enough fraction of the original ones to justify selecting them
-        early.
-        """
-        return self.is_forced or row_count(remaining) <= _SELECTIVITY_MAX * row_count(original)
 
     def is_large(self, number: int) -> bool:
         """Return True if the input is too large for the column cache, so that every statement decodes what it reads."""
@@ -119,9 +151,9 @@ class PreExecution:
         """
         found = []
         bytes_left = self.held_bytes_max // 2
-        for leaf in (node for node in operators(relation) if isinstance(node, ExchangeInput)):
+        for leaf in list_inputs(relation):
             fragment_input, blocks = self.inputs[leaf.phase], self.blocks(leaf.phase)
-            if blocks and fragment_input.row_count <= CELL_ROWS_MAX and not self.is_forced:
+            if blocks and not pays(self.context, fragment_input.row_count > CELL_ROWS_MAX):
                 fragment_input = FragmentInput(fragment_input.columns, [await self.workers.compute(read_all, blocks)])
             elif (
                 any(part.positions is not None for part in blocks)
@@ -133,6 +165,14 @@ class PreExecution:
                 )
             found.append(fragment_input)
         return found
+
+    async def reduce_and_execute(self, part: Relation) -> list[pa.RecordBatch] | None:
+        """Apply the later steps to a part of the fragment, and :meth:`execute` it. The part itself stays valid."""
+        assert self.run_later_steps is not None, "a step is running"
+        inputs = list(self.inputs)
+        batches = await self.execute(await self.run_later_steps(part))
+        self.inputs[: len(inputs)] = inputs
+        return batches
 
     async def execute(self, relation: Relation) -> list[pa.RecordBatch] | None:
         """Execute the relation and return its batches, or None if the result is too large to keep."""
@@ -170,7 +210,7 @@ class PreExecution:
         batch = batch_of(arrow_schema(columns), [values, pa.array(np.arange(len(values), dtype=np.int32))], len(values))
         items = Item(place, "", Column(place, "", INTEGER)), Item(result, "", expression)
         try:
-            batches = await self.execute(Project(self.add_input(FragmentInput(columns, [[batch]])), items))
+            batches = await self.execute(Project(self.add_batches(columns, [batch]), items))
         except CrateError:
             return None
         if batches is None:
@@ -183,9 +223,9 @@ class PreExecution:
         return [*itertools.chain(*await self.workers.compute_each(read_all, runs))]
 
 
-def take_sample(blocks: Sequence[_T]) -> Sequence[_T]:
-    """Return a few evenly spaced items as a sample."""
-    return blocks[:: len(blocks) // _SAMPLE_BLOCKS + 1]
+def list_inputs(relation: Relation) -> list[ExchangeInput]:
+    """Return the numbered inputs that the relation reads, in the engine's order."""
+    return [node for node in operators(relation) if isinstance(node, ExchangeInput)]
 
 
 def only_column(expression: Expression) -> Column | None:

@@ -5,7 +5,10 @@ posting lists or, until those are built, its dictionary code is compared; number
 left; and a block whose bounds lie inside a range is not tested at all. The conditions are exact
 (:func:`pruning.exact_ranges`), so they leave the filter, and columns that only they refer to are not read.
 
-If many rows pass, the engine filters faster because it uses all threads. The selection is then abandoned.
+Selective conditions are looked up in column indexes first (:mod:`cratepy.storage.read.column_index`).
+
+If many rows pass, the engine filters faster because it uses all threads. The selection is then abandoned. The
+conditions that are left may still be tested on dictionaries (:mod:`dictionary_filters`).
 """
 
 from __future__ import annotations
@@ -18,16 +21,18 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.execution.scan.block_rows import BlockRows, forces_optimizations, row_count
+from cratepy.execution.scan.block_rows import BlockRows, row_count
+from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.pruning import exact_ranges
+from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.expressions import Expression, conjuncts
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.relations import Scan
+from cratepy.model.plan.relations import Limit, Scan
 from cratepy.model.plan.walk import conjunction
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import Declined, is_forced, pays
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
-from cratepy.storage.read.column_index import find_in_postings
+from cratepy.storage.read.column_index import IndexSearch, find_in_postings
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.encoding import Encoding
 from cratepy.types import lazy_compute as pc
@@ -51,9 +56,8 @@ class RowSelection:
     remaining_filter: Expression | None
     #: True if the first range is tested on dictionary codes, which is as fast as a column index.
     uses_codes: bool
-    #: True if posting lists may find the rows of the first range, and if they are built for that at once.
-    uses_postings: bool
-    is_forced: bool
+    #: True if missing posting lists are built at once, and used however many rows match.
+    builds_postings: bool
 
     def apply(self, blocks: Sequence[BlockRows], limit: int | None) -> list[BlockRows] | None:
         """Return the rows of the blocks that are in all ranges, or None if testing them here does not pay.
@@ -95,27 +99,47 @@ class RowSelection:
     def _select(self, block: BlockRows, ranges: Sequence[ColumnRange]) -> BlockRows:
         positions = block.positions
         for wanted in ranges:
-            if positions is None and (listed := self._find_in_postings(block.block, wanted)) is not None:
-                positions = listed
-            else:
+            is_listed = positions is None and _is_text(wanted) and _has_dictionary(block.block, wanted.source)
+            if is_listed:
+                positions = find_in_postings(block.block, wanted.source, wanted.values, at_once=self.builds_postings)
+            if positions is None or not is_listed:
                 flags = (_test_strings if _is_text(wanted) else _test_numbers)(block.block, positions, wanted)
                 positions = flags.nonzero()[0] if positions is None else positions[flags]
             if not len(positions):
                 break
         return block if positions is None else block.with_positions(positions)
 
-    def _find_in_postings(self, block: LiveBlock, wanted: ColumnRange) -> np.ndarray | None:
-        """Look up the range's strings in the block's index of rows by value, and return the rows' positions.
 
-        Return None if that index is not used, so that the rows must be tested.
-        """
-        if self.uses_postings and _is_text(wanted) and _has_dictionary(block, wanted.source):
-            return find_in_postings(block, wanted.source, wanted.values, is_forced=self.is_forced)
+def select_rows(scan: BlockScan) -> Sequence[BlockRows] | Declined | None:
+    """Return the rows that column indexes and the scan's simple conditions leave, and take those out of its filter."""
+    if scan.filter is None or not (listed := scan.list_blocks()):
         return None
+    context, blocks = scan.context, listed
+    selection = plan_row_selection(scan.plan, blocks, context)
+    if pays(context, selection is None or not selection.uses_codes):
+        blocks = _search_column_indexes(blocks, IndexSearch(scan.ranges, at_once=is_forced(context)))
+    if selection is not None:
+        parent = scan.parents[0] if scan.parents and selection.remaining_filter is None else None
+        limit = limit_end(parent, context) if isinstance(parent, Limit) else None
+        if (selected := selection.apply(blocks, limit)) is not None:
+            scan.filter, scan.limit = selection.remaining_filter, limit
+            return selected
+    if row_count(blocks) < row_count(listed):
+        return blocks
+    return Declined("too many rows pass the comparisons" if selection else "no condition is a plain comparison")
 
 
-#: The selection of a scan without a filter.
-ALL_ROWS: Final = RowSelection((), None, uses_codes=False, uses_postings=False, is_forced=False)
+def _search_column_indexes(blocks: Sequence[BlockRows], search: IndexSearch) -> Sequence[BlockRows]:
+    """Narrow each whole block to the candidates that an index reports for it, if any does. Drop those without any."""
+    found = ((block, search.candidate_rows(block.block) if block.positions is None else None) for block in blocks)
+    return [block if rows is None else block.with_positions(rows) for block, rows in found if rows is None or len(rows)]
+
+
+def mask_numbers(blocks: Sequence[BlockRows], wanted: ColumnRange, block_index: int) -> np.ndarray | None:
+    """Return a mask of one block's rows whose number or time is within the range's bounds, or None if all are."""
+    block = blocks[block_index]
+    undecided = _undecided(block, ColumnRange(wanted.source, wanted.minimum, wanted.maximum))
+    return None if undecided is None else _test_numbers(block.block, block.positions, undecided)
 
 
 def plan_row_selection(scan: Scan, blocks: Sequence[BlockRows], context: StatementContext) -> RowSelection | None:
@@ -137,13 +161,8 @@ def plan_row_selection(scan: Scan, blocks: Sequence[BlockRows], context: Stateme
         return None
     ordered = sorted(ranges.values(), key=lambda one: (not _is_text(one), not one.values))
     uses_codes = _is_text(ordered[0]) and _has_dictionary(largest, ordered[0].source)
-    return RowSelection(
-        ordered,
-        conjunction(remaining) if remaining else None,
-        uses_codes=uses_codes,
-        uses_postings=is_open(AccessPath.COLUMN_INDEX, context.settings),
-        is_forced=forces_optimizations(context),
-    )
+    rest = conjunction(remaining) if remaining else None
+    return RowSelection(ordered, rest, uses_codes=uses_codes, builds_postings=is_forced(context))
 
 
 def _intersect(one: ColumnRange, other: ColumnRange) -> ColumnRange:

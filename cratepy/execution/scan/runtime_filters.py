@@ -17,9 +17,11 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.dictionaries import build_scan_dictionary
-from cratepy.execution.scan.dictionary_filters import RowTest, mask_by_codes
+from cratepy.execution.scan.dictionary_filters import RowTest, apply_row_tests, mask_by_codes
+from cratepy.execution.scan.pre_execution import PreExecution, list_inputs
 from cratepy.functions.can_raise import may_fail
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, conjuncts
+from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
     DROPS_LEFT,
     DROPS_RIGHT,
@@ -27,15 +29,62 @@ from cratepy.model.plan.relations import (
     ExchangeInput,
     Filter,
     Join,
+    Limit,
     Project,
     Relation,
     ScanColumn,
     Sort,
     output_columns,
+    with_children,
 )
+from cratepy.model.plan.walk import operators
+from cratepy.model.settings.access_paths import AccessPath, Declined, note_path, pays
 from cratepy.storage.operations import ColumnRange
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TEXT
+
+
+async def filter_probe_side(join: Join, steps: PreExecution) -> Relation | Declined | None:
+    """Run the join's build side first, and filter the scans of the other side by its keys."""
+    sides, built = [join.left, join.right], int(join.builds_right)
+    targets = [one for one in runtime_filter_targets(join, by_right=join.builds_right) if steps.blocks(one[1])]
+    if not targets:
+        return None
+    reason = _find_objection(join, sides[built], [number for _, number, _ in targets], steps)
+    if not pays(steps.context, not reason):
+        return Declined(reason)
+    if (batches := await steps.reduce_and_execute(sides[built])) is None:
+        return Declined("the smaller side is too large to keep")
+    sides[built] = kept = steps.add_batches(output_columns(sides[built]), batches)
+    steps.filtered.add(kept.phase)
+    for key, number, column_id in targets:
+        if blocks := steps.blocks(number):
+            column = next(column for column in blocks[0].columns if column.id == column_id)
+            keys = [batch[f"c{key}"] for batch in batches]
+            test = await steps.workers.compute(_build_key_test, keys, blocks, column, steps.context)
+            if test is None or not await apply_row_tests(number, [test], steps):
+                note_path(AccessPath.JOIN_FILTERS, steps.context, "the keys do not rule out enough rows of a scan")
+    return with_children(join, sides)
+
+
+def _find_objection(join: Join, side: Relation, targets: Sequence[int], steps: PreExecution) -> str:
+    """Return why a runtime filter from ``side`` is likely to cost more than it saves, or an empty string.
+
+    The side must be small and lack rows that the other side may refer to. On a single key, the engine's join finds
+    partners as fast as the filter does. The filter therefore helps only where rows are grouped before the join, have to
+    be decoded or are hashed by several keys, or where the join checks for cancellation after every batch.
+    """
+    if join.likely_rows is None or min(join.likely_rows) > limits.EARLY_ROWS_MAX:
+        return "neither side is known to be small"
+    is_here = isinstance(side, ExchangeInput) and not steps.blocks(side.phase)
+    is_filtered = any(leaf.phase in steps.filtered for leaf in list_inputs(side))
+    if not (is_here or is_filtered or any(isinstance(node, Filter | Limit) for node in operators(side))):
+        return "the smaller side is not filtered"
+    equalities = sum(isinstance(part, Call) and part.function == "op_=" for part in conjuncts(join.condition))
+    grouped = {leaf.phase for node in operators(join) if isinstance(node, Aggregation) for leaf in list_inputs(node)}
+    if not join.follows_key or equalities > 1 or any(one in grouped or steps.is_large(one) for one in targets):
+        return ""
+    return "the join finds the partners as fast as a filter would"
 
 
 def runtime_filter_targets(join: Join, *, by_right: bool) -> Iterator[tuple[int, int, int]]:
@@ -105,13 +154,13 @@ def _output_ids(relation: Relation) -> set[int]:
     return {column.id for column in output_columns(relation)}
 
 
-def build_key_test(
-    keys: Sequence[pa.Array], blocks: Sequence[BlockRows], column: ScanColumn, *, is_forced: bool
+def _build_key_test(
+    keys: Sequence[pa.Array], blocks: Sequence[BlockRows], column: ScanColumn, context: StatementContext
 ) -> RowTest | None:
     """Build a test for which rows of the blocks have one of the join keys. Return None if there is no fast test."""
     if column.type != TEXT:
         return partial(_IntegerKeys(keys).mask_block, blocks, column.source)
-    dictionary = build_scan_dictionary(blocks, column.source, is_forced=is_forced)
+    dictionary = build_scan_dictionary(blocks, column.source, context)
     if dictionary is None:
         return None
     texts = pa.chunked_array([array.cast(pa.large_string()) for array in keys], pa.large_string())

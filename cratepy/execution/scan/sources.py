@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field, replace
 from typing import TYPE_CHECKING
 
-import msgspec
 import numpy as np
 import pyarrow as pa
 
@@ -24,51 +23,42 @@ from cratepy.execution.scan.block_rows import (
     BlockRows,
     UnsearchedRows,
     column_widened_error,
-    forces_optimizations,
-    list_block_rows,
     read_all,
-    search_column_indexes,
     select_unsearched_rows,
 )
+from cratepy.execution.scan.block_scan import BlockScan, narrow_scan
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
-from cratepy.execution.scan.leading_groups import bound_leading_groups
-from cratepy.execution.scan.leading_rows import select_leading_rows
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.nearest import build_knn_reader
 from cratepy.execution.scan.pruning import column_ranges
-from cratepy.execution.scan.row_selection import ALL_ROWS, plan_row_selection
+from cratepy.execution.scan.reduction import choose_blocks
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.catalog.rollups import shard_key
-from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.plan.relations import (
     NEAREST,
-    Apply,
     ExchangeInput,
     Limit,
     MaterializedScan,
     OutputColumn,
     Project,
-    RecursiveQuery,
     Relation,
     Scan,
     ScanColumn,
-    SetOperation,
     Sort,
     SystemScan,
     children,
     output_columns,
 )
-from cratepy.model.plan.walk import map_relations, operators, referenced_column_ids
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.plan.walk import referenced_column_ids
+from cratepy.model.settings.access_paths import pays
 from cratepy.records import dataclass
-from cratepy.types.arrow import arrow_schema, arrow_type
-from cratepy.types.data_types import TEXT
+from cratepy.types.arrow import arrow_type
 
 if TYPE_CHECKING:
     from cratepy.execution.system.tables import SystemTables
     from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
-    from cratepy.storage.operations import ColumnRange, SearchRequest
+    from cratepy.storage.operations import SearchRequest
     from cratepy.storage.shard import Shard
 
 Leaf = Scan | SystemScan | ExchangeInput
@@ -137,7 +127,11 @@ def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, 
 
 
 def _read_scan(scan: Scan, phase: Phase, context: StatementContext, sources: LocalSources) -> FragmentInput:
-    """Return the input for a table scan, using a text or vector index where one applies."""
+    """Return the input for a table scan, using a text or vector index where one applies.
+
+    If conditions were applied here, the input's ``remaining_scan`` is the scan with the rest of the filter and only the
+    columns still needed.
+    """
     ranges = column_ranges(scan, context)
     if any(match.kind == NEAREST for match in scan.matches):
         reader = build_knn_reader(scan, context, ranges, sources.engine)
@@ -150,12 +144,14 @@ def _read_scan(scan: Scan, phase: Phase, context: StatementContext, sources: Loc
         return _read_matches(scan, reader.match_request, shards, limit, context)
     if not all(map(reader.bypasses_index, shards)):
         return FragmentInput(columns, [_read_shards(scan, reader, shards, limit)])
-    parents = _list_parents(scan, phase.relation)
-    is_left_to_peers = (count_late_values(phase, context) or 0) >= limits.TOP_K_PEER_VALUES_MIN
-    blocks = None if is_left_to_peers else select_leading_rows(scan, parents, shards, ranges, context)
-    if blocks is None:
-        blocks = list_block_rows(scan, shards, ranges)
-    return _read_blocks(scan, phase.relation, parents, blocks, ranges, context)
+    has_peers = (count_late_values(phase, context) or 0) >= limits.TOP_K_PEER_VALUES_MIN
+    state = BlockScan(scan, phase.relation, shards, ranges, context, limit=limit, has_peers=has_peers)
+    blocks = choose_blocks(state)
+    if state.filter is scan.filter:
+        return _as_input(columns, blocks, state.limit, context)
+    rest, blocks = narrow_scan(scan, state.filter, phase.relation, blocks)
+    given = _as_input(output_columns(rest), blocks, state.limit, context)
+    return FragmentInput(given.columns, given.partitions, given.unread, remaining_scan=rest)
 
 
 def count_late_values(phase: Phase, context: StatementContext) -> int | None:
@@ -171,76 +167,6 @@ def count_late_values(phase: Phase, context: StatementContext) -> int | None:
             if 0 < (count := limit_end(relation, context) or 0) <= limits.TOP_ROWS_MAX:
                 return count * (len(scan.columns) - len(referenced_column_ids(relation)))
     return None
-
-
-def _read_blocks(
-    scan: Scan,
-    fragment: Relation,
-    parents: Sequence[Relation],
-    blocks: Sequence[BlockRows],
-    ranges: Sequence[ColumnRange],
-    context: StatementContext,
-) -> FragmentInput:
-    """Return the input for a scan of blocks, with the rows that its simple conditions and column indexes leave.
-
-    If conditions were applied here, the input's ``remaining_scan`` is the scan with the rest of the filter and only the
-    columns still needed.
-    """
-    selection, limit = None, None
-    if blocks and is_open(AccessPath.ROW_SELECTION, context.settings):
-        selection = ALL_ROWS if scan.filter is None else plan_row_selection(scan, blocks, context)
-    if selection is not None and selection.remaining_filter is None:
-        limit = limit_end(parents[0], context) if parents and isinstance(parents[0], Limit) else None
-        if (bound := bound_leading_groups(parents, blocks, selection, context)) is not None:
-            blocks = [block for block in blocks if block.may_match(bound)]
-            selection = replace(selection, ranges=[*selection.ranges, bound])
-    if selection is None or not selection.uses_codes or forces_optimizations(context):
-        blocks = search_column_indexes(blocks, ranges, context)
-    if selection is None or selection is ALL_ROWS or (selected := selection.apply(blocks, limit)) is None:
-        return _as_input(output_columns(scan), blocks, scan.limit if scan.filter is None else None, context)
-    rest = _narrow_scan(scan, selection.remaining_filter, fragment)
-    columns = output_columns(rest)
-    if len(rest.columns) < len(scan.columns):
-        schema = arrow_schema(columns)
-        selected = [block.with_columns(rest.columns, schema) for block in selected]
-    given = _as_input(columns, selected, limit, context)
-    return FragmentInput(columns, given.partitions, given.unread, remaining_scan=rest)
-
-
-def _list_parents(scan: Scan, fragment: Relation) -> list[Relation]:
-    """Return the operators above a scan, the nearest first, as far as there is only one path."""
-    readers: dict[int, list[Relation]] = {}
-    for step in operators(fragment):
-        for child in children(step):
-            readers.setdefault(id(child), []).append(step)
-    parents: list[Relation] = []
-    below: Relation = scan
-    while len(above := readers.get(id(below), [])) == 1:
-        parents.append(below := above[0])
-    return parents
-
-
-def _narrow_scan(scan: Scan, remaining_filter: Expression | None, fragment: Relation) -> Scan:
-    """Return the scan with ``remaining_filter`` as its filter, and without the columns that are then unused.
-
-    At least one column is kept.
-    """
-    rest = msgspec.structs.replace(scan, filter=remaining_filter)
-    used = used_column_ids(map_relations(fragment, lambda operator: rest if operator is scan else operator))
-    # The engine cannot represent rows without columns, so keep a narrow one.
-    kept = [column for column in scan.columns if column.id in used] or [min(scan.columns, key=lambda c: c.type == TEXT)]
-    return msgspec.structs.replace(rest, columns=tuple(kept))
-
-
-def used_column_ids(relation: Relation) -> frozenset[int]:
-    """Return the ids of the columns that expressions refer to, that the relation outputs, or that an operator uses by
-    position.
-    """
-    by_position = (node for node in operators(relation) if isinstance(node, SetOperation | Apply | RecursiveQuery))
-    branches = [child for node in by_position for child in children(node)]
-    return referenced_column_ids(relation) | {
-        column.id for one in (relation, *branches) for column in output_columns(one)
-    }
 
 
 def _read_matches(
@@ -259,7 +185,7 @@ def _read_matches(
         for pair in zip(shards, matches, strict=True)
         for block in select_unsearched_rows(scan, *pair, request.ranges)
     ]
-    if limit is None and (count > limits.EAGER_SCAN_ROWS_MAX or forces_optimizations(context)):
+    if limit is None and pays(context, count > limits.EAGER_SCAN_ROWS_MAX):
         return FragmentInput(columns, [], blocks, is_streamed=True)
     return _as_input(
         columns, (block for block in map(UnsearchedRows.search, blocks) if block.row_count), limit, context
@@ -275,7 +201,7 @@ def _as_input(
     """
     blocks = list(found if limit is None else _limit_blocks(found, limit))
     given = FragmentInput(columns, [], blocks)
-    is_late = given.row_count > limits.EAGER_SCAN_ROWS_MAX or forces_optimizations(context)
+    is_late = pays(context, given.row_count > limits.EAGER_SCAN_ROWS_MAX)
     return given if is_late and columns else FragmentInput(columns, [read_all(blocks)])
 
 

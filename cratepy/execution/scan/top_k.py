@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-import pyarrow as pa
 import trio
 
 from cratepy import limits
@@ -20,10 +19,9 @@ from cratepy.execution.scan.sources import LocalSources, local_shards
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.plan.relations import Limit, Project, Relation, Scan, Sort
+from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
-from cratepy.storage.operations import SearchRequest
-from cratepy.types.arrow import arrow_type, from_arrow
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
@@ -42,8 +40,6 @@ class TopKPlan:
     #: The indexes of the output columns, and of the score, among the scan's columns.
     columns: tuple[int, ...]
     score: int
-    #: The indexes of the match flags of which at least one must be true. Empty if every row qualifies.
-    any_of: tuple[int, ...]
     count: Expression
     offset: Expression | None
 
@@ -54,7 +50,7 @@ def as_top_k_plan(relation: Relation) -> TopKPlan | None:
         case Limit(child=Sort(child=Scan() as scan, keys=(key,)), count=count, offset=offset) if (
             scan.best is not None
             and not scan.best.with_ties
-            and not scan.best.tests_filter
+            and scan.filter is None
             and count is not None
             and isinstance(key.expression, Column)
         ):
@@ -64,11 +60,8 @@ def as_top_k_plan(relation: Relation) -> TopKPlan | None:
                 if len(wanted) < len(relation.items):
                     return None
             places = {column.id: i for i, column in enumerate(scan.columns)}
-            sources = {column.source: i for i, column in enumerate(scan.columns)}
-            # The only filter that a scan with an index top-k can have is an OR of these matches.
-            any_of = () if scan.filter is None else tuple(sources[source] for source in scan.any_of)
             columns = tuple(places[i] for i in wanted)
-            return TopKPlan(scan, columns, places[key.expression.id], any_of, count, offset)
+            return TopKPlan(scan, columns, places[key.expression.id], count, offset)
         case _:
             return None
 
@@ -83,35 +76,21 @@ class TopKSearch:
     def __init__(
         self, plan: TopKPlan, reader: ScanReader, shards: Sequence[Shard], wanted: slice, clock: Clock
     ) -> None:
-        self._plan = plan
-        self._reader = reader
         self._shards = shards
         self._wanted = wanted
         self._clock = clock
         self._found: list[list[tuple[Any, ...]]] = [[] for _ in shards]
         #: The indexes of the shards that have not been read yet.
         self.unread_shards = list(reversed(range(len(shards))))
-        self._score, self._picked = plan.score, plan.columns
-        #: If set, shards return Python values instead of batches. A column without a source is true in every row; that
-        #: value is appended after the last column.
-        self._request: SearchRequest | None = None
-        request = reader.top_k_request
-        if request is not None and not plan.any_of and not _JSON_SOURCES.intersection(request.sources):
-            places = [len(request.sources) if s is None else request.sources.index(s) for s in reader.sources]
-            self._request = request
-            self._score, self._picked = places[plan.score], tuple([places[i] for i in plan.columns])
+        assert reader.top_k_request is not None
+        self._request = request = reader.top_k_request
+        # A column without a source is true in every row. That value is appended after the last column.
+        places = [len(request.sources) if s is None else request.sources.index(s) for s in reader.sources]
+        self._score, self._picked = places[plan.score], tuple([places[i] for i in plan.columns])
 
     def read_shard(self, shard_index: int) -> None:
         """Read and keep the top rows of one shard. Call this on a worker thread."""
-        shard = self._shards[shard_index]
-        if self._request is not None:
-            self._found[shard_index] = [(*row, True) for row in shard.search_top_k(self._request)]
-            return
-        for batch in self._reader.read(shard):
-            rows = _batch_to_rows(batch, self._plan.scan, self._reader.sources)
-            if self._plan.any_of:
-                rows = [row for row in rows if any(row[shard_index] for shard_index in self._plan.any_of)]
-            self._found[shard_index].extend(rows)
+        self._found[shard_index] = [(*row, True) for row in self._shards[shard_index].search_top_k(self._request)]
 
     def read_sequentially(self) -> None:
         """Read shards one after another until all are read or the time budget is used up.
@@ -158,23 +137,18 @@ def create_top_k_search(
 ) -> TopKSearch | None:
     """Create the search for a top-k plan.
 
-    Return None if the engine must run it, because the limit or offset is large or invalid.
+    Return None if the rows must be sorted like any others. The statement's notes then say why.
     """
-    count, offset = compute_constants([plan.count, plan.count if plan.offset is None else plan.offset], context)
-    offset = 0 if plan.offset is None or offset is None else offset
-    if count is None or count < 0 or offset < 0 or count + offset > _ROWS_MAX:
-        return None
-    shards = list(local_shards(plan.scan, phase, sources))
-    return TopKSearch(plan, build_scan_reader(plan.scan, context), shards, slice(offset, offset + count), clock)
 
+    def create() -> TopKSearch | Declined:
+        count, offset = compute_constants([plan.count, plan.count if plan.offset is None else plan.offset], context)
+        offset = 0 if plan.offset is None or offset is None else offset
+        if count is None or count < 0 or offset < 0 or count + offset > _ROWS_MAX:
+            return Declined("the limit is too large to merge the best matches of the shards directly")
+        reader = build_scan_reader(plan.scan, context)
+        if reader.top_k_request is None or _JSON_SOURCES.intersection(reader.top_k_request.sources):
+            return Declined("the query selects whole documents, or no rows")
+        shards = list(local_shards(plan.scan, phase, sources))
+        return TopKSearch(plan, reader, shards, slice(offset, offset + count), clock)
 
-def _batch_to_rows(batch: pa.RecordBatch, scan: Scan, sources: Sequence[str | None]) -> list[tuple[Any, ...]]:
-    """Convert a shard's batch to tuples of SQL values in the scan's column order."""
-    columns = []
-    for column, source in zip(scan.columns, sources, strict=True):
-        if source is None:
-            columns.append([True] * batch.num_rows)
-            continue
-        array, kind = batch.column(source), arrow_type(column.type)
-        columns.append(from_arrow(array if array.type == kind else array.cast(kind), column.type))
-    return list(zip(*columns, strict=True))
+    return run_path(AccessPath.LEADING_ROWS, context, create)

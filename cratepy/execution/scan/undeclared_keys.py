@@ -23,7 +23,7 @@ from cratepy.execution.scan.runtime_filters import find_equal_columns
 from cratepy.model.plan.relations import ExchangeInput, Join, Relation
 from cratepy.model.plan.unique_keys import UniqueKeyProver
 from cratepy.model.plan.walk import map_relations, operators
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import Declined, pays
 
 #: With fewer rows in every input, the checks of a join cost less than the comparison.
 _INPUT_ROWS_MIN: Final = 16_384
@@ -35,14 +35,13 @@ _CACHE_BYTES_PER_BLOCK: Final = 256
 _ODD: Final = 0x1E3779B97F4A7C15
 
 
-async def mark_key_joins(relation: Relation, steps: PreExecution) -> Relation:
+async def mark_key_joins(relation: Relation, steps: PreExecution) -> Relation | Declined | None:
     """Return the relation with ``follows_key`` set on each join for which the values of the inputs prove it."""
-    joins = [node for node in operators(relation) if isinstance(node, Join) and not node.follows_key]
-    if not joins or not is_open(AccessPath.UNDECLARED_KEYS, steps.context.settings):
-        return relation
+    if not any(isinstance(node, Join) and not node.follows_key for node in operators(relation)):
+        return None
     largest = max((given.row_count for given in steps.inputs), default=0)
-    if largest < _INPUT_ROWS_MIN and not steps.is_forced:
-        return relation
+    if not pays(steps.context, largest >= _INPUT_ROWS_MIN):
+        return Declined("the inputs are small")
     rows_max = min(limits.UNDECLARED_KEY_ROWS_MAX, _EXTRA_ROWS_FACTOR * largest)
 
     def is_unique_leaf(leaf: Relation, ids: set[int]) -> bool:
@@ -61,7 +60,8 @@ async def mark_key_joins(relation: Relation, steps: PreExecution) -> Relation:
             return msgspec.structs.replace(operator, follows_key=True)
         return operator
 
-    return await steps.workers.compute(map_relations, relation, mark)
+    marked = await steps.workers.compute(map_relations, relation, mark)
+    return Declined("no key of a join could be proved unique") if marked is relation else marked
 
 
 def _find_equated_ids(join: Join) -> set[int]:

@@ -1,7 +1,7 @@
 """Declares the access paths, which are the shortcuts that a statement may take, and runs them.
 
 Every access path returns the same result as the general path, only faster. ``SET closed_access_paths = 'few_rows,
-top_k'`` (or ``'all'``) disables ("closes") paths for a session: if a result changes, that path has a bug. The setting
+rollups'`` (or ``'all'``) disables ("closes") paths for a session: if a result changes, that path has a bug. The setting
 is sent with the statement, so it applies on every node.
 
 :func:`run_path` checks that setting, tries the path, and notes for the statement whether the path was taken or why it
@@ -104,11 +104,6 @@ class AccessPath(StrEnum):
         "Fragments over few rows, run in one call of the engine",
         "The engine streams the result.",
     )
-    TOP_K = (
-        "top_k", _READS, "sql.plan.optimizer, execution.scan.top_k",
-        "`ORDER BY _score DESC LIMIT k`",
-        "All matches are sorted.",
-    )
     TEXT_INDEX = (
         "text_index", _READS, "sql.plan.optimizer, execution.scan.index_scans",
         "MATCH, and selective `=`, IN and LIKE on columns with a text index",
@@ -125,42 +120,29 @@ class AccessPath(StrEnum):
         "They are extracted from the whole objects.",
     )
     BLOCK_STATISTICS = (
-        "block_statistics", _READS, "execution.scan.pruning, execution.scan.top_k_pruning",
-        "Skipping blocks that cannot pass the filter, or cannot hold the requested `min` or `max`",
+        "block_statistics", _READS, "execution.scan.pruning",
+        "Skipping blocks that cannot pass the filter",
         "All blocks are read.",
     )
-    COLUMN_INDEX = (
-        "column_index", _READS, "storage.read.column_index",
-        "Selective `=`, IN, ranges and prefixes on scalar columns, and posting lists of dictionary-encoded strings",
-        "Every row of the blocks is tested.",
-    )
     ROW_SELECTION = (
-        "row_selection", _READS, "execution.scan.row_selection",
-        "Comparisons of numbers and times with constants, and `=` and IN on strings, if few rows pass",
-        "The filter tests those rows.",
+        "row_selection", _READS,
+        "execution.scan.row_selection, storage.read.column_index, execution.scan.dictionary_filters",
+        "Conditions that a scan applies itself if few rows pass: by column indexes and posting lists, by comparing "
+        "numbers and dictionary codes, or once for each value of a dictionary",
+        "The engine tests every row of the blocks.",
     )
     LEADING_ROWS = (
-        "leading_rows", _READS, "execution.scan.leading_rows",
-        "The first rows by a number or time, overall or in each group: ORDER BY with LIMIT, `min`, `max`, `min_by`, "
-        "`max_by` and DISTINCT ON",
-        "The rows of all shards and blocks are candidates.",
-    )
-    CODE_FILTERS = (
-        "code_filters", _READS, "execution.scan.dictionary_filters",
-        "Conditions on one low-cardinality column, evaluated on its dictionary if they are expensive or the scan is "
-        "too large for the cache",
-        "The engine tests every row.",
+        "leading_rows", _READS,
+        "execution.scan.leading_rows, execution.scan.late_materialization, execution.scan.top_k",
+        "The first rows in an order, overall or in each group: ORDER BY with LIMIT, also by `_score` or by time "
+        "bucket, `min`, `max`, `min_by`, `max_by` and DISTINCT ON",
+        "All selected columns of all rows are read and sorted.",
     )
     CODE_GROUPS = (
         "code_groups", _READS, "execution.scan.dictionary_groups, execution.scan.block_groups",
         "GROUP BY and DISTINCT on long low-cardinality strings and on functions of them, by dictionary code. Simple "
         "aggregates by time buckets and tags, computed and cached for each block.",
         "The engine groups the values.",
-    )
-    LATE_READING = (
-        "late_reading", _READS, "execution.scan.late_materialization",
-        "Late materialization for ORDER BY with LIMIT, and for filters on wide rows",
-        "All selected columns of all rows are read.",
     )
     JOIN_FILTERS = (
         "join_filters", _READS, "execution.scan.runtime_filters, execution.distributed.key_summaries",
@@ -278,6 +260,10 @@ _BY_NAME: Final = {path.value: path for path in AccessPath}
 #: The names of earlier versions, which are still accepted: each with the path that now does its job, or None.
 FORMER_NAMES: Final[Mapping[str, AccessPath | None]] = {
     "key_texts": AccessPath.PLAN_TEMPLATES,
+    "top_k": AccessPath.LEADING_ROWS,
+    "late_reading": AccessPath.LEADING_ROWS,
+    "column_index": AccessPath.ROW_SELECTION,
+    "code_filters": AccessPath.ROW_SELECTION,
 }
 
 

@@ -71,7 +71,7 @@ RULES: Final[tuple[Rule, ...]] = (
 #: The rules that are the entry point of an access path, and are skipped if it is closed.
 _PATHS: Final[dict[Rule, AccessPath]] = {
     require_matches: AccessPath.TEXT_INDEX,
-    take_best_matches: AccessPath.TOP_K,
+    take_best_matches: AccessPath.LEADING_ROWS,
     take_leaves: AccessPath.OBJECT_PARTS,
 }
 

@@ -12,7 +12,7 @@ of each string's rows, which a lookup finds without a search.
 from __future__ import annotations
 
 import bisect
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -37,15 +37,17 @@ _POSTINGS_ROWS_MIN: Final = 4_096
 _NO_ROWS: Final[np.ndarray] = np.empty(0, np.uint16)
 assert limits.SEGMENT_BLOCK_ROWS <= 2**16
 
+_Build = Callable[[LiveBlock, str], tuple[Any, int]]
+
 
 class IndexSearch:
     """Looks up the range predicates of one scan in column indexes, and schedules the indexes that are missing."""
 
-    def __init__(self, ranges: Sequence[ColumnRange], *, is_forced: bool = False) -> None:
-        """Prepare the search. With ``is_forced``, indexes are built immediately and used however many rows match."""
+    def __init__(self, ranges: Sequence[ColumnRange], *, at_once: bool) -> None:
+        """Prepare the search. With ``at_once``, indexes are built immediately and used however many rows match."""
         bounded = [one for one in ranges if one.minimum is not None or one.maximum is not None]
         self._ranges = sorted(bounded, key=lambda one: one.minimum != one.maximum)
-        self._is_forced = is_forced
+        self._at_once = at_once
         self._name = object()
         #: The sources for which a sample showed that few rows match.
         self._selective: set[str] = set()
@@ -70,7 +72,7 @@ class IndexSearch:
         """Return the ascending stored positions of the rows that may match one range, using the column's index.
 
         Return None if the index is not built or too many rows match. A missing index is scheduled once a second search
-        asks for it, or built at once if its use is forced. A range that a sample shows to be unselective is dropped for
+        asks for it, or built at once. A range that a sample shows to be unselective is dropped for
         all later blocks.
         """
         stored, source = block.stored, wanted.source
@@ -83,51 +85,56 @@ class IndexSearch:
             low, high = wanted.minimum, wanted.maximum
             spans = [(piece.minimum if low is None else low, piece.maximum if high is None else high)]
         read = stored.reader(source, block.layout.type_of(source))
-        key = (block.live.segment.key, source, block.index, "order")
-        indexes = block.cache.indexes
         self._index_bytes += 2 * (stored.row_count + _ENTRY_OVERHEAD_BYTES)
-        order = indexes.get(key, partial(_build_index, block, source)) if self._is_forced else indexes.find(key)
-        if order is None:
+        if (order := _find_index(block, source, _build_index, at_once=self._at_once)) is None:
             if source not in self._selective and _seems_unselective(spans, read, stored.row_count):
                 self._ranges.remove(wanted)
                 return None
             self._selective.add(source)
-            is_again = indexes.get((*key, "asked by"), lambda: (self._name, _ENTRY_OVERHEAD_BYTES)) is not self._name
-            if is_again and self._index_bytes <= indexes.bytes_max:
-                indexes.schedule_build(key, partial(_build_index, block, source))
+            if self._index_bytes <= block.cache.indexes.bytes_max:
+                _request_index(block, source, _build_index, self._name)
             return None
         runs = [run for low, high in spans if len(run := _binary_search(order, read, low, high))]
-        if sum(map(len, runs)) * _SELECTIVE > stored.row_count and not self._is_forced:
+        if sum(map(len, runs)) * _SELECTIVE > stored.row_count and not self._at_once:
             return None
         return np.sort(np.concatenate(runs)) if runs else _NO_ROWS
 
 
-def find_in_postings(block: LiveBlock, source: str, values: Collection[Any], *, is_forced: bool) -> np.ndarray | None:
+def find_in_postings(block: LiveBlock, source: str, values: Collection[Any], *, at_once: bool) -> np.ndarray | None:
     """Return the ascending positions of the live rows whose column ``source`` holds one of the strings.
 
     Return None if the column has no posting lists (the rows of each string). It must be indexed and stored with a
-    dictionary. Its lists are scheduled when they are asked for the second time, or built at once with ``is_forced``.
-    Without ``is_forced``, None is also returned for a small block, or if so many rows match that comparing their
+    dictionary. Its lists are scheduled when they are asked for the second time, or built now with ``at_once``.
+    Without ``at_once``, None is also returned for a small block, or if so many rows match that comparing their
     dictionary codes is faster.
     """
     rows = block.stored.row_count
-    if source not in block.layout.indexed or (rows < _POSTINGS_ROWS_MIN and not is_forced):
+    if source not in block.layout.indexed or (rows < _POSTINGS_ROWS_MIN and not at_once):
         return None
-    key, indexes = (block.live.segment.key, source, block.index, "postings"), block.cache.indexes
-    postings = indexes.get(key, partial(_build_postings, block, source)) if is_forced else indexes.find(key)
-    if postings is None:
-        this_scan = object()
-        if indexes.get((*key, "asked by"), lambda: (this_scan, _ENTRY_OVERHEAD_BYTES)) is not this_scan:
-            indexes.schedule_build(key, partial(_build_postings, block, source))
+    if (postings := _find_index(block, source, _build_postings, at_once=at_once)) is None:
+        _request_index(block, source, _build_postings, object())
         return None
     order, spans = postings
     if order is None:
         return None
     lists = [order[spans[value]] for value in values if value in spans] or [_NO_ROWS]
-    if len(lists) > 1 and sum(map(len, lists)) * _SORTED_SHARE > rows and not is_forced:
+    if len(lists) > 1 and sum(map(len, lists)) * _SORTED_SHARE > rows and not at_once:
         return None
     found = lists[0] if len(lists) == 1 else np.sort(np.concatenate(lists))
     return (found if block.selection is None else block.live_positions(found)).astype(np.intp)
+
+
+def _find_index(block: LiveBlock, source: str, build: _Build, *, at_once: bool) -> Any:
+    """Return the cached index of the kind that ``build`` makes. If it is missing, build it or return None."""
+    key, indexes = (block.live.segment.key, source, block.index, build), block.cache.indexes
+    return indexes.get(key, partial(build, block, source)) if at_once else indexes.find(key)
+
+
+def _request_index(block: LiveBlock, source: str, build: _Build, scan: object) -> None:
+    """Schedule the build of a missing index, unless ``scan`` is the first to ask for it."""
+    key, indexes = (block.live.segment.key, source, block.index, build), block.cache.indexes
+    if indexes.get((*key, "asked by"), lambda: (scan, _ENTRY_OVERHEAD_BYTES)) is not scan:
+        indexes.schedule_build(key, partial(build, block, source))
 
 
 def _build_postings(block: LiveBlock, source: str) -> tuple[tuple[np.ndarray | None, dict[str, slice]], int]:

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from cratepy import limits
-from cratepy.execution.scan.block_groups import can_group_blocks, group_blocks
+from cratepy.execution.scan.block_groups import find_obstacle, group_blocks
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.model.plan.expressions import Aggregate, Column
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, Item, ScanColumn
@@ -56,5 +56,5 @@ def test_many_groups_are_left_to_the_engine(tmp_path: Path) -> None:
 
 def test_a_few_rows_of_very_many_blocks_are_left_to_the_engine(tmp_path: Path) -> None:
     block = _block(tmp_path, [(1, "a")])
-    assert can_group_blocks(STEP, [block] * 100, is_forced=False)
-    assert not can_group_blocks(STEP, [block] * 10_000, is_forced=False)
+    assert not find_obstacle(STEP, [block] * 100)
+    assert "too large" in find_obstacle(STEP, [block] * 10_000)

@@ -118,7 +118,7 @@ SHARDS = (Shard(("a", 3.0), ("b", 1.0)), Shard(("c", 2.0), ("d", 0.5)), Shard())
 
 @pytest.mark.parametrize(
     ("count", "offset", "expected"),
-    [(10, None, "acbd"), (2, None, "ac"), (2, 1, "cb"), (0, None, ""), (5, 9, ""), (1, None, "a")],
+    [(10, None, "acbd"), (2, None, "ac"), (2, 1, "cb"), (5, 9, ""), (1, None, "a")],
 )
 def test_rows_of_all_shards_are_merged_by_score(count: int, offset: int | None, expected: str) -> None:
     skipped = None if offset is None else Literal(offset, BIGINT)
@@ -154,7 +154,7 @@ def test_queries_with_expressions_or_other_sort_keys_are_left_to_the_engine(rela
     assert as_top_k_plan(relation) is None
 
 
-def test_a_row_found_by_several_matches_is_returned_once() -> None:
+def test_an_or_of_matches_is_left_to_its_filter() -> None:
     flags = (ScanColumn(5, "m0", BOOLEAN, "_match_0"), ScanColumn(6, "m1", BOOLEAN, "_match_1"))
     condition = Call("op_or", (Column(5, "m0", BOOLEAN), Column(6, "m1", BOOLEAN)), BOOLEAN)
     plain = scan()
@@ -170,11 +170,10 @@ def test_a_row_found_by_several_matches_is_returned_once() -> None:
             for i in range(2)
         ),
     )
-    relation = Project(query(source=source), (Item(1, "title", TITLE),))
-    assert titles(relation, *SHARDS) == ["a", "c", "b", "d"]
+    assert as_top_k_plan(query(source=source)) is None
 
 
-@pytest.mark.parametrize("count", [-1, None, 300])
+@pytest.mark.parametrize("count", [-1, None, 0, 300])
 def test_invalid_or_large_limits_are_left_to_the_engine(count: int | None) -> None:
     assert rows(query(Parameter(0, BIGINT)), *SHARDS, parameters=(count,)) is None
 

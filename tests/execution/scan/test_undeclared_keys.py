@@ -10,9 +10,9 @@ import pyarrow as pa
 import pytest
 
 from cratepy import limits
-from cratepy.execution.scan import reduction, undeclared_keys
+from cratepy.execution.scan import undeclared_keys
 from cratepy.model.plan.relations import Join
-from cratepy.model.plan.walk import operators
+from cratepy.model.plan.walk import map_relations, operators
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 
 JOIN = "SELECT count(*) FROM facts f JOIN kinds k ON f.kind = k.id"
@@ -46,8 +46,8 @@ def test_one_repeated_row_is_found_within_a_block_and_across_blocks(rows: list[t
 def test_a_proof_of_uniqueness_follows_the_writes_to_the_table(eager_rows: int, tmp_path: Path) -> None:
     marks: list[bool] = []
 
-    async def mark_and_record(*arguments: Any) -> Any:
-        marked = await undeclared_keys.mark_key_joins(*arguments)
+    def mark_and_record(*arguments: Any) -> Any:
+        marked = map_relations(*arguments)
         marks.extend(node.follows_key for node in operators(marked) if isinstance(node, Join))
         return marked
 
@@ -73,7 +73,7 @@ def test_a_proof_of_uniqueness_follows_the_writes_to_the_table(eager_rows: int, 
         assert await join(twice) == (29_900, [False, True])
 
     with (
-        mock.patch.object(reduction, "mark_key_joins", mark_and_record),
+        mock.patch.object(undeclared_keys, "map_relations", mark_and_record),
         mock.patch.object(undeclared_keys, "_INPUT_ROWS_MIN", 0),
         mock.patch.object(limits, "EAGER_SCAN_ROWS_MAX", eager_rows),
     ):

@@ -14,9 +14,9 @@ def test_all_paths_are_open_unless_the_session_names_them() -> None:
     settings = SessionSettings()
     assert all(is_open(path, settings.changed_values) for path in AccessPath)
     settings.set(CLOSED_PATHS, "top_k,  FEW_ROWS, few_rows")
-    assert settings.show(CLOSED_PATHS) == "few_rows, top_k"
+    assert settings.show(CLOSED_PATHS) == "few_rows, leading_rows"
     closed = {path for path in AccessPath if not is_open(path, settings.changed_values)}
-    assert closed == {AccessPath.FEW_ROWS, AccessPath.TOP_K}
+    assert closed == {AccessPath.FEW_ROWS, AccessPath.LEADING_ROWS}
     settings.set(CLOSED_PATHS, "")
     assert all(is_open(path, settings.changed_values) for path in AccessPath)
 

@@ -21,7 +21,7 @@ def test_posting_lists_hold_the_live_rows_of_each_string(tmp_path: Path, names: 
         (block,) = shard.blocks()
         column = block.column("c2").to_pylist()
         for wanted in ({""}, {"none"}, {*chance.choices(texts[1:], k=5), "none"}):
-            found = find_in_postings(block, "c2", wanted, is_forced=True)
+            found = find_in_postings(block, "c2", wanted, at_once=True)
             assert found is not None
             assert found.tolist() == [at for at, text in enumerate(column) if text in wanted]
         shard.write(delete(*map(str, chance.sample(range(5_000), 500))))
@@ -33,8 +33,8 @@ def test_posting_lists_are_built_in_the_background_after_the_second_lookup(tmp_p
     shard.refresh()
     (block,) = shard.blocks()
     for is_scheduled in (False, True):
-        assert find_in_postings(block, "c2", {"host 7"}, is_forced=False) is None
+        assert find_in_postings(block, "c2", {"host 7"}, at_once=False) is None
         assert block.cache.indexes.build_next() is is_scheduled
-    found = find_in_postings(block, "c2", {"host 7"}, is_forced=False)
+    found = find_in_postings(block, "c2", {"host 7"}, at_once=False)
     assert found is not None
     assert found.tolist() == list(range(7, 5_000, 100))
