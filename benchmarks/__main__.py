@@ -6,6 +6,7 @@ import argparse
 import sys
 
 from benchmarks import (
+    access_paths,
     agents,
     aggregates,
     analytics,
@@ -70,6 +71,7 @@ BENCHMARKS = {
     "replication": replication.run,
     "snapshots": snapshots.run,
     "mirrors": mirrors.run,
+    "access_paths": access_paths.run,
 }
 
 

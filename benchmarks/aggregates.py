@@ -43,7 +43,7 @@ def run() -> list[Claim]:
 
     with tempfile.TemporaryDirectory(prefix="bench-points-") as directory, cratepy_node() as node:
         file = Path(directory) / "points.parquet"
-        pa.parquet.write_table(_points(), file)
+        pa.parquet.write_table(generate_points(ROWS), file)
         node.sql(CREATE)
         node.sql("COPY points FROM ? WITH (format = 'parquet')", [file.resolve().as_uri()], timeout_s=900)
         node.sql("REFRESH TABLE points")
@@ -62,12 +62,12 @@ def run() -> list[Claim]:
             ]
 
 
-def _points() -> pa.Table:
+def generate_points(rows: int) -> pa.Table:
     chance = np.random.default_rng(1)
-    numbers = chance.permutation(ROWS).astype(np.int64)
+    numbers = chance.permutation(rows).astype(np.int64)
     return pa.table(
         {
-            "x": chance.lognormal(size=ROWS),
+            "x": chance.lognormal(size=rows),
             "g": numbers,
             "k": (numbers % GROUPS).astype(np.int32),
             "s": [f"text {number % 1_000}" for number in numbers.tolist()],

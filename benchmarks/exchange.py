@@ -12,7 +12,7 @@ import psutil
 
 from benchmarks import clicks, engines, hits
 from benchmarks.common import Claim
-from harness.processes import Cluster
+from harness.processes import Cluster, Node
 
 RUNS = 5
 QUERIES = {
@@ -31,13 +31,17 @@ def run() -> list[Claim]:
     ]
 
 
+def load(node: Node, rows: int) -> None:
+    node.sql(hits.create_table(options="CLUSTERED INTO 6 SHARDS WITH (number_of_replicas = 0)").lower())
+    node.sql(f"COPY hits FROM '{clicks.file_of(rows)}'", timeout_s=3600)
+    node.sql("CREATE TABLE regions AS SELECT DISTINCT regionid AS id, 'land ' || regionid % 50 AS name FROM hits")
+    node.sql("OPTIMIZE TABLE hits, regions", timeout_s=3600)
+
+
 def _measure_cpu(size: int) -> dict[str, float]:
     with tempfile.TemporaryDirectory(prefix="bench-") as directory, Cluster(Path(directory), size=size) as cluster:
         first, found = cluster.nodes[0], {}
-        first.sql(hits.create_table(options="CLUSTERED INTO 6 SHARDS WITH (number_of_replicas = 0)").lower())
-        first.sql(f"COPY hits FROM '{clicks.file_of(clicks.ROWS)}'", timeout_s=3600)
-        first.sql("CREATE TABLE regions AS SELECT DISTINCT regionid AS id, 'land ' || regionid % 50 AS name FROM hits")
-        first.sql("OPTIMIZE TABLE hits, regions", timeout_s=3600)
+        load(first, clicks.ROWS)
         ours, processes = (
             engines.cratepy(first),
             [psutil.Process(node.process.pid) for node in cluster.nodes if node.process],

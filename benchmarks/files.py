@@ -65,17 +65,21 @@ def _alone(sql: str) -> tuple[float, float]:
         return (time.perf_counter() - began) * 1000, peak()
 
 
-def _write(directory: Path) -> None:
+def generate_rows(rows: int) -> pa.Table:
     chance = np.random.default_rng(1)
-    table = pa.table(
+    return pa.table(
         {
-            "id": np.arange(ROWS),
-            "seen": pa.array(1_700_000_000 + np.arange(ROWS), pa.timestamp("s")),
-            "site": pa.array([f"site {number}" for number in range(100)]).take(chance.integers(0, 100, ROWS)),
-            "level": chance.integers(0, 10, ROWS),
-            "value": chance.uniform(0, 1000, ROWS).round(2),
+            "id": np.arange(rows),
+            "seen": pa.array(1_700_000_000 + np.arange(rows), pa.timestamp("s")),
+            "site": pa.array([f"site {number}" for number in range(100)]).take(chance.integers(0, 100, rows)),
+            "level": chance.integers(0, 10, rows),
+            "value": chance.uniform(0, 1000, rows).round(2),
         }
     )
+
+
+def _write(directory: Path) -> None:
+    table = generate_rows(ROWS)
     for name, rows in {"usual": table, "large": pa.concat_tables([table] * 10)}.items():
         pa.csv.write_csv(rows, directory / f"{name}.csv")
         pa.parquet.write_table(rows, directory / f"{name}.parquet", row_group_size=250_000)

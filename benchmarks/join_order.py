@@ -60,9 +60,8 @@ def run() -> list[Claim]:
         oracle = duckdb.connect()
         for name, rows in TABLES.items():
             file = Path(directory) / f"{name}.parquet"
-            pa.parquet.write_table(_table(name, rows), file)
-            references = "".join(f", {other} INT" for other in REFERENCES.get(name, ()))
-            node.sql(f"CREATE TABLE {name} (id INT PRIMARY KEY, kind INT, n INT{references}) CLUSTERED INTO 4 SHARDS")
+            pa.parquet.write_table(generate_table(name, rows), file)
+            node.sql(create_table(name))
             node.sql(f"COPY {name} FROM ? WITH (format = 'parquet')", [file.resolve().as_uri()], timeout_s=900)
             node.sql(f"REFRESH TABLE {name}")
             oracle.execute(f"CREATE TABLE {name} AS SELECT * FROM read_parquet('{file}')")
@@ -80,12 +79,17 @@ def run() -> list[Claim]:
     return claims
 
 
+def create_table(name: str) -> str:
+    references = "".join(f", {other} INT" for other in REFERENCES.get(name, ()))
+    return f"CREATE TABLE {name} (id INT PRIMARY KEY, kind INT, n INT{references}) CLUSTERED INTO 4 SHARDS"
+
+
 def _rows(connection: Any, sql: str) -> list[Any]:
     rows: list[Any] = connection.execute(sql).fetchall()
     return rows
 
 
-def _table(name: str, rows: int) -> pa.Table:
+def generate_table(name: str, rows: int) -> pa.Table:
     random = np.random.default_rng(rows)
     columns = {"id": np.arange(rows), "kind": np.arange(rows) % 10, "n": random.integers(0, 100, rows)}
     for other in REFERENCES.get(name, ()):

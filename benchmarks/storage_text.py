@@ -27,12 +27,14 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.storage.operations import SearchRequest, WriteBatch
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, TEXT
+from harness.processes import Node
 
 _DOCUMENTS = 200_000 if ROWS >= 5_000_000 else 40_000
-_SQL_DOCUMENTS = 40_000
+SQL_DOCUMENTS = 40_000
 _VOCABULARY = 200_000
 _WORDS = 75
 _BUILDS = 3
+TOP_TEN = "SELECT id, _score FROM texts WHERE {} ORDER BY _score DESC LIMIT 10"
 #: The most frequent word has rank 0.
 _QUERIES: dict[str, tuple[str, dict[str, Any]]] = {
     "frequent term": ("w3", {}),
@@ -179,32 +181,38 @@ def _raw_index(directory: str, texts: list[str]) -> tuple[tantivy.Searcher, floa
     return index.searcher(), took, parse
 
 
+def load_texts(node: Node, count: int) -> None:
+    texts = documents(count)
+    node.sql(
+        "CREATE TABLE texts (id BIGINT PRIMARY KEY, body TEXT INDEX USING fulltext WITH (analyzer = 'standard')) "
+        "CLUSTERED INTO 4 SHARDS WITH (number_of_replicas = 0)"
+    )
+    insert = "INSERT INTO texts (id, body) VALUES (?, ?)"
+    for first in range(0, len(texts), 2_000):
+        some = [[first + i, body] for i, body in enumerate(texts[first : first + 2_000])]
+        node.sql(insert, bulk_args=some)
+    node.sql("REFRESH TABLE texts")
+    node.sql("OPTIMIZE TABLE texts WITH (max_num_segments = 1)")
+
+
+def list_conditions() -> dict[str, str]:
+    """Return the MATCH condition of each query."""
+    conditions = {}
+    for name, (words, how) in _QUERIES.items():
+        using = " USING phrase" if "kind" in how else " USING best_fields WITH (operator = 'and')" if how else ""
+        conditions[name] = f"MATCH(body, '{words}'){using}"
+    return conditions
+
+
 def sql(bench: Bench) -> Iterator[Figure]:
     """Measure top-10 MATCH at the client, with one node, one connection and four shards."""
-    texts = documents(_SQL_DOCUMENTS)
     with cratepy_node() as node:
-        node.sql(
-            "CREATE TABLE texts (id BIGINT PRIMARY KEY, body TEXT INDEX USING fulltext WITH (analyzer = 'standard')) "
-            "CLUSTERED INTO 4 SHARDS WITH (number_of_replicas = 0)"
-        )
-        insert = "INSERT INTO texts (id, body) VALUES (?, ?)"
-        for first in range(0, len(texts), 2_000):
-            some = [[first + i, body] for i, body in enumerate(texts[first : first + 2_000])]
-            node.sql(insert, bulk_args=some)
-        node.sql("REFRESH TABLE texts")
-        node.sql("OPTIMIZE TABLE texts WITH (max_num_segments = 1)")
+        load_texts(node, SQL_DOCUMENTS)
         address = f"host=127.0.0.1 port={node.psql_port} user=crate dbname=doc"
         with psycopg.connect(address, autocommit=True) as connection:
-            for name, (words, how) in _QUERIES.items():
-                using = ""
-                if how.get("kind") == "phrase":
-                    using = " USING phrase"
-                elif how:
-                    using = " USING best_fields WITH (operator = 'and')"
-                statement = (
-                    f"SELECT id, _score FROM texts WHERE MATCH(body, '{words}'){using} ORDER BY _score DESC LIMIT 10"
-                )
-                count = connection.execute(f"SELECT count(*) FROM texts WHERE MATCH(body, '{words}'){using}").fetchone()
+            for name, condition in list_conditions().items():
+                statement = TOP_TEN.format(condition)
+                count = connection.execute(f"SELECT count(*) FROM texts WHERE {condition}").fetchone()
                 assert count is not None
                 rows = connection.execute(statement, prepare=True).fetchall()
                 check(len(rows) == min(10, count[0]), f"{name}: {len(rows)} rows of {count[0]}")

@@ -26,6 +26,7 @@ READINGS_PER_SETPOINT = 10
 START_MS = 1_761_177_600_000
 AIM = 1.5
 RUNS = 5
+TABLE = "CREATE TABLE {} (device text, ts timestamptz, value double) CLUSTERED INTO 4 SHARDS"
 _DEVIATION = "count(s.value), sum(r.value - s.value), max(s.ts::timestamp)"
 #: Both systems get the same text.
 QUERIES = {
@@ -64,7 +65,7 @@ def run() -> list[Claim]:
         for name, step in (("readings", 1), ("setpoints", READINGS_PER_SETPOINT)):
             file = Path(directory) / f"{name}.parquet"
             pa.parquet.write_table(generate_series(ROWS // step, READING_INTERVAL_MS * step), file)
-            node.sql(f"CREATE TABLE {name} (device text, ts timestamptz, value double) CLUSTERED INTO 4 SHARDS")
+            node.sql(TABLE.format(name))
             node.sql(f"COPY {name} FROM ? WITH (format = 'parquet')", [file.resolve().as_uri()], timeout_s=900)
             node.sql(f"REFRESH TABLE {name}")
             oracle.execute(f"CREATE TABLE {name} AS SELECT * FROM read_parquet('{file}')")

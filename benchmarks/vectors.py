@@ -14,29 +14,20 @@ import pyarrow as pa
 import pyarrow.parquet
 
 from benchmarks.common import Claim, cratepy_node
+from harness.processes import Node
 
 ROWS, LENGTH, QUERIES = 1_000_000, 64, 100
+QUERY = "SELECT id FROM t WHERE knn_match(v, %s, 10) ORDER BY _score DESC LIMIT 10"
 
 
 def run() -> list[Claim]:
-    chance = np.random.default_rng(1)
-    hidden = chance.normal(size=(ROWS + QUERIES, 16)) @ chance.normal(size=(16, LENGTH))
-    vectors = (hidden + chance.normal(scale=0.5, size=hidden.shape)).astype(np.float32)
     with cratepy_node() as node, psycopg.connect(node.dsn, autocommit=True) as connection:
-        path = node.data.parent / "vectors.parquet"
-        column = pa.FixedSizeListArray.from_arrays(vectors[:ROWS].ravel(), LENGTH).cast(pa.list_(pa.float32()))
-        pa.parquet.write_table(pa.table({"id": np.arange(ROWS), "v": column}), path)
-        connection.execute(f"CREATE TABLE t (id bigint, v FLOAT_VECTOR({LENGTH})) CLUSTERED INTO 2 SHARDS")
-        connection.execute(f"COPY t FROM '{path}'")
-        began = time.perf_counter()
-        connection.execute("OPTIMIZE TABLE t WITH (max_num_segments = 1)")
-        print(f"indexed in {time.perf_counter() - began:.0f} s")
+        targets = load(node, ROWS)
 
         def searched() -> tuple[list[set[tuple[int]]], float]:
-            query = "SELECT id FROM t WHERE knn_match(v, %s, 10) ORDER BY _score DESC LIMIT 10"
-            connection.execute(query, [vectors[0].tolist()])
+            connection.execute(QUERY, [targets[0]])
             began = time.perf_counter()
-            found = [set(connection.execute(query, [target]).fetchall()) for target in vectors[ROWS:].tolist()]
+            found = [set(connection.execute(QUERY, [target]).fetchall()) for target in targets]
             return found, QUERIES / (time.perf_counter() - began)
 
         found, rate = searched()
@@ -47,3 +38,19 @@ def run() -> list[Claim]:
         Claim("knn_match, recall@10", hits, 10 * QUERIES, "rows", "exact", 0.95, False),
         Claim("knn_match, rate", rate, exact_rate, "/s", "exact", 5, False),
     ]
+
+
+def load(node: Node, rows: int) -> list[list[float]]:
+    """Store and index the vectors, and return others to search for."""
+    chance = np.random.default_rng(1)
+    hidden = chance.normal(size=(rows + QUERIES, 16)) @ chance.normal(size=(16, LENGTH))
+    vectors = (hidden + chance.normal(scale=0.5, size=hidden.shape)).astype(np.float32)
+    path = node.data.parent / "vectors.parquet"
+    column = pa.FixedSizeListArray.from_arrays(vectors[:rows].ravel(), LENGTH).cast(pa.list_(pa.float32()))
+    pa.parquet.write_table(pa.table({"id": np.arange(rows), "v": column}), path)
+    node.sql(f"CREATE TABLE t (id bigint, v FLOAT_VECTOR({LENGTH})) CLUSTERED INTO 2 SHARDS")
+    node.sql(f"COPY t FROM '{path}'", timeout_s=3600)
+    began = time.perf_counter()
+    node.sql("OPTIMIZE TABLE t WITH (max_num_segments = 1)", timeout_s=3600)
+    print(f"indexed in {time.perf_counter() - began:.0f} s")
+    return vectors[rows:].tolist()
