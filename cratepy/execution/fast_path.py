@@ -8,7 +8,7 @@ shard moved, this module starts one.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, Final
 
 import trio
 
@@ -20,13 +20,13 @@ from cratepy.execution.distributed.phases import to_client_error
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.pending_jobs import Answer, OnAnswer, PendingJob, Unanswered
 from cratepy.execution.results import Result
-from cratepy.execution.rows.constant_rows import constant_row, is_constant_query
-from cratepy.execution.rows.executor import rows_of_batch
+from cratepy.execution.rows.executor import Rows, rows_of_batch, try_run_in_python
 from cratepy.execution.scan.inline_searches import InlineSearches
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.writes.admission import is_held, is_outdated
-from cratepy.execution.writes.routing.pending import Outcome, resolve_outcome
+from cratepy.execution.writes.routing.pending import Outcome, PendingWrite, resolve_outcome
 from cratepy.execution.writes.write_service import WriteService
+from cratepy.future import Future
 from cratepy.model.plan.plans import (
     CompiledStatement,
     DeletePlan,
@@ -37,10 +37,14 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
     key_read,
 )
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.plan.relations import Project, Values
+from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
 
 #: Runs a statement within its job, retrying while its routing is stale. The caller finishes the job.
 RunStatement = Callable[[Job, CompiledStatement, StatementContext], Awaitable[Result]]
+
+_NOT_READY: Final = Declined("the node has no master, or too many jobs")
+_STALE: Final = Declined("the table or its routing is changing")
 
 
 class FastPath:
@@ -95,12 +99,9 @@ class FastPath:
 
         Return ``NEEDS_TASK`` if the query is not such a read or cannot start inline.
         """
-        if key_read(plan) is None or not self._may_begin(context):
+        if key_read(plan) is None:
             return Unanswered.NEEDS_TASK
-        try:
-            pending = self._key_reads.start_remote_read(plan, context)
-        except StaleRouting:
-            return Unanswered.NEEDS_TASK
+        pending = run_path(AccessPath.EVENT_LOOP, context, self._send_read, plan, context)
         if pending is None:
             return Unanswered.NEEDS_TASK
         waiting = PendingJob(self._start_job(plan, context), self._jobs, on_answer=on_answer)
@@ -116,9 +117,14 @@ class FastPath:
         pending.when_complete(done)
         return Unanswered.PENDING
 
-    def _may_begin(self, context: StatementContext) -> bool:
-        """Return True if a statement may start on the event loop and be answered later by a callback."""
-        return self._cluster.has_master and self._jobs.has_capacity and is_open(AccessPath.EVENT_LOOP, context.settings)
+    def _send_read(self, plan: QueryPlan, context: StatementContext) -> Future[Rows | None] | Declined | None:
+        """Send a read of one key to the node of its row. Return None for any other read."""
+        if not (self._cluster.has_master and self._jobs.has_capacity):
+            return _NOT_READY
+        try:
+            return self._key_reads.start_remote_read(plan, context)
+        except StaleRouting:
+            return _STALE
 
     def _start_job(self, plan: Plan, context: StatementContext) -> Job:
         """Register a job without a timeout for the plan."""
@@ -161,22 +167,15 @@ class FastPath:
 
         Return ``NEEDS_TASK`` if the write cannot start inline.
         """
-        state = self._cluster.state
-        if not self._may_begin(context) or is_held(state, plan.table_uuid):
-            return Unanswered.NEEDS_TASK
-        if state.version > compiled.state_version and is_outdated(state, plan):
-            return Unanswered.NEEDS_TASK
-        started = self._clock.monotonic()
+        state_version, started = self._cluster.state.version, self._clock.monotonic()
         try:
-            pending = self._writes.write_nowait(plan, context)
-        except StaleRouting:
-            return Unanswered.NEEDS_TASK
+            pending = run_path(AccessPath.EVENT_LOOP, context, self._send_write, plan, compiled.state_version, context)
         except Exception as raised:
             raise self._log_failure(raised, context, classify_plan(plan), started) from raised
         if pending is None:
             return Unanswered.NEEDS_TASK
         waiting = PendingJob(self._start_job(plan, context), self._jobs, on_answer=on_answer)
-        waiting.job.record_writes((plan.table_uuid,), state_version=state.version)
+        waiting.job.record_writes((plan.table_uuid,), state_version=state_version)
 
         def done(outcome: Outcome, _error: BaseException | None) -> None:
             if isinstance(outcome, int | CrateError):
@@ -188,6 +187,20 @@ class FastPath:
 
         pending.when_complete(done)
         return Unanswered.PENDING
+
+    def _send_write(
+        self, plan: InsertPlan | UpdatePlan | DeletePlan, planned_version: int, context: StatementContext
+    ) -> PendingWrite | Declined | None:
+        """Hand a single row to its shard. Return None if the statement is no write of a single row."""
+        state = self._cluster.state
+        if not (self._cluster.has_master and self._jobs.has_capacity):
+            return _NOT_READY
+        if is_held(state, plan.table_uuid) or (state.version > planned_version and is_outdated(state, plan)):
+            return _STALE
+        try:
+            return self._writes.write_nowait(plan, context)
+        except StaleRouting:
+            return _STALE
 
     async def _finish_write(
         self, waiting: PendingJob, outcome: Outcome, compiled: CompiledStatement, context: StatementContext
@@ -215,23 +228,20 @@ class FastPath:
         """
         if type(plan) is not QueryPlan:
             return None
-        is_constant = is_constant_query(plan)
-        is_read = not is_constant and key_read(plan) is not None
-        if not (is_read or is_constant or self._searches.is_search(plan)):
+        answer: Callable[[QueryPlan, StatementContext], Rows | None]
+        if is_constant_query(plan):
+            answer = _compute_constant_row
+        elif self._cluster.refuses_reads:
             return None
-        if not is_open(AccessPath.EVENT_LOOP, context.settings) or (self._cluster.refuses_reads and not is_constant):
+        elif key_read(plan) is not None:
+            answer = self._key_reads.read_nowait
+        elif self._searches.is_search(plan):
+            answer = self._searches.try_search
+        else:
             return None
         started = self._clock.monotonic()
         try:
-            if is_read:
-                rows = self._key_reads.read_nowait(plan, context)
-            elif is_constant:
-                row = constant_row(plan.phases[0].relation, context)
-                rows = None if row is None else [row]
-            else:
-                rows = self._searches.try_search(plan, context)
-        except StaleRouting:
-            return None
+            rows = run_path(AccessPath.EVENT_LOOP, context, _try_answer, answer, plan, context)
         except Exception as raised:
             raise self._log_failure(raised, context, "SELECT", started) from raised
         if rows is not None:
@@ -247,6 +257,31 @@ class FastPath:
             context, classification=classification, started=started, error=error.message, rowcount=0
         )
         return error
+
+
+def is_constant_query(plan: Plan) -> bool:
+    """Return True if the plan is a SELECT of expressions without FROM, such as the common ping ``SELECT 1``."""
+    return (
+        type(plan) is QueryPlan
+        and len(plan.phases) == 1
+        and not plan.subplans
+        and type(relation := plan.phases[0].relation) is Project
+        and type(relation.child) is Values
+    )
+
+
+def _compute_constant_row(plan: QueryPlan, context: StatementContext) -> Rows | None:
+    return try_run_in_python(plan.phases[0].relation, (), context)
+
+
+def _try_answer(
+    answer: Callable[[QueryPlan, StatementContext], Rows | None], plan: QueryPlan, context: StatementContext
+) -> Rows | Declined:
+    try:
+        rows = answer(plan, context)
+    except StaleRouting:
+        return _STALE
+    return Declined("the answer is not on this node, or takes too long to compute") if rows is None else rows
 
 
 def _shutdown_error() -> OutcomeUnknown:

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, assert_never
+from functools import partial
+from typing import TYPE_CHECKING, Final, assert_never
 
 import pyarrow as pa
 
@@ -46,12 +47,14 @@ from cratepy.model.plan.relations import (
     Values,
     WindowCalculation,
 )
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, Declined, is_forced, may_try, run_path, take_path
 from cratepy.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.execution.engine.engine import Engine
     from cratepy.shards.lifecycle.workers import Workers
+
+TOO_MANY_ROWS: Final = Declined("a phase may touch too many rows for one call")
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +67,10 @@ class OperatorResult:
     rows: Rows | None = None
     batches: list[pa.RecordBatch] | None = None
     inputs: Sequence[FragmentInput] = ()
+
+    @property
+    def is_complete(self) -> bool:
+        return self.rows is not None or self.batches is not None
 
     def count_rows(self) -> int | None:
         """Return the number of rows, or None if the result is not complete."""
@@ -105,11 +112,10 @@ async def run_operators(
     ``inline_values_max`` values. If ``may_stream`` is False, the complete result is returned whatever its size. Raises
     CrateError.
     """
-    arrays = None if inputs else as_unnested_arrays(relation, context)
-    if arrays is not None:
+    if not inputs and (arrays := as_unnested_arrays(relation)) is not None:
+        unnest = partial(run_path, AccessPath.UNNESTED_ARRAYS, context, arrays.batches, context)
         is_short_list = sum(arrays.lengths(context)) <= limits.UNNESTED_INLINE_VALUES
-        batches = arrays.batches(context) if is_short_list else await workers.compute(arrays.batches, context)
-        if batches is not None:
+        if (batches := unnest() if is_short_list else await workers.compute(unnest)) is not None:
             return OperatorResult(batches=batches)
     if callable(inputs):
         relation, result = await workers.compute(INTERPRETER.run, _read_and_run, relation, inputs, context)
@@ -119,9 +125,12 @@ async def run_operators(
         result = OperatorResult(inputs=_to_engine_inputs(inputs))
         if can_run_on_arrays(relation, result.inputs, context):
             result = await workers.compute(INTERPRETER.run, _run_on_arrays, relation, result.inputs, context)
-    if result.rows is not None or result.batches is not None:
+    if result.is_complete:
         return result
-    if may_stream and not fits_single_engine_call(relation, [of_leaf.row_count for of_leaf in result.inputs], context):
+    # A caller that streams first reduces the scans, which forcing must not skip.
+    is_unread = any(given.unread for given in result.inputs) and is_forced(context)
+    input_rows = [given.row_count for given in result.inputs]
+    if may_stream and (is_unread or not fits_single_engine_call(relation, input_rows, context)):
         return result
     return OperatorResult(batches=await engine.run_small(relation, result.inputs, context))
 
@@ -154,9 +163,9 @@ def fits_single_engine_call(relation: Relation, input_rows: Sequence[int], conte
 
     ``input_rows`` has the row count of each input leaf, in the engine's order.
     """
-    if not all(is_open(path, context.settings) for path in (AccessPath.SHORT_FRAGMENTS, AccessPath.IN_MEMORY)):
-        return False
-    return row_count_upper_bound(relation, iter(input_rows)) <= limits.SMALL_FRAGMENT_ROWS_MAX
+    is_short = row_count_upper_bound(relation, iter(input_rows)) <= limits.SMALL_FRAGMENT_ROWS_MAX
+    reason = "" if is_short else TOO_MANY_ROWS.reason
+    return may_try(AccessPath.IN_MEMORY, context) and take_path(AccessPath.SHORT_FRAGMENTS, context, unless=reason)
 
 
 def row_count_upper_bound(relation: Relation, inputs: Iterator[int]) -> float:

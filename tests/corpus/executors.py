@@ -20,11 +20,10 @@ import trio
 
 from cratepy.errors import CrateError
 from cratepy.execution import fast_path, local_operators
-from cratepy.execution.distributed import queries
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.execution.rows import constant_rows, executor
-from cratepy.execution.rows.executor import Input, Row, RowInput, Rows, rows_of_batch
+from cratepy.execution.rows import executor
+from cratepy.execution.rows.executor import Input, RowInput, Rows, rows_of_batch
 from cratepy.execution.scan import key_reads
 from cratepy.limits import MIB
 from cratepy.model.plan.plans import StatementContext
@@ -47,19 +46,13 @@ class BothExecutors:
         self._engine = Engine(memory_bytes=64 * MIB, spill_path=Path(tempfile.mkdtemp()), partitions=1)
         self._thread = ThreadPoolExecutor(1)
         self._few_rows = executor.try_run_in_python
-        self._constant_row = constant_rows.constant_row
         self._evaluate = Engine.evaluate
 
     def begin(self) -> None:
         """Patch the replacements into the modules that call the original functions."""
-        for holder, name in (
-            (local_operators, "try_run_in_python"),
-            (key_reads, "try_run_in_python"),
-            (queries, "constant_row"),
-            (fast_path, "constant_row"),
-        ):
-            assert hasattr(holder, name), f"{holder} calls {name} no more"
-            setattr(holder, name, getattr(self, name))
+        for holder in (local_operators, key_reads, fast_path):
+            assert hasattr(holder, "try_run_in_python"), f"{holder} calls try_run_in_python no more"
+            holder.try_run_in_python = self.try_run_in_python  # type: ignore[attr-defined]
         evaluate = self.evaluate
         Engine.evaluate = lambda *arguments: evaluate(*arguments)  # type: ignore[method-assign]
 
@@ -71,12 +64,6 @@ class BothExecutors:
             given = [one.to_fragment_input() if isinstance(one, RowInput) else one for one in inputs]
             self._compare(python, self._by_engine(relation, given, context), context)
         return self._few_rows(relation, inputs, context, **options)
-
-    def constant_row(self, relation: Relation, context: StatementContext) -> Row | None:
-        python = _outcome(lambda: None if (row := self._constant_row(relation, context)) is None else [row])
-        if python is not None:
-            self._compare(python, self._by_engine(relation, [], context), context)
-        return self._constant_row(relation, context)
 
     def evaluate(
         self, engine: Engine, items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext

@@ -11,7 +11,7 @@ import trio
 
 from cratepy import limits
 from cratepy.execution.local_operators import fits_single_engine_call, row_count_upper_bound
-from cratepy.execution.rows.constant_rows import constant_row
+from cratepy.execution.rows.executor import try_run_in_python
 from cratepy.model.plan.expressions import Call, Literal, Parameter
 from cratepy.model.plan.relations import Item, Join, Project, Relation, SetOperation, TableFunction, Values
 from cratepy.shards.lifecycle.workers import Workers
@@ -47,10 +47,18 @@ def test_a_row_of_constants_needs_no_engine() -> None:
     one = Values(rows=((),), columns=())
     context = statement("n1", parameters=("x",))
     items = (Item(3, "a", Literal(1, BIGINT)), Item(4, "b", Parameter(0, TEXT)))
-    assert constant_row(Project(one, items), context) == (1, "x")
-    assert constant_row(Project(one, (Item(3, "s", SLEEP),)), context) is None
-    assert constant_row(Project(scan(), items), context) is None
-    assert constant_row(one, context) is None
+    assert try_run_in_python(Project(one, items), (), context) == [(1, "x")]
+    length = Call("length", (Parameter(0, TEXT),), INTEGER)
+    assert try_run_in_python(Project(one, (Item(3, "n", length),)), (), context) == [(1,)]
+    assert try_run_in_python(Project(one, (Item(3, "s", SLEEP),)), (), context) is None
+    assert try_run_in_python(Project(Values(rows=((), ()), columns=()), items), (), context) is None
+    assert try_run_in_python(Project(SERIES, items), (), context) is None
+
+
+def test_a_large_parameter_that_is_selected_many_times_is_left_to_the_engine() -> None:
+    repeated = Project(Values(rows=((),), columns=()), tuple(Item(i, "x", Parameter(0, TEXT)) for i in range(50)))
+    assert try_run_in_python(repeated, (), statement("n1", parameters=("x",))) == [("x",) * 50]
+    assert try_run_in_python(repeated, (), statement("n1", parameters=("x" * 100_000,))) is None
 
 
 def test_constants_have_the_values_that_a_column_of_their_type_would_return() -> None:
@@ -59,9 +67,8 @@ def test_constants_have_the_values_that_a_column_of_their_type_would_return() ->
         (0.1, REAL), (7, DOUBLE), (None, BIGINT), (True, BOOLEAN), ([1, None], array_of(INTEGER)), (2**31 - 1, INTEGER),
     ]  # fmt: skip
     items = tuple(Item(i, "x", Literal(value, data_type)) for i, (value, data_type) in enumerate(given))
-    row = constant_row(Project(one, items), statement("n1"))
+    (row,) = try_run_in_python(Project(one, items), (), statement("n1")) or ()
     assert row == (0.10000000149011612, 7.0, None, True, [1, None], 2**31 - 1)
-    assert row is not None
     assert [type(value) for value in row[:2]] == [float, float]
 
 

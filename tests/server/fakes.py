@@ -13,9 +13,9 @@ import trio
 
 from cratepy.clock import SystemClock
 from cratepy.errors import ColumnUnknown, CrateError, DuplicateKey, ParsingError, RelationUnknown
+from cratepy.execution.fast_path import is_constant_query
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.results import BulkItem, Result
-from cratepy.execution.rows.constant_rows import is_constant_query
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Literal

@@ -6,7 +6,7 @@ retry after stale routing), so the streams of different attempts cannot be confu
 
   ==============  ==============  ================================================================
   ``job/start``   handler → node  run your phases of this plan; Started says whether the node can
-  ``job/collect`` handler → node  run the first phase of this small query; Collected has its rows
+  ``job/collect`` handler → node  run the first phase of this short query; Collected has its rows
   ``job/failed``  node → handler  a phase failed on this node; the first error wins
   ``job/paths``   node → handler  the access paths that a phase took or declined on this node
   ``job/cancel``  handler → node  stop the run and forget it

@@ -3,6 +3,9 @@
 Rows go to the streams of the next phase or, for the last phase on the handler node, to ``deliver``. Each phase is a
 task. The first one that fails fails the query, which cancels the others.
 
+All queries read and run their phases through :class:`PhaseRun`, including the short ones that need neither tasks nor
+streams (``short_queries``).
+
 A phase starts the engine only when its exchange inputs are complete. The engine can deadlock if its threads wait for
 inputs that another fragment in the same engine has yet to produce.
 
@@ -14,11 +17,11 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import field
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
 import trio
@@ -34,6 +37,7 @@ from cratepy.errors import (
     error_to_wire,
     first_cause,
 )
+from cratepy.execution.batches import batch_bytes
 from cratepy.execution.distributed.exchange import (
     Outbox,
     Receiver,
@@ -44,7 +48,7 @@ from cratepy.execution.distributed.exchange import (
     stream_key,
 )
 from cratepy.execution.distributed.hash_sender import ConsumeBatch, HashSender
-from cratepy.execution.distributed.pass_through import PassThroughRunner, as_pass_through
+from cratepy.execution.distributed.pass_through import PassThrough, PassThroughRunner, as_pass_through
 from cratepy.execution.distributed.profiles import Profiles
 from cratepy.execution.distributed.query_context import QueryContext
 from cratepy.execution.distributed.side_streams import SideStreams
@@ -58,10 +62,11 @@ from cratepy.execution.engine.inputs import FileChunks, FragmentInput, with_rema
 from cratepy.execution.engine.partitioning import Partitioning
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
-from cratepy.execution.local_operators import run_operators as run_operators
+from cratepy.execution.local_operators import OperatorResult, run_operators
 from cratepy.execution.local_view import LocalView
 from cratepy.execution.scan.reduction import reduce_scans
-from cratepy.execution.scan.sources import Leaf, LocalSources, leaves, read_leaf
+from cratepy.execution.scan.sources import LocalSources, leaves, read_leaf
+from cratepy.execution.scan.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
 from cratepy.model.plan.plans import Broadcast, HashPartition, Output, Phase
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -72,10 +77,9 @@ from cratepy.model.plan.relations import (
     Scan,
     Sort,
     SystemScan,
-    children,
     output_columns,
 )
-from cratepy.model.plan.walk import has_subquery_or_recursion
+from cratepy.model.plan.walk import has_subquery_or_recursion, operators
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import IS_BACKGROUND, Workers
 from cratepy.types.memory_checks import nested_too_deeply
@@ -87,6 +91,8 @@ logger = logging.getLogger(__name__)
 
 #: Receives a batch of the last phase. Returns False if the client wants no more rows.
 Deliver = Callable[[pa.RecordBatch], Awaitable[bool]]
+#: Ends the key of a stream that carries keys between phases, and not rows.
+_SIDE_STREAM: Final = "/keys"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,23 +114,6 @@ class NodeServices:
     exchange_memory_bytes: int = limits.EXCHANGE_MEMORY_BYTES_MAX
     phase_inline_values_max: int = limits.PHASE_VALUES_HERE_MAX
 
-    def sources(self, run: QueryContext) -> LocalSources:
-        """Return the local data sources that the query's fragments can read."""
-        return LocalSources(
-            node_id=self.node_id,
-            shards=run.shards,
-            engine=self.engine,
-            system_tables=self.system_tables,
-            view=self.view,
-            materialized=run.materialized,
-        )
-
-    def measure(self, run: QueryContext, phase: Phase, operation: Operation) -> contextlib.AbstractContextManager[None]:
-        """Return a context manager that measures a phase if its query runs for EXPLAIN ANALYZE."""
-        if not run.plan.context.is_profiled:
-            return contextlib.nullcontext()
-        return self.profiles.measure(f"{phase.id} on {self.name_of(self.node_id)}", operation, self.clock)
-
 
 async def run_phases(run: QueryContext, services: NodeServices, deliver: Deliver | None) -> None:
     """Run this node's phases of the query. Call this inside ``run.scope``; a failure is recorded in ``run.error``, not
@@ -139,7 +128,8 @@ async def run_phases(run: QueryContext, services: NodeServices, deliver: Deliver
         async def guarded(phase: Phase) -> None:
             IS_BACKGROUND.set(run.plan.context.is_background)
             try:
-                is_drained = await _run_phase(phase, run, services, deliver)
+                with open_phase(phase, run, services) as opened:
+                    is_drained = await opened.stream(deliver)
             except Exception as raised:
                 run.fail(to_client_error(raised, job_id=run.job_id, name_of=services.name_of))
             else:
@@ -169,75 +159,73 @@ def to_client_error(raised: Exception, *, job_id: str, name_of: Callable[[str], 
             return InternalError(f"internal error, see the log of the node for job {job_id}")
 
 
-def _stream_error(raised: BaseException, run: QueryContext, services: NodeServices) -> CrateError:
-    """Fail the query if necessary, and return its first error, to be sent to the receivers of a phase's stream.
+@contextlib.contextmanager
+def open_phase(phase: Phase, run: QueryContext, services: NodeServices) -> Iterator[PhaseRun]:
+    """List a phase in sys.operations for the ``with`` block, and close its streams and buffers afterwards."""
+    context, name = run.plan.context, _operation_name(phase.relation)
+    with (
+        services.jobs.operation(run.job_id, name, context=context, stopped_by=lambda: run.error) as operation,
+        contextlib.ExitStack() as stack,
+    ):
+        if context.is_profiled:
+            title = f"{phase.id} on {services.name_of(services.node_id)}"
+            stack.enter_context(services.profiles.measure(title, operation, services.clock))
+        yield PhaseRun(phase, run, services, operation, stack)
 
-    The error on the stream may arrive before the failure notification to the handler node, so the two must be the same.
-    The client then sees the cause, not a cancellation that followed from it.
-    """
-    if isinstance(raised, Exception):
-        run.fail(to_client_error(raised, job_id=run.job_id, name_of=services.name_of))
-    elif not run.is_stopped and run.handler_id != services.node_id:
-        run.fail(node_stopping_error(services.name_of(services.node_id)))  # the node is stopping
-    return run.error or JobKilled("Job killed.")
 
+class PhaseRun:
+    """Reads the inputs of one phase on this node and runs its operators, in one call or as a stream."""
 
-async def _run_phase(phase: Phase, run: QueryContext, services: NodeServices, deliver: Deliver | None) -> bool:
-    """Run one phase on this node, and send its rows on or, for the last phase, pass them to ``deliver``.
+    def __init__(
+        self, phase: Phase, run: QueryContext, services: NodeServices, operation: Operation, stack: contextlib.ExitStack
+    ) -> None:
+        self._phase, self._run, self._services, self._operation, self._stack = phase, run, services, operation, stack
+        self._context, self._leaves = run.plan.context, leaves(phase.relation)
 
-    Return True if it read its exchange inputs to the end.
-    """
-    with contextlib.ExitStack() as stack:
-        operation = stack.enter_context(
-            services.jobs.operation(
-                run.job_id, operation_name(phase.relation), context=run.plan.context, stopped_by=lambda: run.error
-            )
-        )
-        stack.enter_context(services.measure(run, phase, operation))
-        receivers = _accept_streams(phase, run, services, stack)
+    async def run_short(self, received: Sequence[FragmentInput] = ()) -> OperatorResult:
+        """Return the phase's complete result, or only its inputs if they have too many rows for one call.
 
-        async def compute(inputs: list[FragmentInput], split: Partitioning | None, consume: ConsumeBatch) -> None:
-            try:
-                await _run_fragment(phase, run, services, inputs, operation, stack, split, consume)
-            except FilesNotDecoded:
-                if operation.rows_given:
-                    raise
-                for index, leaf in enumerate(leaves(phase.relation)):
-                    if isinstance(leaf, ExternalScan) and inputs[index].files:
-                        inputs[index] = await _read_external(leaf, run, services, operation, stack)
-                await _run_fragment(phase, run, services, inputs, operation, stack, split, consume)
+        The phase reads either local tables or the ``received`` rows. Small tables are read and computed on one thread.
+        """
+        relation, workers = self._phase.relation, self._services.workers
+        best = as_top_k_plan(relation) if self._phase.output is None else None
+        if best is not None and (search := await workers.compute(self._start_search, best)) is not None:
+            result = OperatorResult(rows=await search.finish(workers) if search.unread_shards else search.merge_rows())
+        else:
+            self._count_rows_read(received)
+            inputs = self._read_local if self._leaves and not received else received
+            result = await run_operators(relation, inputs, self._context, engine=self._services.engine, workers=workers)
+        self._operation.record_result(result.count_rows())
+        if self._context.is_profiled and self._run.handler_id != self._services.node_id:
+            self._operation.bytes_sent = sum(map(batch_bytes, result.as_batches(output_columns(relation)) or ()))
+        return result
 
+    async def stream(self, deliver: Deliver | None) -> bool:
+        """Run the phase, and send its rows on or, for the last phase, pass them to ``deliver``.
+
+        Return True if it read its exchange inputs to the end.
+        """
+        phase, run, operation = self._phase, self._run, self._operation
+        sources = dict.fromkeys(leaf.phase for leaf in self._leaves if isinstance(leaf, ExchangeInput))
+        receivers = {source: self._accept_streams(source, run.phase(source).nodes) for source in sources}
         if phase.output is None:
-            assert deliver is not None, "the last phase runs on the handler"
-            deliver = _count_delivered_rows(deliver, operation)
-            plan = as_pass_through(phase.relation)
-            if plan is not None:
-                passer = PassThroughRunner(plan, run.plan.context, deliver)
-                if not passer.wants_rows:
-                    return False
-                senders = receivers[plan.input.phase]
-                if not _reads_system_tables(run.phase(plan.input.phase).relation):
-                    return await forward_batches(senders, passer.forward)
-                # System tables are small and come from nodes that may leave at any time. Buffer them: until a row has
-                # been delivered, the query can be retried without a lost node.
-                buffer = _create_buffer(services, operation, stack)
-                await collect_all([(sender, buffer) for sender in senders])
-                run.is_drained = True
-                for batch in await buffer.batches():
-                    if not await passer.forward(batch):
-                        break
-                return True
-            inputs = await _collect_inputs(phase, run, services, receivers, operation, stack)
+
+            def count_and_deliver(batch: pa.RecordBatch) -> Awaitable[bool]:
+                assert deliver is not None, "the last phase runs on the handler"
+                operation.rows_given += batch.num_rows
+                return deliver(batch)
+
+            if (plan := as_pass_through(phase.relation)) is not None:
+                return await self._pass_through(plan, receivers[plan.input.phase], count_and_deliver)
+            inputs = await self._collect_inputs(receivers)
             run.is_drained = True
-            await compute(inputs, None, lambda _, batch: deliver(batch))
+            await self._compute(inputs, None, lambda _, batch: count_and_deliver(batch))
             return True
         targets, hashing = run.phase(phase.output.phase).nodes, None
         if isinstance(phase.output, HashPartition) and len(targets) > 1:
-            open_streams = partial(_open_side_streams, phase, run, services, operation, stack)
-            hashing = HashSender(phase, run, services.workers, open_streams)
-        inputs = await _collect_inputs(phase, run, services, receivers, operation, stack)
-        key = stream_key(run.id, phase=phase.id, sender=services.node_id)
-        async with _open_outbox(phase.output, targets, key, run, services, operation) as box:
+            hashing = HashSender(phase, run, self._services.workers, self._open_side_streams)
+        inputs = await self._collect_inputs(receivers)
+        async with self._open_outbox(phase.output, targets) as box:
 
             async def send(partition: int, batch: pa.RecordBatch) -> bool:
                 await box.send(partition, batch)
@@ -245,246 +233,228 @@ async def _run_phase(phase: Phase, run: QueryContext, services: NodeServices, de
                 return True
 
             if hashing is None:
-                await compute(inputs, None, send)
+                await self._compute(inputs, None, send)
             else:
-                new_buffer = partial(_create_buffer, services, operation, stack)
-                await hashing.send_rows(partial(compute, inputs), send, new_buffer)
+                await hashing.send_rows(partial(self._compute, inputs), send, self._create_buffer)
             run.report_paths()  # The notes must arrive before the end of the stream, which may end the job.
         return True
 
+    # --- reading ---
 
-def _open_outbox(
-    output: Output, receivers: Sequence[str], key: str, run: QueryContext, services: NodeServices, operation: Operation
-) -> contextlib.AbstractAsyncContextManager[Outbox]:
-    """Open a phase's outgoing streams, counting the bytes sent in the node operation."""
-
-    def on_sent(size: int) -> None:
-        operation.bytes_sent += size
-
-    return open_outbox(
-        services.streams,
-        output,
-        services.workers,
-        node_id=services.node_id,
-        receivers=receivers,
-        key=key,
-        error_of=lambda raised: error_to_wire(_stream_error(raised, run, services)),
-        on_sent=on_sent,
-    )
-
-
-def _open_side_streams(
-    phase: Phase,
-    run: QueryContext,
-    services: NodeServices,
-    operation: Operation,
-    stack: contextlib.ExitStack,
-    target: Phase | None,
-    source: Phase | None,
-) -> SideStreams:
-    """Set up streams from this phase to the nodes of ``target``, and from the nodes of ``source`` to this phase.
-
-    If those are the phase itself, this node is left out.
-    """
-
-    def list_nodes(other: Phase) -> list[str]:
-        return [node for node in other.nodes if other is not phase or node != services.node_id]
-
-    def key_of(sender: Phase, node: str) -> str:
-        return f"{stream_key(run.id, phase=sender.id, sender=node)}/keys"
-
-    keys = [] if source is None else [key_of(source, node) for node in list_nodes(source)]
-    receivers = [stack.enter_context(contextlib.closing(services.streams.accept_stream(key))) for key in keys]
-    if target is None:
-        return SideStreams(None, receivers)
-    own = key_of(phase, services.node_id)
-    opened = partial(_open_outbox, Broadcast(target.id), list_nodes(target), own, run, services, operation)
-    return SideStreams(opened, receivers)
-
-
-def _count_delivered_rows(deliver: Deliver, operation: Operation) -> Deliver:
-    """Wrap ``deliver`` so that it counts the delivered rows in the node operation."""
-
-    def counted(batch: pa.RecordBatch) -> Awaitable[bool]:
-        operation.rows_given += batch.num_rows
-        return deliver(batch)
-
-    return counted
-
-
-def _accept_streams(
-    phase: Phase, run: QueryContext, services: NodeServices, stack: contextlib.ExitStack
-) -> dict[int, list[Receiver]]:
-    """Accept the streams that this phase reads, grouped by sending phase. ``stack`` closes them."""
-    receivers: dict[int, list[Receiver]] = {}
-    for leaf in leaves(phase.relation):
-        if isinstance(leaf, ExchangeInput) and leaf.phase not in receivers:
-            receivers[leaf.phase] = []
-            for sender in run.phase(leaf.phase).nodes:
-                receiver = services.streams.accept_stream(stream_key(run.id, phase=leaf.phase, sender=sender))
-                stack.callback(receiver.close)
-                receivers[leaf.phase].append(receiver)
-    return receivers
-
-
-async def _collect_inputs(
-    phase: Phase,
-    run: QueryContext,
-    services: NodeServices,
-    receivers: dict[int, list[Receiver]],
-    operation: Operation,
-    stack: contextlib.ExitStack,
-) -> list[FragmentInput]:
-    """Return the inputs of the phase's fragment in the engine's order, receiving all exchanged rows first.
-
-    External files are read into a buffer too, unless the engine can read them itself. If ``run`` holds inputs that were
-    already read, those are returned.
-    """
-    if run.ready_inputs is not None:
-        return run.ready_inputs
-    wanted = leaves(phase.relation)
-    local = await read_local(wanted, phase, run, services)
-    buffers: dict[int, BatchBuffer] = {}
-    for phase_id in receivers:
-        buffers[phase_id] = _create_buffer(services, operation, stack)
-    await collect_all([(receiver, buffers[i]) for i, of_phase in receivers.items() for receiver in of_phase])
-    remaining = iter(local)
-    inputs = []
-    for leaf in wanted:
-        if isinstance(leaf, ExternalScan):
-            # Users expect rows that are neither aggregated nor sorted in file order, which parallel reading would lose.
-            is_alone = len(wanted) == 1 and not has_subquery_or_recursion(phase.relation)
-            files = None
-            if _aggregates_or_sorts(phase.relation):
-                files = await services.external.files_for_engine(leaf, run.plan.context, is_scanned_once=is_alone)
-            given = FragmentInput(output_columns(leaf), [], files=files)
-            inputs.append(given if files else await _read_external(leaf, run, services, operation, stack))
-        elif isinstance(leaf, ExchangeInput):
-            inputs.append(await buffers[leaf.phase].as_input(leaf.columns))
-        else:
-            inputs.append(next(remaining))
-    return inputs
-
-
-async def _read_external(
-    leaf: ExternalScan, run: QueryContext, services: NodeServices, operation: Operation, stack: contextlib.ExitStack
-) -> FragmentInput:
-    """Read the rows of a file or foreign table scan into a buffer, and return them as a fragment input."""
-    buffer = _create_buffer(services, operation, stack)
-    await services.external.read(leaf, run.plan.context, buffer.add)
-    return await buffer.as_input(output_columns(leaf))
-
-
-def _create_buffer(
-    services: NodeServices, operation: Operation, stack: contextlib.ExitStack, memory_bytes: int | None = None
-) -> BatchBuffer:
-    """Create a buffer for batches that spills to disk. ``stack`` closes it."""
-    buffer = BatchBuffer(
-        workers=services.workers,
-        spill_path=services.spill_path,
-        memory_bytes_max=services.exchange_memory_bytes if memory_bytes is None else memory_bytes,
-        on_growth=operation.record_memory_use,
-        on_spill=operation.record_spill,
-    )
-    stack.callback(buffer.close)
-    return buffer
-
-
-def _aggregates_or_sorts(relation: Relation) -> bool:
-    """Return True if the relation contains an aggregation or a sort."""
-    return isinstance(relation, Aggregation | Sort) or any(map(_aggregates_or_sorts, children(relation)))
-
-
-def _reads_system_tables(relation: Relation) -> bool:
-    return any(isinstance(leaf, SystemScan) for leaf in leaves(relation))
-
-
-async def read_local(
-    wanted: Sequence[Leaf], phase: Phase, run: QueryContext, services: NodeServices
-) -> list[FragmentInput]:
-    """Read the inputs of the leaves that scan local shards or system tables, all on one worker thread."""
-    local = [leaf for leaf in wanted if not isinstance(leaf, ExchangeInput | ExternalScan)]
-    if not local:
-        return []
-    sources = services.sources(run)
-    context = run.plan.context
-
-    def read() -> list[FragmentInput]:
-        return [read_leaf(leaf, phase, context, sources) for leaf in local]
-
-    return await services.workers.compute(read)
-
-
-async def _run_fragment(
-    phase: Phase,
-    run: QueryContext,
-    services: NodeServices,
-    inputs: Sequence[FragmentInput],
-    operation: Operation,
-    stack: contextlib.ExitStack,
-    partitioning: Partitioning | None,
-    consume: ConsumeBatch,
-) -> None:
-    """Run the phase's fragment and pass its batches to ``consume``, until that returns False.
-
-    ``consume`` also gets the number of each batch's output partition. An aggregation whose groups do not fit in memory
-    is redone partition by partition through spill files, where that is possible.
-    """
-    context = run.plan.context
-    peers = None
-    if exchanges_top_k_keys(phase, run.plan):
-        streams = _open_side_streams(phase, run, services, operation, stack, phase, phase)
-        peers = RemoteTopKPeers(phase.nodes.index(services.node_id), streams)
-    relation = with_remaining_scans(phase.relation, inputs)
-    relation, inputs = await reduce_scans(
-        relation, inputs, context, engine=services.engine, workers=services.workers, peers=peers
-    )
-    if peers is not None:
-        await peers.streams.skip_exchange()
-    operation.rows_read = sum(given.row_count for given in inputs if not isinstance(given.files, FileChunks))
-    if partitioning is None:
-        result = await run_operators(
-            relation,
-            inputs,
-            context,
-            engine=services.engine,
-            workers=services.workers,
-            inline_values_max=services.phase_inline_values_max,
+    def _list_sources(self) -> LocalSources:
+        """Return the local data sources that the phase can read."""
+        return LocalSources(
+            node_id=self._services.node_id,
+            shards=self._run.shards,
+            engine=self._services.engine,
+            system_tables=self._services.system_tables,
+            view=self._services.view,
+            materialized=self._run.materialized,
         )
-        if (batches := result.as_batches(output_columns(phase.relation))) is not None:
-            for batch in batches:
-                if batch.num_rows > 0 and not await consume(0, batch):
-                    return
-            return
-    while True:
-        grouping = find_spillable_aggregation(relation)
+
+    def _read_local(self) -> list[FragmentInput]:
+        """Read the inputs of the leaves that scan local shards or system tables. Call this on a worker thread."""
+        local = (leaf for leaf in self._leaves if not isinstance(leaf, ExchangeInput | ExternalScan))
+        sources = self._list_sources()
+        inputs = [read_leaf(leaf, self._phase, self._context, sources) for leaf in local]
+        self._count_rows_read(inputs)
+        return inputs
+
+    def _start_search(self, best: TopKPlan) -> TopKSearch | None:
+        """Read the first shards of a top-k search, if it can do without the engine. Call this on a worker thread."""
+        search = create_top_k_search(best, self._phase, self._context, self._list_sources(), self._services.clock)
+        if search is not None:
+            search.read_sequentially()
+        return search
+
+    def _count_rows_read(self, inputs: Sequence[FragmentInput]) -> None:
+        self._operation.rows_read = sum(given.row_count for given in inputs if not isinstance(given.files, FileChunks))
+
+    async def _collect_inputs(self, receivers: dict[int, list[Receiver]]) -> list[FragmentInput]:
+        """Return the inputs of the phase's fragment in the engine's order, receiving all exchanged rows first.
+
+        External files are read into a buffer too, unless the engine can read them itself. If the query holds inputs
+        that were already read, those are returned.
+        """
+        if self._run.ready_inputs is not None:
+            return self._run.ready_inputs
+        has_local = not all(isinstance(leaf, ExchangeInput | ExternalScan) for leaf in self._leaves)
+        local = iter(await self._services.workers.compute(self._read_local) if has_local else ())
+        buffers = {source: self._create_buffer() for source in receivers}
+        await collect_all([(receiver, buffers[i]) for i, of_phase in receivers.items() for receiver in of_phase])
+        inputs = []
+        for leaf in self._leaves:
+            if isinstance(leaf, ExternalScan):
+                inputs.append(await self._find_files_for_engine(leaf) or await self._read_external(leaf))
+            elif isinstance(leaf, ExchangeInput):
+                inputs.append(await buffers[leaf.phase].as_input(leaf.columns))
+            else:
+                inputs.append(next(local))
+        return inputs
+
+    async def _find_files_for_engine(self, leaf: ExternalScan) -> FragmentInput | None:
+        """Return an input whose files the engine reads on its own threads, or None if they have to be read first."""
+        relation = self._phase.relation
+        # Users expect rows that are neither aggregated nor sorted in file order, which parallel reading would lose.
+        if not any(isinstance(step, Aggregation | Sort) for step in operators(relation)):
+            return None
+        is_alone = len(self._leaves) == 1 and not has_subquery_or_recursion(relation)
+        files = await self._services.external.files_for_engine(leaf, self._context, is_scanned_once=is_alone)
+        return None if files is None else FragmentInput(output_columns(leaf), [], files=files)
+
+    async def _read_external(self, leaf: ExternalScan) -> FragmentInput:
+        """Read the rows of a file or foreign table scan into a buffer, and return them as a fragment input."""
+        buffer = self._create_buffer()
+        await self._services.external.read(leaf, self._context, buffer.add)
+        return await buffer.as_input(output_columns(leaf))
+
+    def _create_buffer(self, memory_bytes: int | None = None) -> BatchBuffer:
+        """Create a buffer for batches that spills to disk, and is closed with the phase."""
+        buffer = BatchBuffer(
+            workers=self._services.workers,
+            spill_path=self._services.spill_path,
+            memory_bytes_max=self._services.exchange_memory_bytes if memory_bytes is None else memory_bytes,
+            on_growth=self._operation.record_memory_use,
+            on_spill=self._operation.record_spill,
+        )
+        return self._stack.enter_context(contextlib.closing(buffer))
+
+    # --- running ---
+
+    async def _pass_through(self, plan: PassThrough, senders: Sequence[Receiver], deliver: Deliver) -> bool:
+        """Deliver the rows of the senders as they arrive. Return True if they were read to the end."""
+        passer = PassThroughRunner(plan, self._context, deliver)
+        if not passer.wants_rows:
+            return False
+        if not any(isinstance(leaf, SystemScan) for leaf in leaves(self._run.phase(plan.input.phase).relation)):
+            return await forward_batches(senders, passer.forward)
+        # System tables are small and come from nodes that may leave at any time. Buffer them: until a row has been
+        # delivered, the query can be retried without a lost node.
+        buffer = self._create_buffer()
+        await collect_all([(sender, buffer) for sender in senders])
+        self._run.is_drained = True
+        for batch in await buffer.batches():
+            if not await passer.forward(batch):
+                break
+        return True
+
+    async def _compute(self, inputs: list[FragmentInput], split: Partitioning | None, consume: ConsumeBatch) -> None:
+        """Run the fragment. If the engine cannot decode its files, read them ourselves and run it again."""
         try:
-            async with services.engine.open(
-                relation,
-                inputs,
-                context,
-                partitioning=partitioning,
-                raise_on_group_overflow=grouping is not None,
-            ) as fragment:
-                while (item := await fragment.receive()) is not None:
-                    partition, batch = item
-                    if batch.num_rows > 0 and not await consume(partition, batch):
+            await self._run_fragment(inputs, split, consume)
+        except FilesNotDecoded:
+            if self._operation.rows_given:
+                raise
+            for index, leaf in enumerate(self._leaves):
+                if isinstance(leaf, ExternalScan) and inputs[index].files:
+                    inputs[index] = await self._read_external(leaf)
+            await self._run_fragment(inputs, split, consume)
+
+    async def _run_fragment(
+        self, inputs: Sequence[FragmentInput], split: Partitioning | None, consume: ConsumeBatch
+    ) -> None:
+        """Run the phase's fragment and pass its batches to ``consume``, until that returns False.
+
+        ``consume`` also gets the number of each batch's output partition. An aggregation whose groups do not fit in
+        memory is redone partition by partition through spill files, where that is possible.
+        """
+        phase, context, engine, workers = self._phase, self._context, self._services.engine, self._services.workers
+        peers = None
+        if exchanges_top_k_keys(phase, self._run.plan):
+            peers = RemoteTopKPeers(phase.nodes.index(self._services.node_id), self._open_side_streams(phase, phase))
+        relation = with_remaining_scans(phase.relation, inputs)
+        relation, inputs = await reduce_scans(relation, inputs, context, engine=engine, workers=workers, peers=peers)
+        if peers is not None:
+            await peers.streams.skip_exchange()
+        self._count_rows_read(inputs)
+        if split is None:
+            values_max = self._services.phase_inline_values_max
+            result = await run_operators(
+                relation, inputs, context, engine=engine, workers=workers, inline_values_max=values_max
+            )
+            if (batches := result.as_batches(output_columns(phase.relation))) is not None:
+                for batch in batches:
+                    if batch.num_rows > 0 and not await consume(0, batch):
                         break
                 return
-        except GroupsExhausted:
-            assert grouping is not None
-        new_buffer = partial(_create_buffer, services, operation, stack)
-        spilled = SpilledGroups(context, engine=services.engine, workers=services.workers, new_buffer=new_buffer)
-        relation, inputs = await spilled.replace_aggregation(grouping, relation, inputs)
+        while True:
+            grouping = find_spillable_aggregation(relation)
+            try:
+                async with engine.open(
+                    relation, inputs, context, partitioning=split, raise_on_group_overflow=grouping is not None
+                ) as fragment:
+                    while (item := await fragment.receive()) is not None:
+                        partition, batch = item
+                        if batch.num_rows > 0 and not await consume(partition, batch):
+                            break
+                    return
+            except GroupsExhausted:
+                assert grouping is not None
+            spilled = SpilledGroups(context, engine=engine, workers=workers, new_buffer=self._create_buffer)
+            relation, inputs = await spilled.replace_aggregation(grouping, relation, inputs)
+
+    # --- streams ---
+
+    def _accept_streams(self, source: int, senders: Sequence[str], suffix: str = "") -> list[Receiver]:
+        """Accept the streams that the ``senders`` of the phase ``source`` open. They are closed with this phase."""
+        keys = (stream_key(self._run.id, phase=source, sender=sender) + suffix for sender in senders)
+        streams = self._services.streams
+        return [self._stack.enter_context(contextlib.closing(streams.accept_stream(key))) for key in keys]
+
+    def _open_outbox(
+        self, output: Output, receivers: Sequence[str], suffix: str = ""
+    ) -> contextlib.AbstractAsyncContextManager[Outbox]:
+        """Open the phase's outgoing streams, counting the bytes sent in the node operation."""
+
+        def on_sent(size: int) -> None:
+            self._operation.bytes_sent += size
+
+        return open_outbox(
+            self._services.streams,
+            output,
+            self._services.workers,
+            node_id=self._services.node_id,
+            receivers=receivers,
+            key=stream_key(self._run.id, phase=self._phase.id, sender=self._services.node_id) + suffix,
+            error_of=lambda raised: error_to_wire(self._fail_query(raised)),
+            on_sent=on_sent,
+        )
+
+    def _open_side_streams(self, target: Phase | None, source: Phase | None) -> SideStreams:
+        """Set up streams from this phase to the nodes of ``target``, and from the nodes of ``source`` to this phase.
+
+        If those are the phase itself, this node is left out.
+        """
+
+        def list_nodes(other: Phase) -> list[str]:
+            return [node for node in other.nodes if other is not self._phase or node != self._services.node_id]
+
+        receivers = [] if source is None else self._accept_streams(source.id, list_nodes(source), _SIDE_STREAM)
+        if target is None:
+            return SideStreams(None, receivers)
+        return SideStreams(
+            partial(self._open_outbox, Broadcast(target.id), list_nodes(target), _SIDE_STREAM), receivers
+        )
+
+    def _fail_query(self, raised: BaseException) -> CrateError:
+        """Fail the query if necessary, and return its first error, to be sent to the receivers of a stream.
+
+        The error on the stream may arrive before the failure notification to the handler node, so the two must be the
+        same. The client then sees the cause, not a cancellation that followed from it.
+        """
+        run, services = self._run, self._services
+        if isinstance(raised, Exception):
+            run.fail(to_client_error(raised, job_id=run.job_id, name_of=services.name_of))
+        elif not run.is_stopped and run.handler_id != services.node_id:
+            run.fail(node_stopping_error(services.name_of(services.node_id)))  # the node is stopping
+        return run.error or JobKilled("Job killed.")
 
 
-def operation_name(relation: Relation) -> str:
+def _operation_name(relation: Relation) -> str:
     """Return the phase's name in sys.operations: collect, join, merge or values, following CrateDB's terms."""
-    operators = [relation]
-    for operator in operators:
-        operators.extend(children(operator))
-    if any(isinstance(operator, Scan | SystemScan) for operator in operators):
+    steps = list(operators(relation))
+    if any(isinstance(step, Scan | SystemScan) for step in steps):
         return "collect"
-    if any(isinstance(operator, Join) for operator in operators):
+    if any(isinstance(step, Join) for step in steps):
         return "join"
-    return "merge" if any(isinstance(operator, ExchangeInput) for operator in operators) else "values"
+    return "merge" if any(isinstance(step, ExchangeInput) for step in steps) else "values"

@@ -4,13 +4,11 @@ One request per node carries all of that node's phases. Rows flow through stream
 sent as notifications. If a node cannot start because it no longer holds a shard, StaleRouting is raised before any row
 is delivered, so that the statement can be recompiled and retried (see ``service``).
 
-A query with a single local phase and few rows skips all this: it runs in the caller's task and returns its batches
-directly. A small query over several nodes needs no streams either (see ``small_queries``).
+A query over few rows skips all this: it runs in the caller's task and returns its rows directly (``short_queries``).
 """
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -24,7 +22,6 @@ from cratepy.errors import (
     ShardUnavailable,
     StaleRouting,
 )
-from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.distributed.messages import RunPlan
 from cratepy.execution.distributed.pg_sleep import Sleeps
 from cratepy.execution.distributed.phases import NodeServices, run_phases, to_client_error
@@ -33,25 +30,22 @@ from cratepy.execution.distributed.query_stream import OnEnd, QueryStream
 from cratepy.execution.distributed.remote_execution import RemoteExecution
 from cratepy.execution.distributed.remote_nodes import RemoteNodes
 from cratepy.execution.distributed.rollup_reads import RollupReads
-from cratepy.execution.distributed.small_queries import SmallQueries, is_small_query
+from cratepy.execution.distributed.short_queries import ShortQueries
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.distributed.subqueries import evaluate_subqueries, materialize
 from cratepy.execution.distributed.unbinding import inline_bound_operands
 from cratepy.execution.distributed.unroutable import Unroutable, missing_shards_error, shard_failure_error
-from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.jobs import Job
 from cratepy.execution.local_operators import OperatorResult
 from cratepy.execution.local_operators import run_operators as run_operators
 from cratepy.execution.results import Result
-from cratepy.execution.rows.constant_rows import constant_row
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.materialized_rows import MaterializedRows
-from cratepy.execution.scan.sources import leaves, read_leaf, resolve_shards
+from cratepy.execution.scan.sources import resolve_shards
 from cratepy.execution.scan.table_counts import TableCounts
-from cratepy.execution.scan.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
 from cratepy.functions.shard_pruning import prune_phases
 from cratepy.model.plan.plans import MATERIALIZED_FOR_STEPS, QueryPlan, StatementContext, direct_leaf
-from cratepy.model.plan.relations import ExchangeInput, ExternalScan, KeyRead, RowCount
+from cratepy.model.plan.relations import KeyRead, RowCount
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 
@@ -82,7 +76,7 @@ class QueryRunner:
         self._nursery: trio.Nursery | None = None
         self._remote_nodes = RemoteNodes(cluster=cluster, runs=runs, name_of=services.name_of)
         self._remote_execution = RemoteExecution(cluster=cluster, copies=self._copies, services=services, runs=runs)
-        self._small_queries = SmallQueries(cluster=cluster, copies=self._copies, services=services, runs=runs)
+        self._short_queries = ShortQueries(cluster=cluster, copies=self._copies, services=services, runs=runs)
         self._sleeps = Sleeps()
         self.rollup_reads = RollupReads(cluster=cluster, copies=self._copies, services=services)
 
@@ -93,7 +87,7 @@ class QueryRunner:
         self._counts.register()
         self.rollup_reads.register()
         self._remote_nodes.register()
-        self._small_queries.register()
+        self._short_queries.register()
         self._services.profiles.register(self._cluster)
         self._remote_execution.start(nursery)
 
@@ -135,11 +129,7 @@ class QueryRunner:
                             plan = await self.rollup_reads.bind(plan, context, state_version)
                         run = self._new_run(job, plan, context, materialized)
                         await self._copies.wait_until_replicated(run.shards.values())
-                        if is_small_query(run.plan):
-                            attempt = replace(run, id=job.next_run_id(), scope=trio.CancelScope())
-                            result = await self._small_queries.try_run(attempt, state_version)
-                        else:
-                            result = await self._try_run_local_query(run)
+                        result = await self._short_queries.try_run(job, run, state_version) or result
                     except (ShardFailed, ShardUnavailable) as failure:
                         raise shard_failure_error(failure, plan.phases, self._cluster.state) from failure
         except Exception as raised:
@@ -151,16 +141,11 @@ class QueryRunner:
         except BaseException:
             on_end(JobKilled("Job killed."), 0)
             raise
-        if result.rows is not None:
-            on_end(None, len(result.rows))
-            if allow_tuple_rows:
+        if (row_count := result.count_rows()) is not None:
+            on_end(None, row_count)
+            if allow_tuple_rows and result.rows is not None:
                 return Result(columns=plan.columns, rows=result.rows)
-            return Result(
-                columns=plan.columns, batches=[batch_of_rows(result.rows, plan.columns)] if result.rows else []
-            )
-        if result.batches is not None:
-            on_end(None, sum(batch.num_rows for batch in result.batches))
-            return Result(columns=plan.columns, batches=result.batches)
+            return Result(columns=plan.columns, batches=result.as_batches(plan.columns) or [])
         if self._nursery is None:
             error = JobKilled("Job killed. The node is shutting down")
             on_end(error, 0)
@@ -253,59 +238,6 @@ class QueryRunner:
             shards=shards,
             materialized=materialized,
         )
-
-    async def _try_run_local_query(self, run: QueryContext) -> OperatorResult:
-        """Try to run a query that is one small local phase in the caller's task.
-
-        If the returned result has neither rows nor batches, the query must run as a stream. Inputs that were already
-        read are then kept in ``run``.
-        """
-        if len(run.plan.phases) != 1:
-            return OperatorResult()
-        phase = run.plan.phases[0]
-        assert phase.nodes == (self._services.node_id,), "the last phase runs on the handler"
-        context, services = run.plan.context, self._services
-        constant = constant_row(phase.relation, context)
-        if constant is not None:
-            return OperatorResult(rows=[constant])
-        wanted = leaves(phase.relation)
-        if any(isinstance(leaf, ExternalScan) for leaf in wanted):
-            return OperatorResult()
-        sources = services.sources(run)
-
-        def read() -> list[FragmentInput]:
-            inputs = [read_leaf(one, phase, context, sources) for one in wanted if not isinstance(one, ExchangeInput)]
-            if context.is_profiled:
-                operation.rows_read = sum(given.row_count for given in inputs)
-            return inputs
-
-        def search_best(best: TopKPlan) -> TopKSearch | None:
-            search = create_top_k_search(best, phase, context, sources, services.clock)
-            if search is not None:
-                search.read_sequentially()
-            return search
-
-        self._runs.add(run)
-        try:
-            with (
-                services.jobs.operation(run.job_id, "collect", stopped_by=lambda: run.error) as operation,
-                services.measure(run, phase, operation),
-            ):
-                best = as_top_k_plan(phase.relation)
-                search = None if best is None else await services.workers.compute(search_best, best)
-                if search is not None:
-                    rows = await search.finish(services.workers) if search.unread_shards else search.merge_rows()
-                    operation.record_result(len(rows))
-                    return OperatorResult(rows=rows)
-                result = await run_operators(
-                    phase.relation, read if wanted else (), context, engine=services.engine, workers=services.workers
-                )
-                operation.record_result(result.count_rows())
-            if result.rows is None and result.batches is None:
-                run.ready_inputs = list(result.inputs)
-            return result
-        finally:
-            self._runs.end(run)
 
     async def _run_query_task(self, job: Job, run: QueryContext, state_version: int, stream: QueryStream) -> None:
         """Run a query as a task, and end its stream with the outcome."""

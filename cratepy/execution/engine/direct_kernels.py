@@ -1,12 +1,12 @@
 """Evaluates expressions over one batch by calling their functions' Arrow kernels, without starting DataFusion.
 
-A write computes its generated columns for every batch, and ``date_trunc('day', ts)`` takes a twentieth of the time that
-the engine needs to plan it. Only values of a fixed width are computed here, so no result needs a check of its size.
+This computes the expressions of the array executor, and the generated columns of every written batch.
+``date_trunc('day', ts)`` takes a twentieth of the time that the engine needs to plan it. Only values of a fixed width
+are computed here, so no result needs a check of its size.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 import numpy as np
@@ -15,9 +15,6 @@ import pyarrow as pa
 from cratepy.functions.kernel_utils import PartialResult
 from cratepy.functions.registry import declaration_of
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
-from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.relations import Item
-from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.types.arrow import arrow_type, to_arrow
 from cratepy.types.cast_rules import keeps_ticks
 
@@ -25,29 +22,19 @@ from cratepy.types.cast_rules import keeps_ticks
 _ROWS_MIN: Final = 12
 
 
-def evaluate_with_kernels(
-    items: Sequence[Item], batch: pa.RecordBatch, context: StatementContext
-) -> list[pa.Array] | None:
-    """Evaluate the items with Arrow kernels over a batch with columns ``c<id>``, and return an array for each.
+def evaluate_with_kernels(expression: Expression, batch: pa.RecordBatch) -> pa.Array | None:
+    """Evaluate an expression with Arrow kernels over a batch with columns ``c<id>``.
 
-    Return None if the batch is short, this path is disabled, or an item cannot be computed by kernels alone. That
-    includes an item for which a row would fail, so this never raises an error for a row.
+    Return None if the batch is short, or if kernels alone cannot compute the expression. That includes one for which a
+    row would fail, so this never raises an error for a row.
     """
-    if batch.num_rows < _ROWS_MIN or not is_open(AccessPath.DIRECT_KERNELS, context.settings):
-        return None
-    arrays = [_evaluate(item.expression, batch) for item in items]
-    return None if any(array is None for array in arrays) else arrays
-
-
-def _evaluate(expression: Expression, batch: pa.RecordBatch) -> pa.Array | None:
-    """Evaluate an expression over the batch with Arrow kernels, or return None if that is not possible."""
-    if not pa.types.is_primitive(arrow_type(expression.type)):
+    if batch.num_rows < _ROWS_MIN or not pa.types.is_primitive(arrow_type(expression.type)):
         return None
     match expression:
         case Column():
             return batch.column(f"c{expression.id}")
         case Cast(argument) if keeps_ticks(argument.type, expression.type):
-            return _evaluate(argument, batch)
+            return evaluate_with_kernels(argument, batch)
         case Call():
             return _call_kernel(expression, batch)
         case _:
@@ -69,7 +56,9 @@ def _call_kernel(call: Call, batch: pa.RecordBatch) -> pa.Array | None:
         return None
     arrays = []
     for argument in call.arguments:
-        array = _repeat(argument, batch.num_rows) if type(argument) is Literal else _evaluate(argument, batch)
+        array = (
+            _repeat(argument, batch.num_rows) if type(argument) is Literal else evaluate_with_kernels(argument, batch)
+        )
         if array is None:
             return None
         arrays.append(array)

@@ -62,7 +62,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import subexpressions, substitute
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, run_path, take_path
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
 from cratepy.records import dataclass
 from cratepy.types.arrow import arrow_schema, arrow_type, from_arrow
@@ -220,7 +220,7 @@ class Engine:
         modes = self._execution_modes(relation, inputs, context)
         if is_serial:
             modes = [mode for mode in modes if mode is not ExecutionMode.PARALLEL]
-        if raise_on_group_overflow and not is_open(AccessPath.IN_MEMORY, context.settings):
+        if raise_on_group_overflow and not may_try(AccessPath.IN_MEMORY, context):
             raise failures.GroupsExhausted
         if raise_on_group_overflow and modes[0] is not ExecutionMode.PARALLEL and self._partitions == 1:
             modes.insert(0, ExecutionMode.PARALLEL)
@@ -230,6 +230,8 @@ class Engine:
             return _TypedStream(fragment.with_hash(hashed) if hashed else fragment)
 
         def restart(error: BaseException) -> Callable[[], Any] | None:
+            if failures.is_out_of_memory(error):
+                note_path(AccessPath.IN_MEMORY, context, "the rows do not fit in memory")
             if (
                 raise_on_group_overflow
                 and modes[0] is ExecutionMode.PARALLEL
@@ -312,7 +314,9 @@ class Engine:
         simple = [_column_array(item.expression, batch) for item in items]
         if all(array is not None for array in simple):
             arrays = simple
-        elif (computed := evaluate_with_kernels(items, batch, context)) is not None:
+        elif (
+            computed := run_path(AccessPath.SMALL_BATCHES, context, _evaluate_with_kernels, items, batch)
+        ) is not None:
             arrays = computed
         elif batch.num_rows <= PYTHON_ROWS_MAX:
             try:
@@ -351,7 +355,7 @@ class Engine:
     ) -> list[ExecutionMode]:
         """Return the execution modes to try for a fragment, fastest first."""
         modes = [ExecutionMode.SPILLING, ExecutionMode.MERGING] if has_join(relation) else [ExecutionMode.SPILLING]
-        if not is_open(AccessPath.IN_MEMORY, context.settings):
+        if not take_path(AccessPath.IN_MEMORY, context):
             return modes[-1:]
         if self._partitions > 1 and sum(one.row_count for one in inputs) > ONE_PARTITION_ROWS_MAX:
             return [ExecutionMode.PARALLEL, *modes]
@@ -399,7 +403,7 @@ class Engine:
             session.register_udf(kernel)
         for function in ctx.window_functions:
             session.register_udwf(function)
-        eager_bytes_max = self.held_bytes_max(context) if is_open(AccessPath.WHOLE_SCANS, context.settings) else -1
+        eager_bytes_max = self.held_bytes_max(context) if may_try(AccessPath.WHOLE_SCANS, context) else -1
         are_plain = register_inputs(
             session, inputs, kind, status, eager_bytes_max=eager_bytes_max, series_check=series_check
         )
@@ -476,6 +480,14 @@ def _cast_to_schema(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
 def _column_array(expression: Expression, batch: pa.RecordBatch) -> Any:
     """Return the batch's array for an expression that is a bare column, or None for any other expression."""
     return batch.column(f"c{expression.id}") if isinstance(expression, Column) else None
+
+
+def _evaluate_with_kernels(items: tuple[Item, ...], batch: pa.RecordBatch) -> list[pa.Array] | Declined:
+    """Evaluate the items with Arrow kernels, and return one array for each."""
+    arrays = [evaluate_with_kernels(item.expression, batch) for item in items]
+    return (
+        Declined("the batch is short, or an expression has no kernel") if any(one is None for one in arrays) else arrays
+    )
 
 
 def _evaluate_in_python(items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext) -> list[Any]:

@@ -124,7 +124,7 @@ def _make_reader(
     """Return the function that converts the batch for one version of the table."""
 
     def read(block: RowBlock) -> list[TargetValues]:
-        known = block.layout.known_objects if block.recognizes_objects else {}
+        known = block.layout.find_known_objects(context)
         columns = _ColumnReader(block.layout, choose_parsed_layout(block.layout, context), known, cache, warnings).read(
             batch, block.errors
         )

@@ -33,7 +33,7 @@ from cratepy.execution.rows.array_groups import (
     group_rows,
     is_plain_aggregate,
 )
-from cratepy.execution.rows.executor import Declined, limit_slice, try_run_in_python
+from cratepy.execution.rows.executor import NeedsEngine, limit_slice, try_run_in_python
 from cratepy.functions.kernel_utils import to_mask
 from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal, SortKey
@@ -53,7 +53,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import expressions_of, operators
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, run_path
 from cratepy.storage.segment.column_cache import take_rows
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.types import lazy_compute as pc
@@ -67,20 +67,26 @@ _COMPARISONS: Final = {"op_=": eq, "op_<": lt, "op_<=": le, "op_>": gt, "op_>=":
 
 
 def needs_engine(context: StatementContext) -> bool:
-    """Return True if the statement's operators must be measured or must spill, which only the engine can do."""
-    return not is_open(AccessPath.IN_MEMORY, context.settings)
+    """Return True if the statement's operators must spill, which only the engine can do."""
+    return not may_try(AccessPath.IN_MEMORY, context)
 
 
 def can_run_on_arrays(relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> bool:
     """Return True if the operators and the size of their input suit this executor. It may still decline the values."""
-    if not inputs or not is_open(AccessPath.SMALL_BATCHES, context.settings):
+    if not inputs or not may_try(AccessPath.SMALL_BATCHES, context) or needs_engine(context):
         return False
-    if needs_engine(context) or any(given.files or given.is_streamed or not given.columns for given in inputs):
-        return False
-    rows = sum(given.row_count for given in inputs)
-    if rows > limits.ARRAY_EXECUTOR_ROWS_MAX:
-        return rows <= limits.SMALL_FRAGMENT_ROWS_MAX and _is_supported(relation) and _is_simple_grouping(relation)
-    return not any(given.unread for given in inputs) and _is_supported(relation)
+    rows, reason = sum(given.row_count for given in inputs), ""
+    if rows > limits.SMALL_FRAGMENT_ROWS_MAX or any(given.files or given.is_streamed for given in inputs):
+        reason = "there are too many rows"
+    elif not all(given.columns for given in inputs) or not _is_supported(relation):
+        reason = "an operator, aggregate, condition or type is not supported"
+    elif rows > limits.ARRAY_EXECUTOR_ROWS_MAX:
+        reason = "" if _is_simple_grouping(relation) else "there are too many rows"
+    elif any(given.unread for given in inputs):
+        reason = "the rows have not been read yet"
+    if reason:
+        note_path(AccessPath.SMALL_BATCHES, context, reason)
+    return not reason
 
 
 def _is_supported(relation: Relation) -> bool:
@@ -145,11 +151,16 @@ def try_run_on_arrays(
     relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext
 ) -> list[pa.RecordBatch] | None:
     """Return the result of operators that :func:`can_run_on_arrays` accepts, or None if the engine must run them."""
-    try:
-        found = _execute(relation, iter(inputs), context)
-    except (Declined, CrateError):
-        return None
-    return [found] if found.num_rows else []
+
+    def attempt() -> list[pa.RecordBatch] | Declined:
+        try:
+            found = _execute(relation, iter(inputs), context)
+        except (NeedsEngine, CrateError):
+            return Declined("an expression, a value or a long sort needs the engine")
+        note_path(AccessPath.SMALL_BATCHES, context, rows=found.num_rows)
+        return [found] if found.num_rows else []
+
+    return run_path(AccessPath.SMALL_BATCHES, context, attempt)
 
 
 def _read_leaf(given: FragmentInput, condition: Expression | None) -> pa.RecordBatch:
@@ -170,7 +181,7 @@ def _select(batch: pa.RecordBatch, passing: np.ndarray) -> list[pa.RecordBatch]:
 
 
 def _execute(relation: Relation, given: Iterator[FragmentInput], context: StatementContext) -> pa.RecordBatch:
-    """Return the operator's rows as a batch with columns ``c<id>``. Raise Declined if it needs the engine.
+    """Return the operator's rows as a batch with columns ``c<id>``. Raise NeedsEngine if it needs the engine.
 
     ``given`` yields the inputs of the leaves, from left to right.
     """
@@ -197,7 +208,7 @@ def _execute(relation: Relation, given: Iterator[FragmentInput], context: Statem
             return _take(batch, passing.nonzero()[0])
         case Sort():
             if batch.num_rows > limits.ARRAY_EXECUTOR_SORTED_ROWS_MAX:
-                raise Declined
+                raise NeedsEngine
             keys = [part for key in relation.keys for part in _sort_keys(evaluate(key.expression), key)]
             is_sorted = len(keys) == 1 and not (keys[0][1:] < keys[0][:-1]).any()
             return batch if is_sorted else _take(batch, np.lexsort(keys[::-1]))
@@ -231,26 +242,25 @@ def _test(condition: Expression, batch: pa.RecordBatch) -> np.ndarray:
             numbers, is_valid = to_numpy(batch.column(f"c{column}"))
             passing: np.ndarray = _COMPARISONS[operator](numbers, value)
             return passing if is_valid is None else passing & is_valid
-    raise Declined
+    raise NeedsEngine
 
 
 def _evaluate(expression: Expression, batch: pa.RecordBatch, source: Relation, context: StatementContext) -> pa.Array:
     """Evaluate an expression over the rows of ``source``: by Arrow kernels, or for a few rows in Python.
 
-    Raise Declined if neither is possible.
+    Raise NeedsEngine if neither is possible.
     """
     if isinstance(expression, Column):
         return batch.column(f"c{expression.id}")
     if (merged := _as_merged_result(expression)) is not None:
         total, counts = merged[0], batch.column(f"c{merged[1].id}")
         return counts.fill_null(0) if total is None else divide_by_counts(batch.column(f"c{total.id}"), counts)
-    item = Item(0, "", expression)
-    if (arrays := evaluate_with_kernels([item], batch, context)) is not None:
-        return arrays[0]
-    columns = output_columns(source)
+    if (array := evaluate_with_kernels(expression, batch)) is not None:
+        return array
+    item, columns = Item(0, "", expression), output_columns(source)
     rows = try_run_in_python(Project(ExchangeInput(0, columns), (item,)), [FragmentInput(columns, [[batch]])], context)
     if rows is None:
-        raise Declined
+        raise NeedsEngine
     return batch_of_rows(rows, (OutputColumn(0, "", expression.type),)).column(0)
 
 
@@ -262,7 +272,7 @@ def _take(batch: pa.RecordBatch, rows: np.ndarray) -> pa.RecordBatch:
 def _sort_keys(values: pa.Array, key: SortKey) -> list[np.ndarray]:
     """Return arrays, the most significant first, whose ascending order is the order of the key.
 
-    Raise Declined if a value is NaN.
+    Raise NeedsEngine if a value is NaN.
     """
     is_valid = values.is_valid().to_numpy(zero_copy_only=False) if values.null_count else None
     if values.type == pa.string_view():
@@ -272,7 +282,7 @@ def _sort_keys(values: pa.Array, key: SortKey) -> list[np.ndarray]:
     if is_valid is not None:
         numbers = np.where(is_valid, numbers, 0)
     if numbers.dtype.kind == "f" and np.isnan(numbers).any():
-        raise Declined
+        raise NeedsEngine
     if key.is_descending:
         numbers = -numbers if numbers.dtype.kind == "f" else ~numbers
     return [numbers] if is_valid is None else [is_valid if key.nulls_first else ~is_valid, numbers]

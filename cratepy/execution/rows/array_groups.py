@@ -1,8 +1,8 @@
 """Groups the rows of a batch and aggregates each group, with NumPy.
 
 Each key is first turned into small integers (:class:`Codes`), and the codes of several keys are combined by arithmetic.
-Only ``count``, ``min``, ``max``, ``sum`` and ``avg`` of finite numbers are computed. Other values raise Declined, which
-leaves them to the engine.
+Only ``count``, ``min``, ``max``, ``sum`` and ``avg`` of finite numbers are computed. Other values raise NeedsEngine,
+which leaves them to the engine.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from cratepy.errors import CrateError
 from cratepy.execution.batches import distinct_values
-from cratepy.execution.rows.executor import Declined
+from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.scalar.datetime_kernels import TICKS_MAX
 from cratepy.functions.time_buckets import TimeBucket
@@ -131,8 +131,8 @@ def is_plain_aggregate(aggregate: Expression) -> bool:
 def aggregate_groups(function: str, result_type: DataType, argument: pa.Array | None, groups: Groups) -> pa.Array:
     """Compute a plain aggregate for each group. ``argument`` has a value for each row, or is None for ``count(*)``.
 
-    Except for a count, raise Declined for NaN, infinities, a result of zero in a group with -0.0, and sums that could
-    overflow or lose integer precision.
+    Except for a count, raise NeedsEngine for NaN, infinities, a result of zero in a group with -0.0, and sums that
+    could overflow or lose integer precision.
     """
     cells, sizes, count, is_valid = groups.cells, groups.sizes, len(groups.sizes), None
     if argument is not None and argument.null_count:
@@ -145,21 +145,21 @@ def aggregate_groups(function: str, result_type: DataType, argument: pa.Array | 
     low, high = numbers.min(initial=1).item(), numbers.max(initial=0).item()
     is_float = numbers.dtype.kind == "f"
     if is_float and not (-np.inf < low and high < np.inf):
-        raise Declined
+        raise NeedsEngine
     if function in ("min", "max"):
         found = np.zeros(count, numbers.dtype)
         found[cells] = numbers
         (np.minimum if function == "min" else np.maximum).at(found, cells, numbers)
     else:
         if max(-low, high) * len(numbers) >= (np.inf if is_float else _EXACT_SUM_MAX):
-            raise Declined
+            raise NeedsEngine
         found = np.bincount(cells, numbers, count)
         if function == "avg":
             found = found / np.maximum(sizes, 1)
         found = found.astype(np.int64 if result_type.is_integer else np.float64)
     results, has_value = found[groups.used], sizes[groups.used] > 0
     if is_float and not results.all() and not found[cells[(numbers == 0) & np.signbit(numbers)]].all():
-        raise Declined
+        raise NeedsEngine
     return from_numpy(results, arrow_type(result_type), None if has_value.all() else has_value)
 
 

@@ -2,9 +2,9 @@
 microseconds here.
 
 It handles relations with a single leaf, and declines if there are too many rows or an operator needs the engine. It
-serves key lookups, exact index lookups, searches for rare words, and monitoring queries on system tables; a node that
-gets nothing else never loads the engine. Both executors return the same results, and a test runs every operator in
-each.
+serves a SELECT without FROM, key lookups, exact index lookups, searches for rare words, and monitoring queries on
+system tables; a node that gets nothing else never loads the engine. Both executors return the same results, and a test
+runs every operator in each.
 """
 
 from __future__ import annotations
@@ -23,7 +23,17 @@ from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.kernels import collect_within_limit, encode_values
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import declaration_of
-from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, OuterColumn, SortKey, Window
+from cratepy.model.plan.expressions import (
+    Aggregate,
+    Call,
+    Column,
+    Expression,
+    Literal,
+    OuterColumn,
+    Parameter,
+    SortKey,
+    Window,
+)
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -39,10 +49,11 @@ from cratepy.model.plan.relations import (
     Scan,
     Sort,
     SystemScan,
+    Values,
     output_columns,
 )
 from cratepy.model.plan.walk import count_nodes, subexpressions
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, Declined, note_path, run_path
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import (
@@ -84,10 +95,12 @@ class RowInput:
 
 
 Input = FragmentInput | RowInput
+#: The input of a SELECT without FROM.
+_ONE_EMPTY_ROW: Final = RowInput((), [()])
 
 
-class Declined(Exception):
-    """The row executor cannot handle this case. The engine must run it or report the error."""
+class NeedsEngine(Exception):
+    """The row or array executor cannot handle these values. The engine must run the operators or report the error."""
 
 
 def try_run_in_python(
@@ -97,29 +110,33 @@ def try_run_in_python(
     *,
     values_max: int = VALUES_MAX,
 ) -> Rows | None:
-    """Run the relation in Python over its single input and return its rows, or None if it cannot be run here.
+    """Run the relation in Python over its only input, if any, and return its rows, or None if it cannot be run here.
 
-    That is the case if it needs the engine or more than ``values_max`` evaluated values, if its values are too large
-    for the event loop, if there is not exactly one input, if the input has unread blocks or files, or if the
-    ``FEW_ROWS`` access path is disabled. Raise the error of an expression that fails.
+    At most ``values_max`` values are evaluated, and no more bytes than the event loop can afford. Raise the error of an
+    expression that fails.
     """
-    if len(inputs) != 1 or not is_open(AccessPath.FEW_ROWS, context.settings):
+    if len(inputs) > 1:
         return None
-    (given,) = inputs
+    given = inputs[0] if inputs else _ONE_EMPTY_ROW
+    return run_path(AccessPath.FEW_ROWS, context, _attempt, relation, given, context, values_max)
+
+
+def _attempt(relation: Relation, given: Input, context: StatementContext, values_max: int) -> Rows | Declined:
     if isinstance(given, RowInput):
         cost, _ = _estimate_cost(relation, len(given.rows))
+    elif given.unread or given.files:
+        return Declined("there are too many rows")
     else:
-        cost, _ = _estimate_cost(relation, given.row_count)
-        if given.unread or given.files:
-            return None
-        if _needs_rows(relation):
-            cost = max(cost, given.row_count)
+        cost = max(_estimate_cost(relation, given.row_count)[0], given.row_count if _needs_rows(relation) else 0)
     if cost > values_max:
-        return None
+        return Declined("an operator or function is not supported" if cost == math.inf else "there are too many rows")
     try:
-        return call_on_event_loop(_execute, relation, given, context)
-    except (Declined, BatchTooLarge, TooLargeForEventLoop):
-        return None
+        rows = call_on_event_loop(_execute, relation, given, context)
+    except (NeedsEngine, BatchTooLarge, TooLargeForEventLoop):
+        return Declined("a value is too large or out of range")
+    if context.is_profiled:
+        note_path(AccessPath.FEW_ROWS, context, rows=len(rows))
+    return rows
 
 
 # --- cost estimation ---
@@ -132,7 +149,7 @@ def _estimate_cost(relation: Relation, given_rows: int) -> tuple[float, int]:
     match relation:
         case Scan() | KeyRead() | SystemScan():
             return (0 if relation.filter is None else _expression_cost([relation.filter], given_rows)), given_rows
-        case ExchangeInput() | RowCount():
+        case ExchangeInput() | RowCount() | Values(rows=((),)):
             return 0, given_rows
         case Filter():
             cost, rows = _estimate_cost(relation.child, given_rows)
@@ -140,9 +157,10 @@ def _estimate_cost(relation: Relation, given_rows: int) -> tuple[float, int]:
         case Project():
             cost, rows = _estimate_cost(relation.child, given_rows)
             items = [item.expression for item in relation.items]
-            return cost + (
-                0 if all(isinstance(item, Column) for item in items) else _expression_cost(items, rows)
-            ), rows
+            is_free = all(isinstance(item, Column | Literal | Parameter) for item in items) and (
+                rows == 1 or all(isinstance(item, Column) for item in items)
+            )
+            return cost + (0 if is_free else _expression_cost(items, rows)), rows
         case Sort():
             return _estimate_cost(relation.child, given_rows) if _is_sortable(relation.keys) else (math.inf, 0)
         case Limit():
@@ -214,12 +232,12 @@ def _needs_rows(relation: Relation) -> bool:
 
 
 def _execute(relation: Relation, given: Input, context: StatementContext) -> Rows:
-    """Execute the relation over the input's rows. Raise Declined if it needs the engine."""
+    """Execute the relation over the input's rows. Raise NeedsEngine if it needs the engine."""
     match relation:
         case Scan() | KeyRead() | SystemScan():
             rows = _rows_of(given)
             return rows if relation.filter is None else _filter_rows(rows, relation.filter, given.columns, context)
-        case ExchangeInput() | RowCount():
+        case ExchangeInput() | RowCount() | Values():
             return _rows_of(given)
         case Filter():
             rows = _execute(relation.child, given, context)
@@ -234,7 +252,7 @@ def _execute(relation: Relation, given: Input, context: StatementContext) -> Row
         case Aggregation():
             return [_aggregate_rows(relation, given, context)]
         case _:
-            raise Declined
+            raise NeedsEngine
 
 
 def _rows_of(given: Input) -> Rows:
@@ -278,7 +296,9 @@ def _project_rows(
     for item in items:
         expression = item.expression
         values = collect_within_limit([evaluate_expression(expression, row, context) for row in named], expression.type)
-        computed.append(values if isinstance(expression, Column) else normalize_values(values, expression.type))
+        computed.append(values if isinstance(expression, Column) else _normalize_values(values, expression.type))
+    if len(items) - len(picked) > len(context.parameters) > 0:  # So is a parameter that is selected many times.
+        check_result("the select list", 0, work_bytes=sum(value_bytes(one) for values in computed for one in values))
     return list(zip(*computed, strict=True))
 
 
@@ -297,18 +317,18 @@ def _sort_rows(rows: Rows, sort: Sort) -> Rows:
 
 
 def limit_slice(limit: Limit, context: StatementContext) -> slice:
-    """Evaluate LIMIT and OFFSET as a slice. Raise Declined if one is negative."""
+    """Evaluate LIMIT and OFFSET as a slice. Raise NeedsEngine if one is negative."""
     given = [expression for expression in (limit.offset, limit.count) if expression is not None]
     values = iter(compute_constants(given, context))
     first = 0 if limit.offset is None else next(values) or 0
     count = None if limit.count is None else next(values)
     if first < 0 or (count is not None and count < 0):
-        raise Declined
+        raise NeedsEngine
     return slice(first, None if count is None else first + count)
 
 
 def _aggregate_rows(aggregation: Aggregation, given: Input, context: StatementContext) -> Row:
-    """Compute the single row of an ungrouped aggregation of counts and sums. Raise Declined if a sum overflows."""
+    """Compute the single row of an ungrouped aggregation of counts and sums. Raise NeedsEngine if a sum overflows."""
     if isinstance(given, FragmentInput) and not _needs_rows(aggregation):
         return tuple([given.row_count] * len(aggregation.aggregates))
     rows = _execute(aggregation.child, given, context)
@@ -320,7 +340,7 @@ def _aggregate_rows(aggregation: Aggregation, given: Input, context: StatementCo
                 present = [row[indexes[column.id]] for row in rows if row[indexes[column.id]] is not None]
                 total = sum(present)
                 if not -(2**63) <= total < 2**63:
-                    raise Declined
+                    raise NeedsEngine
                 totals.append(total if present else None)
             case _:
                 totals.append(len(rows))
@@ -330,18 +350,18 @@ def _aggregate_rows(aggregation: Aggregation, given: Input, context: StatementCo
 # --- values ----------------------------------------------------------------------------------------------------------
 
 
-def normalize_values(values: list[Any], data_type: DataType) -> list[Any]:
+def _normalize_values(values: list[Any], data_type: DataType) -> list[Any]:
     """Return computed values as a column of the type would return them, with floats and numerics rounded to its
     precision.
 
     Raise RowOverflow if a value is out of range.
     """
-    if all(is_normalized(value, data_type.kind) for value in values):
+    if all(_is_normalized(value, data_type.kind) for value in values):
         return values
     return from_arrow(encode_values(values, data_type), data_type)
 
 
-def is_normalized(value: Any, kind: TypeKind) -> bool:
+def _is_normalized(value: Any, kind: TypeKind) -> bool:
     """Return True if a column of this kind would certainly return the value unchanged, so that it needs
     no conversion.
     """

@@ -18,7 +18,7 @@ from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal, Parameter
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item, Project, ProjectSet, Relation, TableFunction, Values, output_columns
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import Declined
 from cratepy.records import dataclass
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import DataType, TypeKind
@@ -26,6 +26,7 @@ from cratepy.types.values import INTEGER_RANGES
 
 #: The number of rows per batch, the same as the engine's.
 BATCH_ROWS: Final = 8_192
+NEEDS_CONVERSION: Final = Declined("the engine has to convert an element")
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,14 +43,14 @@ class UnnestedArrays:
         """Return the length of each column's array."""
         return [_length(argument, context) for argument, _, _ in self.columns]
 
-    def batches(self, context: StatementContext) -> list[pa.RecordBatch] | None:
+    def batches(self, context: StatementContext) -> list[pa.RecordBatch] | Declined:
         """Return the rows as batches, at a few tens of nanoseconds per value.
 
-        Return None on an error, which the engine must then report.
+        Decline on an error, which the engine must then report.
         """
         arrays = self.arrays(context, at_rest=False)
         if arrays is None:
-            return None
+            return NEEDS_CONVERSION
         batch = pa.RecordBatch.from_arrays(arrays, schema=arrow_schema(output_columns(self.relation)))
         return [batch.slice(first, BATCH_ROWS) for first in range(0, batch.num_rows, BATCH_ROWS)]
 
@@ -59,7 +60,7 @@ class UnnestedArrays:
         """Return the columns as Arrow arrays, padded with NULLs to the same length.
 
         A column that needs a cast is what ``cast`` returns for its index and elements. Return None if that is None, and
-        on an error, as :meth:`batches` does.
+        on an error.
         """
         rows = max(self.lengths(context))
         arrays = []
@@ -78,9 +79,7 @@ class UnnestedArrays:
         return arrays
 
 
-def as_unnested_arrays(
-    relation: Relation, context: StatementContext, *, allows_casts: bool = False
-) -> UnnestedArrays | None:
+def as_unnested_arrays(relation: Relation, *, allows_casts: bool = False) -> UnnestedArrays | None:
     """Return the relation as UnnestedArrays if it only outputs the elements of constant arrays, or else None.
 
     The elements must be unchanged, except for implicit casts with ``allows_casts``.
@@ -90,7 +89,7 @@ def as_unnested_arrays(
     if isinstance(source, Project):
         items, source = source.items, source.child
     arguments = _unnest_arguments(source)
-    if not arguments or not is_open(AccessPath.UNNESTED_ARRAYS, context.settings):
+    if not arguments:
         return None
     if items is None:
         items = tuple([Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in output_columns(source)])

@@ -31,7 +31,7 @@ from cratepy.execution.rows.array_groups import (
     group_rows,
     is_plain_aggregate,
 )
-from cratepy.execution.rows.executor import Declined
+from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.model.plan.expressions import Aggregate, Column, Expression
@@ -87,7 +87,7 @@ def group_blocks(step: Aggregation, blocks: Sequence[BlockRows]) -> pa.RecordBat
             if found * total > limits.BLOCK_GROUPS_MAX * rows or size > limits.BLOCK_GROUPS_BYTES_MAX:
                 return None  # At this rate there would be too many groups, or their keys are too long.
         return _merge(step, [pa.concat_arrays(column) for column in zip(*parts, strict=True)], found)
-    except Declined:
+    except NeedsEngine:
         return None
 
 
@@ -125,19 +125,19 @@ def _is_plain_key(key: Expression) -> bool:
 def _encode_key(key: Expression, block: BlockRows) -> Codes:
     """Return the codes of a plain key for the rows of a block.
 
-    Raise Declined if its time buckets have none, or if its strings may take too much memory to be copied.
+    Raise NeedsEngine if its time buckets have none, or if its strings may take too much memory to be copied.
     """
     if isinstance(key, Column):
         source = block.source_of(key.id)
         if key.type.kind == TypeKind.TEXT:
             chunk = block.statistics(source)
             if chunk is None or max(chunk.size, chunk.raw_size) > limits.BLOCK_GROUPS_BYTES_MAX // 4:
-                raise Declined
+                raise NeedsEngine
         return block.codes(source) or encode_values(block.column(source))
     bucket = as_time_bucket(key)
     assert bucket is not None
     if (codes := encode_buckets(bucket, block.column(block.source_of(bucket.column.id)))) is None:
-        raise Declined
+        raise NeedsEngine
     return codes
 
 

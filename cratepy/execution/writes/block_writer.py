@@ -36,7 +36,7 @@ from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.routing.router import StartedWrite, WriteReport, WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.coercion import coerce_column
-from cratepy.execution.writes.rows.id_pools import IdPools, RowTurns
+from cratepy.execution.writes.rows.id_pools import IdPools, RoutedIds, RowTurns
 from cratepy.execution.writes.rows.identity import TakeIds, assign_partition_shards
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout, make_layout
 from cratepy.execution.writes.rows.program import WriteProgram
@@ -57,7 +57,7 @@ from cratepy.model.cluster.partitions import partitions_of, resolve_shard_key
 from cratepy.model.cluster.routing import IdGenerator
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, take_path
 from cratepy.records import dataclass
 from cratepy.storage.rows.ids import ids_at
 from cratepy.types.arrow import stored_type
@@ -143,7 +143,7 @@ class BlockWriter:
         type. ``errors`` has the rows that have already failed, and ``absent`` has, for each target, the rows that omit
         it.
         """
-        block, _ = await self._build(
+        block, _ = await self.build_and_start_write(
             program, lambda _: columns, count, context, is_raw=is_raw, errors=errors, absent=absent, starts_write=False
         )
         return block
@@ -158,6 +158,9 @@ class BlockWriter:
         is_raw: bool,
         only_if_new: bool = False,
         may_inline: bool = True,
+        errors: dict[int, CrateError] | None = None,
+        absent: Mapping[str, Sequence[int]] | None = None,
+        starts_write: bool = True,
     ) -> tuple[RowBlock, StartedWrite | None]:
         """Build complete rows like `build`, and try to write them to their shards on the same thread.
 
@@ -166,37 +169,6 @@ class BlockWriter:
         nothing is written if one of the keys may exist. This saves a thread switch, and ``read`` runs on that thread
         too. Without ``may_inline`` even a few rows go to a thread, as they must if their values may be large. The
         caller must call `write` afterwards in either case.
-        """
-        return await self._build(
-            program,
-            read,
-            count,
-            context,
-            is_raw=is_raw,
-            errors=None,
-            absent=None,
-            starts_write=True,
-            only_if_new=only_if_new,
-            may_inline=may_inline,
-        )
-
-    async def _build(
-        self,
-        program: WriteProgram,
-        read: ReadColumns,
-        count: int,
-        context: StatementContext,
-        *,
-        is_raw: bool,
-        errors: dict[int, CrateError] | None,
-        absent: Mapping[str, Sequence[int]] | None,
-        starts_write: bool,
-        only_if_new: bool = False,
-        may_inline: bool = True,
-    ) -> tuple[RowBlock, StartedWrite | None]:
-        """Complete the rows of a write, allocating sequence values and evolving the schema as needed.
-
-        Also return the write if it was already started, or else None.
         """
         definition = definition_of(self._cluster, program.table_uuid, program.table)
         is_small = count <= limits.WRITE_INLINE_ROWS and count * len(program.targets) <= limits.BULK_INLINE_VALUES
@@ -219,7 +191,7 @@ class BlockWriter:
                 layout, count, {}, dict(errors or {}), unnamed, has_older_nodes=has_older_nodes(self._cluster)
             )
             block.may_widen_numerics = may_widen_numerics(self._cluster)
-            block.recognizes_objects = is_open(AccessPath.KNOWN_OBJECTS, context.settings)
+            block.paths = context
             fill = partial(self._fill, block, program, read, numbers, context, is_raw=is_raw)
             block.warnings = context.warnings
             started: StartedWrite | None = None
@@ -322,14 +294,19 @@ class BlockWriter:
 
     def _choose_ids(self, block: RowBlock, context: StatementContext) -> None:
         """Give the rows ids that keep them on one shard, if they are routed by generated ids and that pays."""
-        if _uses_id_pools(block.layout, context):
-            block.ids, block.routing_hashes = self._id_pools.take(block.count, block.layout.definition) or ((), None)
+
+        def take_ids() -> RoutedIds | Declined:
+            ids = self._id_pools.take(block.count, block.layout.definition)
+            return ids or Declined("the batch is very small, or too large a share of its table")
+
+        if _is_routed_by_new_ids(block.layout):
+            block.ids, block.routing_hashes = run_path(AccessPath.ID_POOLS, context, take_ids) or ((), None)
 
     def row_ids(self, layout: TableLayout, context: StatementContext) -> TakeIds:
         """Return the source of the generated id of a single row, which keeps consecutive rows on one
         shard if it can.
         """
-        if _uses_id_pools(layout, context):
+        if _is_routed_by_new_ids(layout) and take_path(AccessPath.ID_POOLS, context):
             return lambda _count: [self._row_turns.take(layout.definition, layout.shard_of)]
         return self._ids.take
 
@@ -487,9 +464,9 @@ def _check_partition_blocks(block: RowBlock, state: ClusterState) -> None:
             check_blocks(state.tables[uuid].definition, "INSERT")
 
 
-def _uses_id_pools(layout: TableLayout, context: StatementContext) -> bool:
-    """Return True if the table's rows are routed by generated ids, and the statement may choose those."""
-    return not layout.key and layout.routing is None and is_open(AccessPath.ID_POOLS, context.settings)
+def _is_routed_by_new_ids(layout: TableLayout) -> bool:
+    """Return True if the table's rows are routed by generated ids."""
+    return not layout.key and layout.routing is None
 
 
 def _make_row_writes(

@@ -36,7 +36,6 @@ from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn, c
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import subexpressions
-from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
 from cratepy.types.casts import has_time_form
@@ -68,7 +67,7 @@ def bulk_columns(
     width = len(plan.rows)
     bulk = _BulkEvaluator(given, items, engine, context, {}, {})
     raw = raw_targets(plan, layout)
-    known = layout.known_objects if is_open(AccessPath.KNOWN_OBJECTS, context.settings) else {}
+    known = layout.find_known_objects(context)
 
     def read(name: str, expression: Expression) -> TargetValues:
         if name in raw:
@@ -144,7 +143,7 @@ def cast_elements(
     parameter, errors = Parameter(0, cast.argument.type), dict[int, CrateError]()
     expression = replace(cast, argument=parameter)
     bulk = _BulkEvaluator([values], len(values), engine, context, errors, errors)
-    known = layout.known_objects.get(name) if is_open(AccessPath.KNOWN_OBJECTS, context.settings) else None
+    known = layout.find_known_objects(context).get(name)
     if known is not None and known.parameter_of(expression) is not None:
         found: TargetValues = bulk.object_column(expression, parameter, known)
     else:

@@ -27,7 +27,7 @@ from cratepy.execution.writes.rows.row_expressions import is_deterministic
 from cratepy.future import Future
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumns, concat_parameters
 from cratepy.model.plan.plans import InsertPlan, StatementContext
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
 from cratepy.records import dataclass
 
 #: Writes rows that have been built, and returns an item for each row of parameters.
@@ -50,14 +50,14 @@ def can_combine(plan: InsertPlan, _layout: TableLayout) -> bool:
     return all(map(is_deterministic, (*plan.rows[0], *(item.expression for item in items))))
 
 
-def is_small_request(rows: ParameterColumns, context: StatementContext) -> bool:
-    """Return True if a request is small enough to join others, and its session allows that."""
-    return (
-        len(rows) <= limits.COMBINED_REQUEST_ROWS_MAX
-        and 0 < rows.source_bytes <= limits.COMBINED_REQUEST_BYTES_MAX
-        and not context.calls_user_functions
-        and is_open(AccessPath.COMBINED_INSERTS, context.settings)
-    )
+def may_join(rows: ParameterColumns, context: StatementContext, *, is_combinable: bool) -> bool:
+    """Return True if a request may wait for others. ``is_combinable`` is the answer of `can_combine` for its plan."""
+    if len(rows) > limits.COMBINED_REQUEST_ROWS_MAX or not 0 < rows.source_bytes <= limits.COMBINED_REQUEST_BYTES_MAX:
+        return False
+    if is_combinable and not context.calls_user_functions:
+        return may_try(AccessPath.COMBINED_INSERTS, context)
+    note_path(AccessPath.COMBINED_INSERTS, context, "its rows depend on more than their parameters")
+    return False
 
 
 @dataclass(slots=True)
@@ -108,12 +108,14 @@ class InsertCombiner:
             group = _Group(context, {answer: rows})
             await self._gather(key, group, answer)
             if len(group.requests) == 1:
+                note_path(AccessPath.COMBINED_INSERTS, context, "no other request arrived in time")
                 with self._holding_back(key):
                     finish = await build(rows)
                 return await finish()
             # The task belongs to no request, so that killing one does not stop the others.
             trio.lowlevel.spawn_system_task(self._write_group, key, group, build)
         items = await group.wait(answer)
+        note_path(AccessPath.COMBINED_INSERTS, context, "the combined rows were refused" if items is None else "")
         return await (await build(rows))() if items is None else items
 
     async def _gather(self, key: _Key, group: _Group, own: _Answer) -> None:

@@ -23,7 +23,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, StaleRouting
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result
-from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, UnnestedArrays, as_unnested_arrays
+from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, NEEDS_CONVERSION, UnnestedArrays, as_unnested_arrays
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.writes.block_writer import (
     DUPLICATE_KEY_MESSAGE,
@@ -33,7 +33,7 @@ from cratepy.execution.writes.block_writer import (
     first_error,
 )
 from cratepy.execution.writes.bulk_rows import bulk_columns, cast_elements
-from cratepy.execution.writes.combining import FinishBulk, InsertCombiner, can_combine, is_small_request
+from cratepy.execution.writes.combining import FinishBulk, InsertCombiner, can_combine, may_join
 from cratepy.execution.writes.in_order import skip_rows_after_failure
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.routing.pending import PendingWrite, try_single_row_write
@@ -47,11 +47,11 @@ from cratepy.execution.writes.rows.program import RowProgramCache, compile_row_i
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
-from cratepy.execution.writes.single_changes import SingleRowChanges
+from cratepy.execution.writes.single_changes import MUST_WAIT, NEEDS_COLUMNS, SingleRowChanges
 from cratepy.model.plan.expressions import Cast, Expression, Literal
 from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, run_path_async
 
 #: Runs a query on behalf of a statement, and returns a Result from which to receive batches.
 RunQuery = Callable[[QueryPlan, StatementContext], Awaitable[Result]]
@@ -100,18 +100,21 @@ class InsertExecutor:
 
         Raises CrateError, or StaleRouting if nothing was written.
         """
-        if plan.rows is None or len(plan.rows) != 1 or not is_open(AccessPath.SINGLE_WRITES, context.settings):
+        if plan.rows is None or len(plan.rows) != 1:
             return None
+        return run_path(AccessPath.SINGLE_WRITES, context, self._begin_row, plan, context)
+
+    def _begin_row(self, plan: InsertPlan, context: StatementContext) -> PendingWrite | Declined:
         layout = self._layout(plan)
         insert = self._singles.of(plan, layout)
         row = None if insert is None else insert.build_row(context, self._blocks.row_ids(layout, context))
         if insert is None or row is None:
-            return None
+            return NEEDS_COLUMNS
         if insert.change is not None:
-            return self._changes.begin_upsert(insert, row[0], row[1], context)
+            return self._changes.begin_upsert(insert.change, *row, context)
         outcome_of = _duplicate_is_skipped if insert.skips_duplicates else _duplicate_is_error
         shard_key = insert.shard_key_of(self._cluster.state, *row)
-        return self._router.write_row_nowait(layout.definition, shard_key, "insert", *row, outcome_of)
+        return self._router.write_row_nowait(layout.definition, shard_key, "insert", *row, outcome_of) or MUST_WAIT
 
     async def _insert_values(self, plan: InsertPlan, context: StatementContext) -> Result:
         """Execute INSERT … VALUES. Write nothing if a row is invalid, and raise the first error if a write fails.
@@ -202,16 +205,19 @@ class InsertExecutor:
             finally:
                 await batches.aclose()
 
-        async def write_elements(arrays: UnnestedArrays) -> bool:
+        async def write_elements(arrays: UnnestedArrays) -> bool | Declined | None:
+            if not 0 < (count := max(arrays.lengths(context))) <= BATCH_ROWS:
+                return None  # The query makes the batches, by the same path.
             await gate.acquire()
             try:
-                await write(partial(self._read_unnested, plan, arrays, context), max(arrays.lengths(context)), 0)
+                await write(partial(self._read_unnested, plan, arrays, context), count, 0)
             except _NeedsQuery:
-                return False
+                return NEEDS_CONVERSION
             return True
 
-        arrays = _single_batch_unnest(query, context)
-        if arrays is None or not await write_elements(arrays):
+        is_plain = len(query.phases) == 1 and not query.subplans
+        arrays = as_unnested_arrays(query.phases[0].relation, allows_casts=True) if is_plain else None
+        if arrays is None or not await run_path_async(AccessPath.UNNESTED_ARRAYS, context, write_elements, arrays):
             await write_batches()
         if failures:
             if not written and not any(isinstance(error, OutcomeUnknown) for error in failures):
@@ -269,10 +275,9 @@ class InsertExecutor:
             if written is not None:
                 return [BulkItem(written)]
         build = partial(self._build_bulk, plan, context, stops_at_error)
-        is_small = isinstance(parameter_rows, ParameterColumns) and is_small_request(parameter_rows, context)
-        if is_small and not stops_at_error and self._combinable.of(plan, layout):
-            assert isinstance(parameter_rows, ParameterColumns)
-            return await self._combiner.insert(plan, context, parameter_rows, build)
+        if isinstance(parameter_rows, ParameterColumns) and not stops_at_error:
+            if may_join(parameter_rows, context, is_combinable=bool(self._combinable.of(plan, layout))):
+                return await self._combiner.insert(plan, context, parameter_rows, build)
         finish = await build(parameter_rows)
         return await finish()
 
@@ -335,14 +340,6 @@ class _NeedsQuery(Exception):
     """
 
 
-def _single_batch_unnest(query: QueryPlan, context: StatementContext) -> UnnestedArrays | None:
-    """Return the arrays of a query that only unnests arrays into exactly one batch of rows, or else None."""
-    if len(query.phases) != 1 or query.subplans:
-        return None
-    arrays = as_unnested_arrays(query.phases[0].relation, context, allows_casts=True)
-    return arrays if arrays is not None and 0 < max(arrays.lengths(context)) <= BATCH_ROWS else None
-
-
 async def _combine_small_batches(result: Result) -> AsyncGenerator[pa.RecordBatch, None]:
     """Yield the batches of a result, with runs of small ones concatenated, because each batch costs a durable write."""
     held: list[pa.RecordBatch] = []
@@ -386,8 +383,9 @@ def _evaluate_values_list(
     width = len(plan.targets)
     expressions = [expression for row in plan.rows for expression in row]
     raw = raw_targets(plan, layout)
-    for index, name in enumerate(plan.targets if is_open(AccessPath.KNOWN_OBJECTS, context.settings) else ()):
-        if name not in raw and (known := layout.known_objects.get(name)) is not None:
+    known_objects = layout.find_known_objects(context)
+    for index, name in enumerate(plan.targets):
+        if name not in raw and (known := known_objects.get(name)) is not None:
             expressions[index::width] = [_skip_object_cast(one, known, context) for one in expressions[index::width]]
     values = target_values(expressions, [name in raw for name in plan.targets] * len(plan.rows), context)
     return [values[i::width] for i in range(width)], len(plan.rows)

@@ -1,7 +1,7 @@
 """Starts an UPDATE, upsert or DELETE of one row by its key, inline on the event loop.
 
 This fast path needs no search and no Arrow, only one read of the row on its primary. It gives the same result as the
-general path (:mod:`~cratepy.execution.writes.update_delete`), which takes over whenever a function here returns None
+general path (:mod:`~cratepy.execution.writes.update_delete`), which takes over whenever a function here declines
 without having written anything.
 
 An update or upsert qualifies if its primary is on this node and its plan compiles to a
@@ -11,6 +11,8 @@ reads it again.
 
 from __future__ import annotations
 
+from typing import Final
+
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import PartitionUnknown
 from cratepy.execution.scan.key_reads import KeyReads
@@ -19,16 +21,18 @@ from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.program import (
     RowChange,
-    RowInsert,
     RowProgramCache,
     compile_row_change,
     update_changes,
 )
 from cratepy.model.cluster.partitions import resolve_shard_key, shard_key_of_id
 from cratepy.model.plan.plans import DeletePlan, StatementContext, UpdatePlan, key_read
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.rows.tuple_rows import TupleRow
+
+NEEDS_COLUMNS: Final = Declined("a column, an expression or a value needs the general path")
+MUST_WAIT: Final = Declined("the row's primary is not on this node, or cannot take it at once")
 
 
 class SingleRowChanges:
@@ -48,29 +52,28 @@ class SingleRowChanges:
 
         Raises CrateError, or StaleRouting if nothing was written.
         """
-        if not is_open(AccessPath.SINGLE_WRITES, context.settings):
-            return None
-        change = self._updates.of(plan, layout)
-        row_id = None if change is None else self._id(plan, context)
-        return None if change is None or row_id is None else self._begin(change, row_id, None, context)
+        return run_path(AccessPath.SINGLE_WRITES, context, self._update, plan, layout, context)
+
+    def _update(
+        self, plan: UpdatePlan, layout: TableLayout, context: StatementContext
+    ) -> PendingWrite | Declined | None:
+        if (change := self._updates.of(plan, layout)) is None:
+            return NEEDS_COLUMNS if is_by_one_key(plan) else None
+        row_id = self._key_reads.single_id(plan.find, context)
+        return NEEDS_COLUMNS if row_id is None else self._begin(change, row_id, None, context)
 
     def begin_upsert(
-        self, insert: RowInsert, row_id: str, proposed: TupleRow, context: StatementContext
-    ) -> PendingWrite | None:
-        """Start a single-row INSERT … ON CONFLICT DO UPDATE on a local primary without waiting.
-
-        Return None if nothing was done.
-        """
-        assert insert.change is not None
-        return self._begin(insert.change, row_id, proposed, context)
+        self, change: RowChange, row_id: str, proposed: TupleRow, context: StatementContext
+    ) -> PendingWrite | Declined:
+        """Start a single-row INSERT … ON CONFLICT DO UPDATE on a local primary without waiting."""
+        return self._begin(change, row_id, proposed, context)
 
     def _begin(
         self, change: RowChange, row_id: str, proposed: TupleRow | None, context: StatementContext
-    ) -> PendingWrite | None:
+    ) -> PendingWrite | Declined:
         """Read a row from its local primary and write the changed row, or insert ``proposed`` if it does not exist.
 
-        If it does not exist and ``proposed`` is None, the pending write has a row count of 0. Return None if nothing
-        was done and the general path must run.
+        If it does not exist and ``proposed`` is None, the pending write has a row count of 0.
         """
         layout, state = change.layout, self._cluster.state
         shard_key = (
@@ -79,51 +82,46 @@ class SingleRowChanges:
         try:
             definition, shard = resolve_shard_key(state, layout.definition, shard_key)
         except PartitionUnknown:
-            return None
+            return MUST_WAIT
         copy, term = self._router.local_primary(state, definition, shard)
         if copy is None:
-            return None
+            return MUST_WAIT
         (found,) = copy.get((row_id,), ("_seq_no", "_primary_term", *layout.schema.names))
         if found is None and proposed is None:
             return pending_local_write(self._primary, copy, copy.position, 0, resolve_as_not_written)
+        write = self._router.write_local_row_nowait
         if found is None:
-            return self._router.write_local_row_nowait(
-                definition, copy, "insert", row_id, proposed, _retry_if_rejected, primary_term=term
+            return (
+                write(definition, copy, "insert", row_id, proposed, _retry_if_rejected, primary_term=term) or MUST_WAIT
             )
         seq_no, seen_term, *before = found
         changed = change.apply(context, before, None if proposed is None else proposed.values)
         if changed is None:
-            return None
-        return self._router.write_local_row_nowait(
-            definition,
-            copy,
-            "index",
-            row_id,
-            changed,
-            _retry_if_rejected,
-            primary_term=term,
-            expected=(seq_no, seen_term),
+            return NEEDS_COLUMNS
+        expected = seq_no, seen_term
+        pending = write(
+            definition, copy, "index", row_id, changed, _retry_if_rejected, primary_term=term, expected=expected
         )
+        return pending or MUST_WAIT
 
     def begin_delete(self, plan: DeletePlan, layout: TableLayout, context: StatementContext) -> PendingWrite | None:
         """Start a single-row DELETE by key, locally or on another node, without waiting.
 
         Return None if nothing was done.
         """
-        if not is_by_one_key(plan) or layout.routing is not None or layout.partitioned_by:
+        if not is_by_one_key(plan):
             return None
-        if not is_open(AccessPath.SINGLE_WRITES, context.settings):
-            return None
-        row_id = self._id(plan, context)
-        if row_id is None:
-            return None
-        return self._router.write_row_nowait(
-            layout.definition, layout.shard_of(row_id), "delete", row_id, None, _delete_rowcount
-        )
+        return run_path(AccessPath.SINGLE_WRITES, context, self._delete, plan, layout, context)
 
-    def _id(self, plan: UpdatePlan | DeletePlan, context: StatementContext) -> str | None:
-        """Return the id of the row to change, or None unless the plan looks up one integer or string key."""
-        return self._key_reads.single_id(plan.find, context)
+    def _delete(self, plan: DeletePlan, layout: TableLayout, context: StatementContext) -> PendingWrite | Declined:
+        is_routed_by_key = layout.routing is None and not layout.partitioned_by
+        if not is_routed_by_key or (row_id := self._key_reads.single_id(plan.find, context)) is None:
+            return NEEDS_COLUMNS
+        shard = layout.shard_of(row_id)
+        return (
+            self._router.write_row_nowait(layout.definition, shard, "delete", row_id, None, _delete_rowcount)
+            or MUST_WAIT
+        )
 
 
 def _retry_if_rejected(is_refused: bool) -> int | None:

@@ -77,11 +77,6 @@ class AccessPath(StrEnum):
         "`SELECT count(*) FROM t`",
         "A scan counts the rows.",
     )
-    CONSTANT_ROWS = (
-        "constant_rows", _READS, "execution.rows.constant_rows",
-        "A SELECT of literals and parameters without FROM",
-        "The engine runs it.",
-    )
     UNNESTED_ARRAYS = (
         "unnested_arrays", _BOTH, "execution.rows.unnested_arrays",
         "Arrays that come with the statement, as in `SELECT * FROM unnest($1, $2)` or `SELECT unnest($1), "
@@ -90,19 +85,20 @@ class AccessPath(StrEnum):
     )
     FEW_ROWS = (
         "few_rows", _READS, "execution.rows.executor",
-        "Filters, projections, sorts and counts over a few rows, computed in Python",
+        "A SELECT without FROM, and filters, projections, sorts and counts over a few rows, computed in Python",
         "The engine runs them.",
     )
     SMALL_BATCHES = (
-        "small_batches", _READS, "execution.rows.array_executor",
+        "small_batches", _BOTH, "execution.rows.array_executor, execution.engine.direct_kernels",
         "Simple aggregations, sorts, limits and unions over up to 65,536 rows, or twice as many that are only "
-        "grouped, computed with NumPy",
+        "grouped, and the expressions of a write, such as `date_trunc('day', ts)`. NumPy and Arrow compute them.",
         "The engine runs them.",
     )
     SHORT_FRAGMENTS = (
-        "short_fragments", _READS, "execution.local_operators",
-        "Fragments over few rows, run in one call of the engine",
-        "The engine streams the result.",
+        "short_fragments", _READS, "execution.distributed.short_queries, execution.local_operators",
+        "Phases over few rows, which run in one call. A query of such phases needs no task of its own, and each other "
+        "node replies to one request with its rows.",
+        "The engine streams its results, and rows travel between nodes in streams.",
     )
     TOP_K = (
         "top_k", _READS, "sql.plan.optimizer, execution.scan.top_k",
@@ -234,12 +230,6 @@ class AccessPath(StrEnum):
         "`ORDER BY count(…) DESC LIMIT k` above groups that are merged on several nodes",
         "All partial groups are exchanged.",
     )
-    SMALL_QUERIES = (
-        "small_queries", _READS, "execution.distributed.small_queries",
-        "Queries that read small tables, or look up few rows of large ones, on other nodes. Each node replies to one "
-        "request with its rows.",
-        "The rows travel in streams.",
-    )
     SINGLE_WRITES = (
         "single_writes", _WRITES, "execution.writes.rows.program",
         "INSERT, UPDATE and DELETE of one row by its key",
@@ -249,11 +239,6 @@ class AccessPath(StrEnum):
         "known_objects", _WRITES, "execution.writes.rows.known_objects",
         "Written objects that have no new key and whose values already have the right types",
         "Every key is cast and fitted.",
-    )
-    DIRECT_KERNELS = (
-        "direct_kernels", _WRITES, "execution.engine.direct_kernels",
-        "Generated columns and other expressions of a write, such as `date_trunc('day', ts)`",
-        "They are computed row by row or by the engine.",
     )
     ID_POOLS = (
         "id_pools", _WRITES, "execution.writes.rows.id_pools",
@@ -278,6 +263,9 @@ _BY_NAME: Final = {path.value: path for path in AccessPath}
 #: The names of earlier versions, which are still accepted: each with the path that now does its job, or None.
 FORMER_NAMES: Final[Mapping[str, AccessPath | None]] = {
     "key_texts": AccessPath.PLAN_TEMPLATES,
+    "constant_rows": AccessPath.FEW_ROWS,
+    "direct_kernels": AccessPath.SMALL_BATCHES,
+    "small_queries": AccessPath.SHORT_FRAGMENTS,
 }
 
 

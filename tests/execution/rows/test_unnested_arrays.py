@@ -26,9 +26,9 @@ EMPTY_ROW = Values(rows=((),), columns=())
 
 def _rows(relation: Relation, *parameters: Any) -> list[list[dict[str, Any]]] | None:
     context = statement("n1", parameters=parameters)
-    found = as_unnested_arrays(relation, context)
+    found = as_unnested_arrays(relation)
     batches = None if found is None else found.batches(context)
-    return None if batches is None else [batch.to_pylist() for batch in batches]
+    return [batch.to_pylist() for batch in batches] if isinstance(batches, list) else None
 
 
 @pytest.mark.parametrize(
@@ -49,9 +49,9 @@ def test_array_elements_become_rows_and_shorter_arrays_are_padded(relation: Rela
 def test_integers_are_widened_to_the_column_type() -> None:
     wider = Project(UNNEST, (Item(3, "a", Cast(COLUMN, BIGINT)), OTHER))
     context = statement("n1", parameters=([1], []))
-    found = as_unnested_arrays(wider, context)
+    found = as_unnested_arrays(wider)
     assert found is not None
-    (batch,) = found.batches(context) or ()
+    (batch,) = found.batches(context)
     assert str(batch.schema.field("c3").type) == "int64"
 
 

@@ -10,6 +10,7 @@ import trio
 
 from cratepy.errors import CrateError
 from cratepy.execution.writes.single_changes import SingleRowChanges
+from cratepy.future import Future
 from cratepy.model.plan.expressions import Column, Parameter
 from cratepy.model.plan.plans import ConflictAction, StatementContext
 from cratepy.model.plan.relations import Item
@@ -66,7 +67,7 @@ class FastPathSwitch:
     def _wrapped(self, method: Any) -> Any:
         def tried(singles: SingleRowChanges, *arguments: Any) -> Any:
             pending = method(singles, *arguments) if self.is_open else None
-            self.taken += pending is not None
+            self.taken += isinstance(pending, Future)
             return pending
 
         return tried

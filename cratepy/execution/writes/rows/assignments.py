@@ -30,7 +30,6 @@ from cratepy.model.catalog.guessed_types import is_guessed_at, takes_raw_values,
 from cratepy.model.plan.expressions import Cast, Column, Expression, Literal, Parameter, SubqueryValue
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
-from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow
 from cratepy.types.casts import to_json_value
@@ -90,7 +89,7 @@ def apply_changes(
     subquery results. ``assigned`` has the assignments' values if the caller has already computed them.
     """
     block = RowBlock(layout, count, dict(image), has_older_nodes=has_older_nodes, may_widen_numerics=may_widen_numerics)
-    block.recognizes_objects = is_open(AccessPath.KNOWN_OBJECTS, context.settings)
+    block.paths = context
     columns = {**image, **(others or {})}
     values: Sequence[pa.Array | list[Any]] | None = assigned
     block.warnings = context.warnings

@@ -20,6 +20,7 @@ from cratepy.execution.writes.rows.objects import fit_objects, guess_type
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, encode_json_column
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, too_many_columns
+from cratepy.model.settings.access_paths import AccessPath, note_path
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import UNDEFINED, DataType, TypeKind, innermost, is_undetermined
 from cratepy.types.input_casts import convert_values
@@ -45,6 +46,7 @@ def coerce_column(
     column = block.layout.find(name)
     if isinstance(values, EncodedObjects):
         if values.column is column:
+            note_path(AccessPath.KNOWN_OBJECTS, block.paths)
             block.columns[values.column.oid] = values.to_array()
             return
         # The column has changed since they were checked.
@@ -76,6 +78,7 @@ def _coerce_objects(
 ) -> DataType:
     """Fit objects to their column and store them in the block. Return the type that the column needs for them."""
     if isinstance(values, FittedObjects) and values.column is column and not block.errors:
+        note_path(AccessPath.KNOWN_OBJECTS, block.paths)
         fitted, data_type = list(values), column.type
     else:
         fitted, data_type = fit_objects(
@@ -85,7 +88,7 @@ def _coerce_objects(
             errors=block.errors,
             guesses=InferredTypeTracker(column.name, block),
             block=block,
-            known=block.layout.known_objects[column.name] if block.recognizes_objects else None,
+            known=block.layout.find_known_objects(block.paths).get(column.name),
         )
     is_text = column.type.kind == TypeKind.OBJECT
     block.columns[column.oid] = encode_json_column(fitted) if is_text else column_of_values(fitted, column.type)

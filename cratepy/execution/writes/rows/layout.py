@@ -14,6 +14,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, Subcolumn, get_key_column
 from cratepy.model.cluster.partitions import partition_columns
 from cratepy.model.cluster.routing import clustered_position, routing_column, shard_router
+from cratepy.model.settings.access_paths import AccessPath, PathScope, may_try
 from cratepy.records import dataclass
 from cratepy.storage.rows.missing_values import stored_field
 from cratepy.storage.text.fields import costly_fields
@@ -51,6 +52,10 @@ class TableLayout:
     shard_of: Callable[[str], int]
     #: The check for each column that holds objects, by name.
     known_objects: dict[str, KnownObjects]
+
+    def find_known_objects(self, scope: PathScope) -> dict[str, KnownObjects]:
+        """Return ``known_objects``, or nothing if a statement has closed that path."""
+        return self.known_objects if self.known_objects and may_try(AccessPath.KNOWN_OBJECTS, scope) else {}
 
     def column(self, name: str) -> ColumnDefinition:
         return self.columns[self.position_by_name[name]]

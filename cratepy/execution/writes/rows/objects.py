@@ -31,6 +31,7 @@ from cratepy.functions.stored_keys import read_stored_value
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts
 from cratepy.model.catalog.names import check_key_name
 from cratepy.model.catalog.schema import Keys, too_many_columns
+from cratepy.model.settings.access_paths import AccessPath, note_path
 from cratepy.records import dataclass
 from cratepy.types.canonical_strings import spell_non_finite
 from cratepy.types.cast_rules import stored_common_type
@@ -113,6 +114,9 @@ def fit_objects(
     recognizes are not walked again.
     """
     fitted, others = (list(values), range(len(values))) if known is None else known.convert_all(values)
+    if known is not None and block is not None:
+        reason = "each object has a new key or needs a cast" if len(others) == len(values) else ""
+        note_path(AccessPath.KNOWN_OBJECTS, block.paths, reason)
     for row in errors:
         fitted[row] = None
     if not others:

@@ -56,7 +56,7 @@ from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.plans import InsertPlan, StatementContext, UpdatePlan
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import column_ids
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
 from cratepy.records import dataclass
 from cratepy.storage.rows.missing_values import fill_missing, stored_field
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -293,7 +293,7 @@ class RowInsert:
         Return its id and the row, or None if it must take the columnar path: the general path for batches of rows,
         which also reports the errors of an invalid row.
         """
-        if self.objects and not is_open(AccessPath.KNOWN_OBJECTS, context.settings):
+        if self.objects and not may_try(AccessPath.KNOWN_OBJECTS, context):
             return None
         row = list(self.literals)
         given = context.parameters
@@ -318,6 +318,8 @@ class RowInsert:
         for position in self.required:
             if row[position] is None:
                 return None
+        if self.objects:
+            note_path(AccessPath.KNOWN_OBJECTS, context)
         return self.id_of(row, take_ids), TupleRow(self.layout.schema, row)
 
 

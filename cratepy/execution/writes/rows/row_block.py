@@ -19,6 +19,7 @@ from cratepy.execution.writes.rows.known_objects import distinct_objects
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.model.catalog.schema import Keys, allowed_columns, total_columns
 from cratepy.model.cluster.partitions import PartitionValues
+from cratepy.model.settings.access_paths import PathScope, PlanningScope
 from cratepy.records import dataclass
 
 #: The values of one target column: a list of SQL values, or an array in the execution or storage representation.
@@ -64,8 +65,8 @@ class RowBlock:
     has_older_nodes: bool = False
     #: False if some node of the cluster cannot give a guessed numeric more digits.
     may_widen_numerics: bool = True
-    #: False if every object must take the general path; see :mod:`~cratepy.execution.writes.rows.known_objects`.
-    recognizes_objects: bool = True
+    #: The statement's switches and notes of access paths.
+    paths: PathScope = field(default_factory=PlanningScope)
     #: The inferred integer columns and keys that get their first value beyond 2**53 from these rows.
     large_integers: set[tuple[str, Keys]] = field(default_factory=set)
     #: The rows with a value that was kept without a sub-column, by column name, keys and reason.
