@@ -20,17 +20,23 @@ from cratepy.model.plan.expressions import Call, Expression, InList
 from cratepy.model.plan.plans import HashPartition, Phase, ShardSource, StatementContext
 from cratepy.model.plan.relations import ExchangeInput, Relation, Scan, SystemScan, children, with_children
 from cratepy.model.plan.walk import has_subquery_or_recursion, operators, unwrap_key_column
+from cratepy.model.settings.access_paths import AccessPath, PathScope, note_path
 from cratepy.types.data_types import DataType, TypeKind
 
 
 def prune_phases(
-    phases: tuple[Phase, ...], state: ClusterState, context: StatementContext | None = None
+    phases: tuple[Phase, ...],
+    state: ClusterState,
+    context: StatementContext | None = None,
+    *,
+    paths: PathScope | None = None,
 ) -> tuple[Phase, ...]:
     """Return the phases without the shards that their filters rule out, and without the nodes that are then idle.
 
     Without a context, only literals count. With one, the phases must have been pruned by their literals already.
+    The outcome is noted in the context, or else in ``paths``.
     """
-    pruned = tuple([_prune_shards(phase, state, context) for phase in phases])
+    pruned = tuple([_prune_shards(phase, state, context, context or paths) for phase in phases])
     if all(after is before for after, before in zip(pruned, phases, strict=True)):
         return phases
     return _merge_local_phases(_drop_idle_nodes(pruned))
@@ -49,7 +55,9 @@ def _list_scans(phase: Phase) -> list[Scan]:
     return [operator for operator in operators(phase.relation) if isinstance(operator, Scan)] if phase.shards else []
 
 
-def _prune_shards(phase: Phase, state: ClusterState, context: StatementContext | None) -> Phase:
+def _prune_shards(
+    phase: Phase, state: ClusterState, context: StatementContext | None, paths: PathScope | None
+) -> Phase:
     """Return the phase with the shards that at least one of its scans needs, or the phase itself if that is all."""
     scans = _list_scans(phase)
     filters = [scan.filter for scan in scans if scan.filter is not None and _may_rule_out_shards(scan)]
@@ -69,6 +77,11 @@ def _prune_shards(phase: Phase, state: ClusterState, context: StatementContext |
             else:
                 needed[uuid] = known | {shard_of(value, state.tables[uuid].definition) for value in values}
     sources = tuple(_keep_needed_shards(phase.shards, needed, state))
+    if paths is not None and any(scan.routing_source for scan in scans):
+        if sources != phase.shards and any(numbers is not None for numbers in needed.values()):
+            note_path(AccessPath.SHARD_PRUNING, paths)
+        elif context is not None or all(map(is_foldable, filters)):
+            note_path(AccessPath.SHARD_PRUNING, paths, "the condition on the routing column rules out no shard")
     return phase if sources == phase.shards else replace(phase, shards=sources)
 
 

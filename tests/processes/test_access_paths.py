@@ -178,7 +178,7 @@ def test_explain_analyze_sees_the_writes_of_its_session(single: Client) -> None:
     assert "Execution: rows=2," in single.analyze("SELECT n FROM fresh")
 
 
-@pytest.mark.parametrize("closed", ["", "small_queries"])
+@pytest.mark.parametrize("closed", ["", "short_fragments"])
 def test_the_notes_of_other_nodes_reach_the_handler_node(spread: Client, cluster: Cluster, closed: str) -> None:
     spread.run("CREATE TABLE remote (n int) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 0)")
     spread.run("INSERT INTO remote VALUES (1), (2)")
@@ -196,7 +196,7 @@ def test_the_notes_of_other_nodes_reach_the_handler_node(spread: Client, cluster
         taken = _assert_same_paths(other, sql)
     spread.run("DROP TABLE remote")
     assert AccessPath.BLOCK_STATISTICS in taken
-    assert (AccessPath.SMALL_QUERIES in taken) == (not closed)
+    assert (AccessPath.SHORT_FRAGMENTS in taken) == (not closed)
 
 
 def test_a_closed_path_is_never_taken_and_says_so(client: Client) -> None:

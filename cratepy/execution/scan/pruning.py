@@ -44,7 +44,7 @@ from cratepy.model.plan.expressions import (
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExternalScan, Scan
 from cratepy.model.plan.walk import has_columns
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, may_try
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange, Scalar
 from cratepy.types.cast_rules import keeps_ticks
@@ -121,7 +121,7 @@ def column_ranges(scan: Scan | ExternalScan, context: StatementContext) -> tuple
     The result is empty if there is no filter or pruning by block statistics is disabled. Takes about 20 µs per
     comparison.
     """
-    if scan.filter is None or not is_open(AccessPath.BLOCK_STATISTICS, context.settings):
+    if scan.filter is None or not may_try(AccessPath.BLOCK_STATISTICS, context):
         return ()
     demands = _ConstraintBuilder(scan, context).constraints(scan.filter, is_negated=False)
     if demands is None:

@@ -342,8 +342,9 @@ def is_forced(scope: PathScope) -> bool:
 
     Closing ``short_fragments`` implies it.
     """
-    settings = scope.settings
-    return settings.get(FORCE_OPTIMIZATIONS) == "on" or not is_open(AccessPath.SHORT_FRAGMENTS, settings)
+    if (closed := scope.settings.get(CLOSED_PATHS)) and AccessPath.SHORT_FRAGMENTS in _parse_closed_paths(closed):
+        return True
+    return scope.settings.get(FORCE_OPTIMIZATIONS) == "on"
 
 
 def may_try(path: AccessPath, scope: PathScope) -> bool:
@@ -400,12 +401,6 @@ def _note_outcome(
     else:
         add_notes(scope.path_notes, {(path, reason): PathWork(seconds=time.perf_counter() - started)})
     return result
-
-
-def is_open(path: AccessPath, settings: Mapping[str, SettingValue]) -> bool:
-    """Return True unless the setting ``closed_access_paths`` disables this way of executing statements."""
-    closed = settings.get(CLOSED_PATHS)
-    return not closed or path not in _parse_closed_paths(closed)
 
 
 @functools.lru_cache(maxsize=limits.CLOSED_PATH_LISTS_MAX)

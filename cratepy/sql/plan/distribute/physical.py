@@ -103,7 +103,7 @@ def plan_query(
         last = builder.move_to_handler(distribute(relation, builder))
         builder.close(replace(last, relation=with_output(last.relation, wanted)), None)
         phases = prune_exchange_columns(tuple(builder.phases))
-        return QueryPlan(phases=prune_phases(phases, state), columns=wanted)
+        return QueryPlan(phases=prune_phases(phases, state, paths=paths), columns=wanted)
 
     subplans = tuple(
         SubPlan(slot=s.slot, kind=s.kind, plan=phases_of(s.relation, output_columns(s.relation)))
