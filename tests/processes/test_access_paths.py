@@ -79,7 +79,7 @@ def _create_tables(client: Client, directory: Path) -> None:
         _load(
             client, name, time_series.generate_series(10_000 // step, time_series.READING_INTERVAL_MS * step), directory
         )
-    client.run("CREATE TABLE hosts (id int PRIMARY KEY, name text) WITH (number_of_replicas = 'all')")
+    client.run("CREATE TABLE hosts (id int PRIMARY KEY, name text) WITH (number_of_replicas = '0-all')")
     client.run("INSERT INTO hosts VALUES (1, 'a'), (2, 'b')")
     client.run("REFRESH TABLE hosts")
     for _ in polls(30):
