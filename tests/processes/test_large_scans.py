@@ -173,19 +173,17 @@ def test_all_access_paths_give_the_same_answer(session, duck, sql):
 @pytest.mark.parametrize(
     ("path", "sql"),
     [
-        ("column_index", "SELECT * FROM facts WHERE k = 44"),
+        ("row_selection", "SELECT * FROM facts WHERE k = 44"),
+        ("row_selection", "SELECT * FROM facts WHERE s LIKE 'text number 9999%'"),
         ("row_selection", "SELECT sum(id) FROM logs WHERE level IN ('level 1', 'level 2') AND price > 1.5"),
-        ("code_filters", "SELECT sum(id) FROM logs WHERE agent LIKE '%name 1_'"),
-        ("late_reading", "SELECT * FROM facts ORDER BY s LIMIT 5"),
+        ("row_selection", "SELECT sum(id) FROM logs WHERE agent LIKE '%name 1_'"),
+        ("leading_rows", "SELECT * FROM facts ORDER BY s LIMIT 5"),
         ("join_filters", f"SELECT n FROM {FEW} d JOIN {GROUPED.format('k')} f USING (k)"),
     ],
 )
 def test_an_access_path_reads_fewer_rows(session, path, sql):
-    # Each of these also finds the rows of a simple condition.
-    rivals = {"column_index": "row_selection", "row_selection": "code_filters"}.get(path, "")
-    session.execute(f"SET closed_access_paths = '{rivals}'")
     assert any(figure(session, sql, "read") < ROWS / 20 for _ in polls(30))
-    session.execute(f"SET closed_access_paths = '{path}, {rivals}'")
+    session.execute(f"SET closed_access_paths = '{path}'")
     assert figure(session, sql, "read") > ROWS / 2
 
 
@@ -205,13 +203,6 @@ def test_min_and_max_read_only_the_blocks_that_hold_them_unless_those_rows_were_
     assert str(session.execute("SELECT max(n), min(x), max(x) FROM ticks").fetchall()) == "[(599000, -inf, nan)]"
 
 
-def test_a_function_of_a_key_is_computed_once_for_each_value(session):
-    sql = "SELECT right(agent, 2), count(*) FROM logs GROUP BY 1"
-    assert "HashJoin" in session.execute(f"EXPLAIN ANALYZE {sql}").fetchall()[-1][0]
-    session.execute("SET closed_access_paths = 'code_groups'")
-    assert "HashJoin" not in session.execute(f"EXPLAIN ANALYZE {sql}").fetchall()[-1][0]
-
-
 def test_a_value_that_fails_a_condition_or_a_key_still_fails_the_statement(session):
     for sql in ("SELECT count(*) FROM logs WHERE 1 / status > 0", "SELECT 'x' || 1 / status FROM logs GROUP BY 1"):
         with pytest.raises(psycopg.Error, match="by zero"):
@@ -229,8 +220,14 @@ def test_a_grouped_with_query_used_twice_is_computed_once_per_statement(session)
 
 
 def test_a_column_with_index_off_gets_no_column_index(session):
-    session.execute("SET closed_access_paths = 'row_selection'")
-    assert all(figure(session, "SELECT * FROM facts WHERE hidden = 44", "read") > ROWS / 2 for _ in range(4))
+    session.execute("SET force_optimizations = on")
+    # Only an index applies a comparison with a fraction before the engine.
+    sql = "SELECT * FROM facts WHERE {} BETWEEN 43.5 AND 44.5"
+    first_note = re.compile("^Path row_selection: (.*)", re.MULTILINE)
+    for column, note in (("k", "taken"), ("hidden", "declined because no condition is a plain comparison")):
+        assert first_note.search(session.execute(f"EXPLAIN ANALYZE {sql.format(column)}").fetchall()[-1][0])[
+            1
+        ].startswith(note)
 
 
 def test_statistics_need_no_analyze(session):
@@ -393,7 +390,7 @@ def lines(node, duck):
 )
 def test_match_gives_the_same_answers_with_counting_and_late_materialization(session, duck, word, sql):
     wanted = duck.execute(sql.format(f"list_contains(string_split(line, ' '), '{word}')")).fetchall()
-    for closed in ("", "short_fragments", "late_reading"):
+    for closed in ("", "short_fragments", "leading_rows"):
         session.execute(f"SET closed_access_paths = '{closed}'")
         found = session.execute(sql.format(f"MATCH(line, '{word}')")).fetchall()
         assert not difference(found, wanted, is_ordered="ORDER" in sql), closed

@@ -38,6 +38,8 @@ FILTERS = (
 QUERIES = (
     "SELECT id, host FROM points WHERE {where} ORDER BY {key} {order}, id LIMIT {count} OFFSET {offset}",
     "SELECT {extreme}(x) FROM points WHERE {where}",
+    "SELECT {extreme}({key}), min(far), max(ts) FROM points WHERE {where}",
+    "SELECT ts, count(*), sum(id) FROM points WHERE {where} GROUP BY 1 ORDER BY 1 {order} LIMIT {count}",
     "SELECT {extreme}(ts), {extreme}_by(ts, ts) FROM points WHERE {where}",
     "SELECT {groups}, {extreme}(far), {extreme}_by(id, far) FROM points WHERE {where} GROUP BY {groups}",
     "SELECT {groups}, {extreme}(ts) FROM points WHERE {where} GROUP BY {groups}",
@@ -122,7 +124,7 @@ def history(cluster: Cluster) -> Iterator[psycopg.Connection]:
 )
 def test_only_leading_rows_are_read(history: psycopg.Connection, sql: str, first_row: tuple[int, ...]) -> None:
     read = []
-    for closed in ("short_fragments", "short_fragments, leading_rows, late_reading"):
+    for closed in ("short_fragments", "short_fragments, leading_rows"):
         history.execute(f"SET closed_access_paths = '{closed}'")
         assert history.execute(sql).fetchone() == first_row
         read.append(figure(history, sql, "read"))

@@ -109,7 +109,7 @@ class Cutoff:
 
     def _count_buckets(self, sample: np.ndarray, find_buckets: FindBuckets) -> None:
         """Move the cutoff to the first known row behind ``count`` buckets, which is in none of the first ones."""
-        ranks = np.sort(np.concatenate([self._best, sample[abs(sample) < _EXACT_RANK_MAX]]))
+        self._best = ranks = np.sort(np.concatenate([self._best, sample[abs(sample) < _EXACT_RANK_MAX]]))
         if len(ranks) and (buckets := find_buckets(-ranks if self._key.is_descending else ranks)) is not None:
             self._best = ranks[np.concatenate([[True], buckets[1:] != buckets[:-1]])][: self._count + 1]
             if len(self._best) > self._count:

@@ -102,7 +102,7 @@ async def apply_row_tests(number: int, tests: Sequence[RowTest], steps: PreExecu
     return True
 
 
-def may_have_dictionary(kind: DataType) -> bool:
+def _may_have_dictionary(kind: DataType) -> bool:
     """Return True if columns of this type may be stored as dictionary codes."""
     return _is_plain_number(kind) or kind.kind in (TypeKind.TEXT, TypeKind.DATE)
 
@@ -156,6 +156,6 @@ def _group_by_column(conditions: Sequence[Expression], steps: PreExecution) -> d
     found: dict[int, tuple[Column, list[Expression]]] = {}
     for condition in conditions:
         column = only_column(condition)
-        if column is not None and may_have_dictionary(column.type) and steps.is_repeatable(condition):
+        if column is not None and _may_have_dictionary(column.type) and steps.is_repeatable(condition):
             found.setdefault(column.id, (column, []))[1].append(condition)
     return dict(found.values())

@@ -20,7 +20,6 @@ from cratepy.execution.scan.block_groups import group_by_blocks
 from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.dictionary_filters import filter_by_codes
-from cratepy.execution.scan.dictionary_groups import group_by_codes
 from cratepy.execution.scan.late_materialization import reduce_to_top_k
 from cratepy.execution.scan.leading_rows import select_leading_rows
 from cratepy.execution.scan.pre_execution import PreExecution, TopKPeers, list_inputs
@@ -118,7 +117,6 @@ _FRAGMENT_STEPS: Final[Sequence[_FragmentStep]] = (
     (AccessPath.LEADING_ROWS, Limit, reduce_to_top_k),
     (AccessPath.JOIN_FILTERS, Join, filter_probe_side),
     (AccessPath.CODE_GROUPS, Aggregation, group_by_blocks),
-    (AccessPath.CODE_GROUPS, Aggregation, group_by_codes),
     (AccessPath.FEW_ROWS, None, _project_single_row),
 )
 

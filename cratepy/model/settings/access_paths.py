@@ -139,9 +139,8 @@ class AccessPath(StrEnum):
         "All selected columns of all rows are read and sorted.",
     )
     CODE_GROUPS = (
-        "code_groups", _READS, "execution.scan.dictionary_groups, execution.scan.block_groups",
-        "GROUP BY and DISTINCT on long low-cardinality strings and on functions of them, by dictionary code. Simple "
-        "aggregates by time buckets and tags, computed and cached for each block.",
+        "code_groups", _READS, "execution.scan.block_groups",
+        "Simple aggregates by time buckets and tags, computed from dictionary codes and cached for each block",
         "The engine groups the values.",
     )
     JOIN_FILTERS = (

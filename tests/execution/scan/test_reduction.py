@@ -1,0 +1,76 @@
+"""Checks that each step of a scan keeps the result, and notes what it kept or why it declined."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any, Final
+
+from cratepy.execution.multi_step import collect_rows
+from cratepy.server.session.session import Session
+from tests.simulation.nodes.scripts import LocalNode, run_local_script
+
+#: Each of the six partitions is one block. ``far`` ties as a float, and ``zero`` has both zeros in different blocks.
+_SETUP: Final = (
+    """CREATE TABLE t (part int, n int, ts timestamp, late timestamp, host text, far bigint, x double, zero double,
+    flag int) CLUSTERED INTO 1 SHARDS PARTITIONED BY (part)""",
+    """INSERT INTO t SELECT g / 500, g, g * 6000::bigint, CASE WHEN g % 700 > 0 THEN g * 6000::bigint END,
+    'the name of host ' || g % 10, 4611686018427387904 + g / 500, CASE WHEN g = 1700 THEN 'NaN'::double ELSE -g END,
+    CASE WHEN g / 500 = 4 THEN '-0'::double ELSE 0 END, g % 2 FROM generate_series(0, 2999) AS s (g)""",
+    "REFRESH TABLE t",
+    "DELETE FROM t WHERE n = 2999",
+    "REFRESH TABLE t",
+)
+_BY_MINUTE: Final = "SELECT date_trunc('minute', {}), count(*), sum(n) FROM t WHERE {} GROUP BY 1 ORDER BY 1 {}"
+_JOIN: Final = "SELECT count(*) FROM t a JOIN (SELECT {0} FROM t WHERE n % 1000 = 1) b USING ({0})"
+#: Queries, and the start of a line that EXPLAIN ANALYZE prints for each while paths are forced.
+_FORCED: Final = {
+    "SELECT min(n), max(n) FROM t": "leading_rows: taken (rows=2, blocks=2",
+    "SELECT min(n), max(x), max(n), min_by(n, x) FROM t WHERE n < 2000": "leading_rows: taken",
+    "SELECT min(flag) FROM t": "leading_rows: taken (rows=250, blocks=1",
+    "SELECT min(far), max(far) FROM t": "leading_rows: taken (rows=2999, blocks=6",
+    "SELECT min(zero), max(zero) FROM t": "leading_rows: taken (rows=2999, blocks=6",
+    "SELECT max(_seq_no) FROM t": "leading_rows: taken (rows=1, blocks=1",
+    _BY_MINUTE.format("ts", "true", "LIMIT 3"): "leading_rows: taken (rows=31, blocks=1",
+    _BY_MINUTE.format("ts", "n < 1505", "DESC LIMIT 2 OFFSET 1"): "leading_rows: taken (rows=26, blocks=2",
+    _BY_MINUTE.format("late", "true", "DESC NULLS FIRST LIMIT 2"): "leading_rows: taken",
+    _BY_MINUTE.format("late", "true", "NULLS LAST LIMIT 400"): "leading_rows: taken (rows=2999, blocks=6",
+    "SELECT far, count(*) FROM t GROUP BY 1 ORDER BY 1 DESC LIMIT 2": "leading_rows: taken (rows=2999",
+    "SELECT * FROM t WHERE n % 7 = 0 ORDER BY ts DESC LIMIT 3": "leading_rows: taken (rows=3, blocks=1",
+    "SELECT n, host FROM t WHERE n % 7 = 0 ORDER BY _docid DESC, n LIMIT 3": "leading_rows: declined because blocks",
+    "SELECT n FROM t ORDER BY n LIMIT 20000": "leading_rows: declined because the limit is too large",
+    "SELECT sum(x) FROM t WHERE n >= 2500": "block_statistics: taken (rows=499, blocks=1",
+    "SELECT sum(n) FROM t WHERE flag = 1": "block_statistics: declined because every block may have a row",
+    "SELECT sum(n) FROM t WHERE host = 'the name of host 3'": "row_selection: taken (rows=300, blocks=6",
+    "SELECT sum(n) FROM t WHERE host LIKE '%3'": "row_selection: taken (rows=300, blocks=6",
+    "SELECT sum(n) FROM t WHERE n > flag": "row_selection: declined because no condition is a plain comparison",
+    "SELECT host, flag, sum(n) FROM t GROUP BY 1, 2 ORDER BY 1, 2": "code_groups: taken (rows=10,",
+    "SELECT flag, sum(n + 1) FROM t GROUP BY 1 ORDER BY 1": "code_groups: declined because an aggregate is not",
+    _JOIN.format("n"): "join_filters: taken",
+    "SELECT count(*) FROM t a JOIN t b USING (n)": "undeclared_keys: taken",
+    _JOIN.format("flag"): "undeclared_keys: declined because no key of a join could be proved unique",
+}
+
+
+def test_each_step_keeps_the_result_and_says_what_it_did(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+
+        async def run(text: str) -> Any:
+            result = await session.execute(await session.compile(text))
+            return None if result.columns is None else await collect_rows(result)
+
+        for statement in (*_SETUP, "SET force_optimizations = on"):
+            await run(statement)
+        missing = {}
+        for sql, line in _FORCED.items():
+            await run("SET closed_access_paths = 'all'")
+            wanted = await run(sql)
+            await run("SET closed_access_paths = ''")
+            assert repr(await run(sql)) == repr(wanted), sql
+            notes = re.findall("^Path (.*)", (await run(f"EXPLAIN ANALYZE {sql}"))[-1][0], re.MULTILINE)
+            if not any(note.startswith(line) for note in notes):
+                missing[sql] = notes
+        assert not missing, "\n".join(map(str, missing.items()))
+
+    run_local_script(script, tmp_path)
