@@ -77,11 +77,6 @@ class AccessPath(StrEnum):
         "`SELECT count(*) FROM t`",
         "A scan counts the rows.",
     )
-    CONSTANT_ROWS = (
-        "constant_rows", _READS, "execution.rows.constant_rows",
-        "A SELECT of literals and parameters without FROM",
-        "The engine runs it.",
-    )
     UNNESTED_ARRAYS = (
         "unnested_arrays", _BOTH, "execution.rows.unnested_arrays",
         "Arrays that come with the statement, as in `SELECT * FROM unnest($1, $2)` or `SELECT unnest($1), "
@@ -90,19 +85,20 @@ class AccessPath(StrEnum):
     )
     FEW_ROWS = (
         "few_rows", _READS, "execution.rows.executor",
-        "Filters, projections, sorts and counts over a few rows, computed in Python",
+        "A SELECT without FROM, and filters, projections, sorts and counts over a few rows, computed in Python",
         "The engine runs them.",
     )
     SMALL_BATCHES = (
-        "small_batches", _READS, "execution.rows.array_executor",
+        "small_batches", _BOTH, "execution.rows.array_executor, execution.engine.direct_kernels",
         "Simple aggregations, sorts, limits and unions over up to 65,536 rows, or twice as many that are only "
-        "grouped, computed with NumPy",
+        "grouped, and the expressions of a write, such as `date_trunc('day', ts)`. NumPy and Arrow compute them.",
         "The engine runs them.",
     )
     SHORT_FRAGMENTS = (
-        "short_fragments", _READS, "execution.local_operators",
-        "Fragments over few rows, run in one call of the engine",
-        "The engine streams the result.",
+        "short_fragments", _READS, "execution.distributed.short_queries, execution.local_operators",
+        "Phases over few rows, which run in one call. A query of such phases needs no task of its own, and each other "
+        "node replies to one request with its rows.",
+        "The engine streams its results, and rows travel between nodes in streams.",
     )
     TEXT_INDEX = (
         "text_index", _READS, "sql.plan.optimizer, execution.scan.index_scans",
@@ -215,12 +211,6 @@ class AccessPath(StrEnum):
         "`ORDER BY count(…) DESC LIMIT k` above groups that are merged on several nodes",
         "All partial groups are exchanged.",
     )
-    SMALL_QUERIES = (
-        "small_queries", _READS, "execution.distributed.small_queries",
-        "Queries that read small tables, or look up few rows of large ones, on other nodes. Each node replies to one "
-        "request with its rows.",
-        "The rows travel in streams.",
-    )
     SINGLE_WRITES = (
         "single_writes", _WRITES, "execution.writes.rows.program",
         "INSERT, UPDATE and DELETE of one row by its key",
@@ -230,11 +220,6 @@ class AccessPath(StrEnum):
         "known_objects", _WRITES, "execution.writes.rows.known_objects",
         "Written objects that have no new key and whose values already have the right types",
         "Every key is cast and fitted.",
-    )
-    DIRECT_KERNELS = (
-        "direct_kernels", _WRITES, "execution.engine.direct_kernels",
-        "Generated columns and other expressions of a write, such as `date_trunc('day', ts)`",
-        "They are computed row by row or by the engine.",
     )
     ID_POOLS = (
         "id_pools", _WRITES, "execution.writes.rows.id_pools",
@@ -263,6 +248,9 @@ FORMER_NAMES: Final[Mapping[str, AccessPath | None]] = {
     "late_reading": AccessPath.LEADING_ROWS,
     "column_index": AccessPath.ROW_SELECTION,
     "code_filters": AccessPath.ROW_SELECTION,
+    "constant_rows": AccessPath.FEW_ROWS,
+    "direct_kernels": AccessPath.SMALL_BATCHES,
+    "small_queries": AccessPath.SHORT_FRAGMENTS,
 }
 
 
@@ -353,8 +341,9 @@ def is_forced(scope: PathScope) -> bool:
 
     Closing ``short_fragments`` implies it.
     """
-    settings = scope.settings
-    return settings.get(FORCE_OPTIMIZATIONS) == "on" or not is_open(AccessPath.SHORT_FRAGMENTS, settings)
+    if (closed := scope.settings.get(CLOSED_PATHS)) and AccessPath.SHORT_FRAGMENTS in _parse_closed_paths(closed):
+        return True
+    return scope.settings.get(FORCE_OPTIMIZATIONS) == "on"
 
 
 def may_try(path: AccessPath, scope: PathScope) -> bool:
@@ -411,12 +400,6 @@ def _note_outcome(
     else:
         add_notes(scope.path_notes, {(path, reason): PathWork(seconds=time.perf_counter() - started)})
     return result
-
-
-def is_open(path: AccessPath, settings: Mapping[str, SettingValue]) -> bool:
-    """Return True unless the setting ``closed_access_paths`` disables this way of executing statements."""
-    closed = settings.get(CLOSED_PATHS)
-    return not closed or path not in _parse_closed_paths(closed)
 
 
 @functools.lru_cache(maxsize=limits.CLOSED_PATH_LISTS_MAX)

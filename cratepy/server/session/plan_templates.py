@@ -18,7 +18,6 @@ from __future__ import annotations
 import functools
 import operator
 import re
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -27,6 +26,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError
 from cratepy.functions.shard_pruning import can_prune, prune_phases
 from cratepy.model.catalog.cut_keys import has_finer_digits
@@ -35,6 +35,7 @@ from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import Literal, Parameter
 from cratepy.model.plan.plans import CompiledStatement, QueryPlan
 from cratepy.model.plan.relations import Aggregation, Apply, Join
+from cratepy.model.settings.access_paths import TAKEN, AccessPath, Declined
 from cratepy.sql.analyze.expression.literals import number_literal
 from cratepy.sql.analyze.expression.postgres_casts import COMPACT_DATE
 from cratepy.sql.analyze.expression.time_comparisons import find_rounded_bound
@@ -73,6 +74,7 @@ _LOOK_BEHIND_CHARS: Final = 100
 #: The characters that are stripped from both ends of a statement.
 _STATEMENT_PADDING: Final = " \t\n\r\f\v;"
 _INTEGER_MAX: Final = INTEGER_RANGES[TypeKind.INTEGER][1]
+_NEEDS_VALUES: Final = Declined("the plan depends on the values of the literals")
 
 #: Compiles a text with these parameter types.
 Compile = Callable[[str, Sequence[DataType | None]], list[CompiledStatement]]
@@ -98,7 +100,6 @@ class PlanTemplate:
     """A query that was compiled with parameters in place of some literals."""
 
     compiled: CompiledStatement
-    state: ClusterState
     #: For each parameter: the index of its literal, how that is converted, and the resulting type.
     slots: tuple[tuple[int, _Converter, DataType], ...]
     #: The index and the text of each literal that is a constant of the plan.
@@ -106,7 +107,7 @@ class PlanTemplate:
     build_plan: _Builder
     can_prune: bool
 
-    def fill_in(self, split: SplitText) -> CompiledStatement | None:
+    def fill_in(self, split: SplitText, state: ClusterState) -> CompiledStatement | None:
         """Return the template's compiled statement with the literals of a text that differs only in those.
 
         Return None if the literals do not fit the template, so that the text has to be compiled.
@@ -123,7 +124,7 @@ class PlanTemplate:
                 values.append(Literal(value, data_type))
             plan = self.build_plan(values)
             if self.can_prune:
-                plan = _prune_shards(plan, self.state)
+                plan = _prune_shards(plan, state)
         except CrateError:
             return None  # The compiler words the error.
         return replace(self.compiled, text=split.text.strip(_STATEMENT_PADDING), plan=plan)
@@ -134,53 +135,68 @@ class _Shape:
     """What is known about the texts of one shape."""
 
     first_literals: list[str]
+    #: Returns True as long as nothing has changed that the template, or else the first plan, was made from.
+    is_valid: Callable[[], bool]
     #: The indexes of the literals that have had different values.
     varied: frozenset[int] = frozenset()
     template: PlanTemplate | None = None
     failures: int = 0
+    last_failure: Declined | None = None
+    is_outdated: bool = False
 
 
 class PlanTemplates:
-    """An LRU cache of plan templates by shape and session view. Its owner clears it whenever plans become invalid."""
+    """A cache of plan templates by shape and session view. A hit is a text that a template has served."""
 
-    def __init__(self, entries_max: int = limits.PLAN_CACHE_ENTRIES_MAX) -> None:
-        self._shapes: OrderedDict[tuple[Any, ...], _Shape] = OrderedDict()
-        self._entries_max = entries_max
+    def __init__(self, entries_max: int) -> None:
+        self._shapes: Cache[tuple[Any, ...], _Shape] = Cache(CacheName.PLAN_TEMPLATES, entries_max)
 
-    def clear(self) -> None:
-        self._shapes.clear()
-
-    def find(self, split: SplitText, view_key: tuple[Any, ...]) -> CompiledStatement | None:
+    def find(self, split: SplitText, view_key: tuple[Any, ...], state: ClusterState) -> CompiledStatement | None:
         """Return the compiled statement for the text from a cached plan template, or None if it has to be compiled.
 
         A template is the plan of an earlier text that differs only in its literals.
         """
-        shape = self._shapes.get(key := (split.shape, view_key))
-        if shape is None or shape.template is None:
-            return None
-        self._shapes.move_to_end(key)
-        return shape.template.fill_in(split)
 
-    def note_compiled(self, split: SplitText, view_key: tuple[Any, ...]) -> frozenset[int]:
+        def fill_in(shape: _Shape) -> CompiledStatement | None:
+            shape.is_outdated = shape.is_outdated or not shape.is_valid()
+            return None if shape.is_outdated or shape.template is None else shape.template.fill_in(split, state)
+
+        return self._shapes.get_through((split.shape, view_key), fill_in)
+
+    def note_compiled(
+        self, split: SplitText, view_key: tuple[Any, ...], is_valid: Callable[[], bool]
+    ) -> frozenset[int] | Declined:
         """Record that a text was compiled, and return the indexes of the literals that a new template should replace.
 
-        The set is empty if no template should be made.
+        If no template should be made, return the reason why the text had none.
         """
-        shape = self._shapes.setdefault((split.shape, view_key), _Shape(split.literals))
-        if len(self._shapes) > self._entries_max:
-            self._shapes.popitem(last=False)
+        shape = self._shapes.peek(key := (split.shape, view_key))
+        if shape is None or shape.is_outdated:
+            shape = self._shapes.put(key, _Shape(split.literals, is_valid))
         shape.varied |= {index for index, first in enumerate(shape.first_literals) if first != split.literals[index]}
-        is_covered = shape.template is not None and len(shape.template.slots) == len(shape.varied)
-        return frozenset() if is_covered or shape.failures >= limits.PLAN_TEMPLATE_FAILURES_MAX else shape.varied
+        if shape.template is not None and len(shape.template.slots) == len(shape.varied):
+            return Declined("a literal does not convert exactly to the type that the template has for it")
+        if shape.last_failure is not None and shape.failures >= limits.PLAN_TEMPLATE_FAILURES_MAX:
+            return shape.last_failure
+        return shape.varied or Declined("it was the first query of its shape to be compiled")
 
-    def add(self, split: SplitText, view_key: tuple[Any, ...], template: PlanTemplate | None) -> None:
+    def add(
+        self,
+        split: SplitText,
+        view_key: tuple[Any, ...],
+        template: PlanTemplate | Declined,
+        is_valid: Callable[[], bool],
+    ) -> None:
         """Keep a plan template for the texts that differ from this one only in the literals that they compare with.
 
-        None counts as a failed attempt to make one, and leaves an earlier template in place.
+        A failed attempt to make one is counted, and leaves an earlier template in place.
         """
-        if (shape := self._shapes.get((split.shape, view_key))) is not None:
-            shape.template = template or shape.template
-            shape.failures += template is None
+        if (shape := self._shapes.peek((split.shape, view_key))) is None:
+            return
+        if isinstance(template, Declined):
+            shape.failures, shape.last_failure = shape.failures + 1, template
+        else:
+            shape.template, shape.is_valid = template, is_valid
 
 
 def split_text(text: str) -> SplitText | None:
@@ -234,10 +250,10 @@ def make_template(
     zone: TimeZone | None = None,
     *,
     may_cut_times: bool = True,
-) -> PlanTemplate | None:
+) -> PlanTemplate | Declined:
     """Make a plan template by compiling the text with parameters for the literals at the ``varied`` indexes.
 
-    ``compiled`` is what the compiler made of the text itself, in the time zone ``zone``. Return None if the statement
+    ``compiled`` is what the compiler made of the text itself, in the time zone ``zone``. Decline if the statement
     is unsuitable, or if filling the template with the text's own literals does not give an equivalent plan. Without
     ``may_cut_times``, a parameter in milliseconds takes only the literals that have no finer digits.
     """
@@ -249,24 +265,27 @@ def make_template(
             _parameterize(split, indexes), [DOUBLE if k == "double" else None for k in kinds]
         )
         if others or not generic.is_cacheable or len(generic.parameter_types) != len(indexes):
-            return None
+            return _NEEDS_VALUES
         slots = zip(indexes, kinds, generic.parameter_types, strict=True)
         choose = functools.partial(_choose_converter, zone=zone, may_cut_times=may_cut_times)
         copier = _PlanCopier(generic.parameter_types)
         build_plan = copier.make_builder(generic.plan)
         if build_plan is None or len(copier.used) != len(indexes) or not isinstance(generic.plan, QueryPlan):
-            return None
+            return _NEEDS_VALUES
+        notes = compiled.path_notes | {(AccessPath.PLAN_TEMPLATES, TAKEN): None}
         template = PlanTemplate(
-            replace(generic, parameter_types=()),
-            state,
+            replace(generic, parameter_types=(), path_notes=notes),
             tuple((index, choose(kind, data_type), data_type) for index, kind, data_type in slots),
             tuple((index, split.literals[index]) for index in _find_operands(split.pieces) if index not in varied),
             build_plan,
             _can_prune(generic.plan),
         )
-        return template if _is_equivalent(template.fill_in(split), compiled) else None
-    except (CrateError, RecursionError, _Unsuitable):
-        return None
+        is_equivalent = _is_equivalent(template.fill_in(split, state), replace(compiled, path_notes=notes))
+    except _Unsuitable as unsuitable:
+        return Declined(str(unsuitable))
+    except (CrateError, RecursionError):
+        return _NEEDS_VALUES
+    return template if is_equivalent else _NEEDS_VALUES
 
 
 def _parameterize(split: SplitText, indexes: Sequence[int]) -> str:
@@ -280,7 +299,7 @@ def _parameterize(split: SplitText, indexes: Sequence[int]) -> str:
 
 
 class _Unsuitable(Exception):
-    """The query cannot have a template."""
+    """The query cannot have a template. The message is the reason."""
 
 
 def _choose_converter(kind: str, target: DataType, zone: TimeZone | None, *, may_cut_times: bool) -> _Converter:
@@ -305,7 +324,7 @@ def _choose_converter(kind: str, target: DataType, zone: TimeZone | None, *, may
         return lambda literal: value if abs(value := int(literal)) <= largest else None
     if kind in ("integer", "bigint") and target.kind in TIMESTAMP_KINDS | FLOAT_KINDS:
         return lambda literal: convert(int(literal), BIGINT, target, is_implicit=True)
-    raise _Unsuitable
+    raise _Unsuitable("the meaning of a literal of this type depends on its value")
 
 
 def _convert_time(text: str, target: DataType, zone: TimeZone | None) -> Any:
@@ -337,11 +356,13 @@ class _PlanCopier:
             return None
         spend(1)
         self._nodes_left -= 1
-        if self._nodes_left < 0 or isinstance(node, Join | Apply):
-            raise _Unsuitable
+        if self._nodes_left < 0:
+            raise _Unsuitable("the plan is too large")
+        if isinstance(node, Join | Apply):
+            raise _Unsuitable("the query has a join or a correlated subquery, whose best plan depends on the values")
         if isinstance(node, Parameter):
             if node.type != self._types[node.index]:
-                raise _Unsuitable
+                raise _Unsuitable("a literal is used with several types")
             self.used.add(node.index)
             return operator.itemgetter(node.index)
         if (bound := find_rounded_bound(node)) is not None and (time := self.make_builder(bound[0])) is not None:
