@@ -270,6 +270,7 @@ def test_a_rollup_is_named_only_to_users_who_may_see_it(hourly: Client) -> None:
     hourly.run("CREATE USER viewer WITH (password = 'pw')")
     for grant in ("DQL ON TABLE paths.meter", "DQL ON SCHEMA sys", "AL"):
         hourly.run(f"GRANT {grant} TO viewer")
+    hourly.run("DENY AL ON TABLE paths.hourly TO viewer")
     viewer = Client(hourly.node, "viewer")
     with viewer.connection:
         assert "rollups" not in viewer.analyze(sql)
