@@ -72,7 +72,7 @@ def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
     if not 0 < demands[0].count <= limits.LEADING_ROWS_MAX:
         return Declined("the limit is too large for a search by the bounds of blocks")
     sources = {column.id: column.source for column in scan.plan.columns if has_bounds(column.source)}
-    cutoffs = [cutoff for demand in demands if (cutoff := _create_cutoff(demand, sources, scan.context))]
+    cutoffs = [cutoff for demand in demands if (cutoff := _create_cutoff(demand, sources))]
     if len(cutoffs) < len(demands):
         return Declined("blocks can be ranked only by a column of numbers or times")
     search, kept = _Search(scan), _Found()
@@ -154,7 +154,7 @@ def _can_group_by(key: Expression) -> bool:
     return isinstance(key, Column) and (key.type.is_integer or key.type.kind in (TypeKind.TEXT, TypeKind.UUID))
 
 
-def _create_cutoff(demand: _Demand, sources: dict[int, str], context: StatementContext) -> Cutoff | GroupCutoffs | None:
+def _create_cutoff(demand: _Demand, sources: dict[int, str]) -> Cutoff | GroupCutoffs | None:
     """Return the cutoff for a demand, or None unless its columns are among ``sources`` and its key has bounds."""
     columns = [one for one in (demand.key.expression, *demand.groups) if isinstance(one, Column) and one.id in sources]
     if len(columns) <= len(demand.groups) or not can_rank_blocks(demand.key):
@@ -162,19 +162,17 @@ def _create_cutoff(demand: _Demand, sources: dict[int, str], context: StatementC
     source, *groups = (sources[column.id] for column in columns)
     if groups:
         return GroupCutoffs(source, demand.key, groups)
-    find_buckets = None if demand.bucket is None else partial(_compute_buckets, demand.bucket, columns[0], context)
+    find_buckets = None if demand.bucket is None else partial(_compute_buckets, demand.bucket, columns[0])
     return Cutoff(source, demand.key, demand.count, keeps_ties=demand.keeps_ties, find_buckets=find_buckets)
 
 
-def _compute_buckets(
-    bucket: Expression, column: Column, context: StatementContext, values: np.ndarray
-) -> np.ndarray | None:
+def _compute_buckets(bucket: Expression, column: Column, values: np.ndarray) -> np.ndarray | None:
     """Return the bucket for each value of its column, or None if its kernel cannot compute them."""
     if bucket is column:
         return values
     batch = pa.record_batch([from_numpy(values.astype(np.int64), arrow_type(column.type))], [f"c{column.id}"])
-    found = evaluate_with_kernels([Item(0, "", bucket)], batch, context)
-    return None if found is None or found[0].null_count else view_numbers(found[0])
+    found = evaluate_with_kernels(bucket, batch)
+    return None if found is None or found.null_count else view_numbers(found)
 
 
 # --- the search ------------------------------------------------------------------------------------------------------

@@ -118,7 +118,7 @@ SHARDS = (Shard(("a", 3.0), ("b", 1.0)), Shard(("c", 2.0), ("d", 0.5)), Shard())
 
 @pytest.mark.parametrize(
     ("count", "offset", "expected"),
-    [(10, None, "acbd"), (2, None, "ac"), (2, 1, "cb"), (5, 9, ""), (1, None, "a")],
+    [(10, None, "acbd"), (2, None, "ac"), (2, 1, "cb"), (0, None, ""), (5, 9, ""), (1, None, "a")],
 )
 def test_rows_of_all_shards_are_merged_by_score(count: int, offset: int | None, expected: str) -> None:
     skipped = None if offset is None else Literal(offset, BIGINT)
@@ -173,7 +173,7 @@ def test_an_or_of_matches_is_left_to_its_filter() -> None:
     assert as_top_k_plan(query(source=source)) is None
 
 
-@pytest.mark.parametrize("count", [-1, None, 0, 300])
+@pytest.mark.parametrize("count", [-1, None, 300])
 def test_invalid_or_large_limits_are_left_to_the_engine(count: int | None) -> None:
     assert rows(query(Parameter(0, BIGINT)), *SHARDS, parameters=(count,)) is None
 
