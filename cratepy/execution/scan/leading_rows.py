@@ -105,10 +105,10 @@ def _find_demands(parents: Sequence[Relation], context: StatementContext) -> lis
         case [Aggregation() as step, *_] if demands := _find_demands_of_extremes(step):
             return demands
         case [Aggregation(keys=keys), Sort(_, (SortKey(Column(id=first)) as order, *_)), Limit() as limit, *_]:
-            for key in (item.expression for item in keys if item.id == first):
-                column = key if (bucket := as_time_bucket(key)) is None or bucket.has_zone else bucket.column
+            for value in (item.expression for item in keys if item.id == first):
+                column = value if (bucket := as_time_bucket(value)) is None or bucket.has_zone else bucket.column
                 if (column.type.is_timestamp or column.type.is_integer) and (count := limit_end(limit, context)):
-                    return [_Demand(SortKey(column, order.is_descending, order.nulls_first), count, bucket=key)]
+                    return [_Demand(SortKey(column, order.is_descending, order.nulls_first), count, bucket=value)]
         case [WindowCalculation(_, (item,)), Filter(_, predicate), *_]:
             return _find_demands_of_window(item, predicate)
     return []
