@@ -89,7 +89,9 @@ class CountingCompiler:
 
     def _outcome(self, text: str, view: SessionView | None) -> object:
         try:
-            return _without_estimates(msgspec.to_builtins(self.compile(text, view)))
+            # The notes say whether a template was used.
+            compiled = msgspec.structs.replace(self.compile(text, view), path_notes={})
+            return _without_estimates(msgspec.to_builtins(compiled))
         except CrateError as error:
             return type(error), error.message
 
