@@ -74,6 +74,7 @@ from cratepy.model.plan.plans import (
     Plan,
     PreparePlan,
     PutRepositoryPlan,
+    QueryPlan,
     RefreshViewPlan,
     ResizePlan,
     RestoreSnapshotPlan,
@@ -220,6 +221,9 @@ class Execution(Protocol):
 
     def progress(self, job_id: str) -> JobProgress | None:
         """Return the progress of a COPY FROM on this node, or None for any other job."""
+
+    async def collect_profile(self, job_id: str, plan: QueryPlan) -> list[str]:
+        """Return the figures of the phases of a query that ran for EXPLAIN ANALYZE."""
 
     async def refresh_best_effort(self, tables: Collection[str]) -> None:
         """Refresh the given tables so that queries see the latest writes, giving up after a timeout."""
