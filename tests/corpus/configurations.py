@@ -32,17 +32,14 @@ READ_STEPS: Final[tuple[Closed, ...]] = (
         AccessPath.KEY_READS,
         AccessPath.PLAN_TEMPLATES,
         AccessPath.ROW_COUNTS,
-        AccessPath.CONSTANT_ROWS,
         AccessPath.OBJECT_PARTS,
         AccessPath.SMALL_BATCHES,
     ),
-    (AccessPath.KEY_READS, AccessPath.FEW_ROWS, AccessPath.TOP_K, AccessPath.LEADING_ROWS, AccessPath.TABLE_SIZES),
+    (AccessPath.KEY_READS, AccessPath.FEW_ROWS, AccessPath.LEADING_ROWS, AccessPath.TABLE_SIZES),
     (
         AccessPath.KEY_READS,
-        AccessPath.CONSTANT_ROWS,
         AccessPath.FEW_ROWS,
         AccessPath.SHORT_FRAGMENTS,
-        AccessPath.ROW_SELECTION,
         AccessPath.SMALL_BATCHES,
         AccessPath.TEXT_INDEX,
     ),
@@ -144,6 +141,20 @@ class AllConfigurations:
         return _rotate_protocols(place, WRITE_STEPS)
 
 
+class ProvingConfigurations:
+    """Every step of closed paths on one node and on three, for the records that must be seen to take a path."""
+
+    def places(self, number: int) -> Iterator[Deployment]:
+        for nodes in NODES:
+            yield Deployment(nodes, SHARDS[-1], WRITERS[0])
+
+    def reads(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
+        return _rotate_protocols(place, READ_STEPS)
+
+    def writes(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
+        return _rotate_protocols(place, WRITE_STEPS)
+
+
 _PLACES: Final = tuple(product(NODES, SHARDS))
 
 
@@ -153,4 +164,4 @@ def _rotate_protocols(place: Deployment, steps: tuple[Closed, ...]) -> Iterator[
         yield SessionOptions(PROTOCOLS[i % len(PROTOCOLS)], closed)
 
 
-Configurations = PairwiseConfigurations | AllConfigurations
+Configurations = PairwiseConfigurations | AllConfigurations | ProvingConfigurations

@@ -44,6 +44,7 @@ from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item, KeyRead, Limit, OutputColumn, Project, Relation, RowCount, Sort
 from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.model.plan.row_conversions import RowConversion
+from cratepy.model.settings.access_paths import PathNotes, add_former_names
 from cratepy.types.data_types import DataType, Field
 
 
@@ -646,11 +647,12 @@ class ClosePlan(msgspec.Struct, frozen=True, tag_field="$", tag="close", kw_only
 class ExplainPlan(msgspec.Struct, frozen=True, tag_field="$", tag="explain", kw_only=True):
     """The plan of EXPLAIN, with the lines that the compiler rendered.
 
-    ``analyze`` is the plan to run and measure, if any.
+    ``analyze`` is the plan of the query to run and measure, if any, and ``text`` is its SQL.
     """
 
     lines: tuple[tuple[str, ...], ...]
     analyze: QueryPlan | None = None
+    text: str = ""
 
 
 class NoOperationPlan(msgspec.Struct, frozen=True, tag_field="$", tag="noop", kw_only=True):
@@ -795,7 +797,7 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     #: True if intervals among the parameters must lose their microseconds, because the cluster has older nodes.
     cuts_intervals: bool = False
     is_cacheable: bool = True
-    #: The plan is valid while the cluster state has this version, since it depends on routing and schema.
+    #: The version of the cluster state that the plan was made for, or in which a cached plan was last found valid.
     state_version: int = 0
     #: True if a function in the statement needs :attr:`StatementContext.catalog`.
     reads_catalog: bool = False
@@ -810,6 +812,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     is_ingest: bool = False
     #: Notices that are sent with every result.
     notices: tuple[str, ...] = ()
+    #: The access paths that the compiler took or declined. Each execution starts with a copy.
+    path_notes: PathNotes = {}
 
 
 class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
@@ -855,6 +859,12 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes_max: int | None = None
     #: True for the refresh of a materialized view, which gives way to the statements of clients.
     is_background: bool = False
+    #: The access paths that the statement took or declined. All copies of the context on one node share them.
+    path_notes: PathNotes = {}
+
+    def for_other_node(self) -> StatementContext:
+        """Return the context to send to another node, which makes its own notes."""
+        return msgspec.structs.replace(self, settings=add_former_names(self.settings), path_notes={})
 
     def with_parameters(self, parameters: Sequence[Any]) -> StatementContext:
         """Return a copy of the context with other parameters, for one row of a bulk request."""

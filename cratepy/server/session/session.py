@@ -74,6 +74,7 @@ from cratepy.model.plan.plans import (
     Plan,
     PreparePlan,
     PutRepositoryPlan,
+    QueryPlan,
     RefreshViewPlan,
     ResizePlan,
     RestoreSnapshotPlan,
@@ -87,7 +88,7 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.plan.scanned_tables import find_scanned_tables, scans_nothing
-from cratepy.model.settings.access_paths import CLOSED_PATHS, close_inline_paths
+from cratepy.model.settings.access_paths import CLOSED_PATHS, FORCE_OPTIMIZATIONS, close_inline_paths
 from cratepy.model.settings.session_settings import (
     CATALOG_TYPES,
     CLIENT_ENCODING,
@@ -159,6 +160,7 @@ _PLANNING_SETTINGS: Final = frozenset(
         "insert_select_fail_fast",
         CLIENT_ENCODING,
         CLOSED_PATHS,
+        FORCE_OPTIMIZATIONS,
         UNENFORCED,
         VIEW_READS,
         DUMP_MODE,
@@ -219,6 +221,9 @@ class Execution(Protocol):
 
     def progress(self, job_id: str) -> JobProgress | None:
         """Return the progress of a COPY FROM on this node, or None for any other job."""
+
+    async def collect_profile(self, job_id: str, plan: QueryPlan) -> list[str]:
+        """Return the figures of the phases of a query that ran for EXPLAIN ANALYZE."""
 
     async def refresh_best_effort(self, tables: Collection[str]) -> None:
         """Refresh the given tables so that queries see the latest writes, giving up after a timeout."""
@@ -730,6 +735,7 @@ class Session:
             if compiled.reads_catalog
             else None,
             is_background=bool(self.maintained_uuid),
+            path_notes=compiled.path_notes.copy(),
             duration_ms_max=ceilings.statement_ms_max,
             memory_bytes_max=ceilings.statement_bytes_max,
         )

@@ -154,7 +154,7 @@ def test_queries_with_expressions_or_other_sort_keys_are_left_to_the_engine(rela
     assert as_top_k_plan(relation) is None
 
 
-def test_a_row_found_by_several_matches_is_returned_once() -> None:
+def test_an_or_of_matches_is_left_to_its_filter() -> None:
     flags = (ScanColumn(5, "m0", BOOLEAN, "_match_0"), ScanColumn(6, "m1", BOOLEAN, "_match_1"))
     condition = Call("op_or", (Column(5, "m0", BOOLEAN), Column(6, "m1", BOOLEAN)), BOOLEAN)
     plain = scan()
@@ -170,8 +170,7 @@ def test_a_row_found_by_several_matches_is_returned_once() -> None:
             for i in range(2)
         ),
     )
-    relation = Project(query(source=source), (Item(1, "title", TITLE),))
-    assert titles(relation, *SHARDS) == ["a", "c", "b", "d"]
+    assert as_top_k_plan(query(source=source)) is None
 
 
 @pytest.mark.parametrize("count", [-1, None, 300])

@@ -4,7 +4,7 @@ Either way, the groups come from two places, and each bucket from exactly one::
 
     Aggregation                                merges partial aggregates; left out if each group has one row
     └ Union all
-      ├ Filter _is_stored(bucket)              and the rows count in the view's generation
+      ├ Filter _is_stored(bucket)              and _is_counted(…), for the rows of the view's generation
       │ └ Scan of the view's table
       └ Aggregation                            partial aggregates
         └ Filter _is_recomputed(time)          and the view's WHERE
@@ -27,7 +27,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.rollup_history import name_history_table
 from cratepy.model.catalog.rollups import table_of_shard
-from cratepy.model.catalog.schema import SettingValue, TableDefinition
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState
@@ -64,13 +64,13 @@ from cratepy.model.plan.walk import (
     substitute,
     unused_ids,
 )
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, Declined, PlanningScope, run_path
 from cratepy.model.settings.session_settings import VIEW_READS
 from cratepy.records import dataclass
 from cratepy.sql.plan.rollups.definition import COUNT_ALL, GroupedScan, Rollup, as_grouped_scan, cast_if_needed
 from cratepy.sql.plan.rollups.group_parts import GroupParts
 from cratepy.sql.plan.rollups.matching import INEQUALITIES, GroupInputs, Match, match_rollup
-from cratepy.sql.plan.rollups.stored_rows import StoredRows
+from cratepy.sql.plan.rollups.stored_rows import StoredRows, build_counted_condition
 from cratepy.sql.plan.rollups.system_columns import compute_system_columns, has_system_columns
 from cratepy.sql.plan.rules.constants import Fold, fold_constants
 from cratepy.types.data_types import TypeKind
@@ -83,19 +83,26 @@ class RollupCatalog:
 
     state: ClusterState
     access: Access
-    #: The rollups by the name of the relation that they read.
-    by_source: Mapping[RelationName, Sequence[TableDefinition]]
+    #: Returns the uuids of the rollups that read a relation.
+    list_rollups: Callable[[RelationName], Sequence[str]]
     #: Analyzes the query of a rollup. Raises a CrateError if it is no longer valid.
     describe: Callable[[TableDefinition], Rollup]
     #: The view that the session refreshes, whose table it reads as it is.
     maintained_uuid: str
 
+    def concerns(self, step: Relation) -> bool:
+        """Return True if the operator scans a rollup, or groups the rows of a relation that has one."""
+        if isinstance(step, Aggregation):
+            return (scan := _find_grouped_scan(step)) is not None and bool(self.list_rollups(scan.table))
+        table = self.state.tables.get(step.table_uuid) if isinstance(step, Scan) else None
+        return table is not None and table.definition.rollup is not None
+
 
 def read_rollups(
-    relation: Relation, catalog: RollupCatalog, settings: Mapping[str, SettingValue], fold: Fold
+    relation: Relation, catalog: RollupCatalog, paths: PlanningScope, fold: Fold
 ) -> tuple[Relation, list[RollupRead]]:
     """Return the query with its reads of rollups in place, and a description of each read."""
-    rewriter = _Rewriter(catalog, settings, fold, unused_ids(relation).__next__)
+    rewriter = _Rewriter(catalog, paths, fold, unused_ids(relation).__next__)
     return rewriter.rewrite(relation), rewriter.reads
 
 
@@ -105,6 +112,36 @@ def attach_reads(plan: QueryPlan, reads: Sequence[RollupRead]) -> QueryPlan:
     slots = {found[2] for one in expressions for node in subexpressions(one) if (found := as_placeholder(node))}
     subplans = tuple(replace(one, plan=attach_reads(one.plan, reads)) for one in plan.subplans)
     return replace(plan, rollups=tuple(read for read in reads if read.slot in slots), subplans=subplans)
+
+
+def follow_refreshes(plan: QueryPlan, state: ClusterState) -> QueryPlan:
+    """Return a cached plan as the compiler would make it now, if only refreshes of its rollups have happened since."""
+    if not plan.rollups and not plan.subplans:
+        return plan
+    subplans = tuple([replace(one, plan=follow_refreshes(one.plan, state)) for one in plan.subplans])
+    reads = tuple([_with_last_refresh(read, state) for read in plan.rollups])
+    is_current = reads == plan.rollups and subplans == plan.subplans
+    return plan if is_current else replace(plan, rollups=reads, subplans=subplans)
+
+
+def _with_last_refresh(read: RollupRead, state: ClusterState) -> RollupRead:
+    """Return the read with its rollup's generation. No other part of a query's plan may depend on that."""
+    tables = state.tables
+    view = tables[read.view_uuid].definition
+    progress = view.rollup
+    assert progress is not None
+    marks, changed = (progress.marks, progress.pending) if read.fingerprint == progress.fingerprint else ({}, ALL_TIMES)
+    if read.base_uuid:
+        present = {uuid for uuid in tables_with_shards(state, read.base_uuid) if not tables[uuid].definition.is_closed}
+        gone = (span for key, mark in marks.items() if table_of_shard(key) not in present for span in mark.extent)
+        changed = unite((*changed, *gone))
+    return replace(
+        read,
+        generation=progress.generation,
+        counted=build_counted_condition(view),
+        marks=marks,
+        changed=changed if read.base_uuid else (),
+    )
 
 
 def describe_reads(plan: QueryPlan) -> Iterator[str]:
@@ -119,19 +156,17 @@ def describe_reads(plan: QueryPlan) -> Iterator[str]:
 class _Rewriter:
     """Rewrites one query."""
 
-    def __init__(
-        self, catalog: RollupCatalog, settings: Mapping[str, SettingValue], fold: Fold, new_id: Callable[[], int]
-    ) -> None:
+    def __init__(self, catalog: RollupCatalog, paths: PlanningScope, fold: Fold, new_id: Callable[[], int]) -> None:
         self._catalog, self._state, self._fold, self._new_id = catalog, catalog.state, fold, new_id
-        self._is_fresh = settings.get(VIEW_READS) != "stored" or bool(catalog.maintained_uuid)
-        self._is_automatic = is_open(AccessPath.ROLLUPS, settings)
+        self._is_fresh = paths.settings.get(VIEW_READS) != "stored" or bool(catalog.maintained_uuid)
+        self._paths = paths
         self.reads: list[RollupRead] = []
 
     def rewrite(self, relation: Relation) -> Relation:
         """Replace the scans of rollups in a tree, and the aggregations that a rollup can answer."""
         if isinstance(relation, Scan):
             return self._expand(relation)
-        if isinstance(relation, Aggregation) and self._is_automatic and (found := self._find_match(relation)):
+        if isinstance(relation, Aggregation) and (found := self._find_match(relation)):
             return self._answer(*found)
         return with_children(relation, [self.rewrite(child) for child in children(relation)])
 
@@ -269,38 +304,50 @@ class _Rewriter:
 
     def _find_match(self, aggregation: Aggregation) -> tuple[GroupedScan, Match] | None:
         """Return an aggregation in canonical form with the smallest rollup that can answer it, or None."""
-        scan = aggregation.child
-        while isinstance(scan, Filter | Project):
-            scan = scan.child
-        if not isinstance(scan, Scan) or not (views := self._catalog.by_source.get(scan.table)):
+        scan = _find_grouped_scan(aggregation)
+        if scan is None or not (views := self._catalog.list_rollups(scan.table)):
             return None
+        return run_path(AccessPath.ROLLUPS, self._paths, self._match, aggregation, scan, views)
+
+    def _match(
+        self, aggregation: Aggregation, scan: Scan, uuids: Sequence[str]
+    ) -> tuple[GroupedScan, Match] | Declined | None:
+        """Try the rollups of the scanned table. The reason for declining mentions only those that the user may see."""
+        views = [self._state.tables[uuid].definition for uuid in uuids if uuid != self._catalog.maintained_uuid]
+        visible = sorted(
+            str(view.name) for view in views if self._catalog.access.sees(view.name.schema, view.name.name)
+        )
         folded = fold_constants(aggregation, self._fold)
         query = as_grouped_scan(folded) if isinstance(folded, Aggregation) else None
-        if query is None or _may_be_direct_read(query, self._state.tables[scan.table_uuid].definition):
-            return None
-        for rollup in sorted(self._list_usable(views), key=lambda one: (-one.bucketing.width, len(one.stored_keys))):
-            if (found := match_rollup(query, rollup, self._new_id)) is not None:
+        if query is None:
+            reason = "the query reads a system column or a sub-column, or has a correlated, volatile or huge expression"
+            return Declined(reason) if visible else None
+        if _may_be_direct_read(query, self._state.tables[scan.table_uuid].definition):
+            return Declined("the query counts all rows or filters by the whole primary key") if visible else None
+        outcomes: dict[str, Rollup | Match | Declined] = {str(view.name): self._describe_usable(view) for view in views}
+        usable = [rollup for rollup in outcomes.values() if isinstance(rollup, Rollup)]
+        for rollup in sorted(usable, key=lambda one: (-one.bucketing.width, len(one.stored_keys))):
+            found = outcomes[str(rollup.table.name)] = match_rollup(query, rollup, self._new_id)
+            if isinstance(found, Match):
                 return query, found
-        return None
+        reasons = [f"{name} {one.reason}" for name in visible if isinstance(one := outcomes[name], Declined)]
+        return Declined("; ".join(reasons)) if reasons else None
 
-    def _list_usable(self, views: Sequence[TableDefinition]) -> list[Rollup]:
-        """Return those rollups of a table that have current rows and can be read.
-
-        A query never fails for the others.
-        """
-        usable = []
-        for view in views:
-            if view.uuid == self._catalog.maintained_uuid or not _is_readable(self._state, view):
-                continue
-            try:
-                rollup = self._catalog.describe(view)
-            except CrateError:
-                continue
-            skipped = rollup.progress.skipped
-            knows_skipped = skipped is None or skipped.column == rollup.bucketing.column.name
-            if rollup.lower is None and knows_skipped and rollup.fingerprint == rollup.progress.fingerprint:
-                usable.append(rollup)
-        return usable
+    def _describe_usable(self, view: TableDefinition) -> Rollup | Declined:
+        """Describe a rollup if it has current rows and can be read. A query never fails for the others."""
+        if not _is_readable(self._state, view):
+            return Declined("is not populated, or has a shard that cannot be read")
+        try:
+            rollup = self._catalog.describe(view)
+        except CrateError:
+            return Declined("has a query that is no longer valid")
+        if rollup.lower is not None:
+            return Declined("reads another rollup")
+        if (skipped := rollup.progress.skipped) is not None and skipped.column != rollup.bucketing.column.name:
+            return Declined("has skipped expired rows by another column than that of its buckets")
+        if rollup.fingerprint != rollup.progress.fingerprint:
+            return Declined("has not been refreshed since it was created or its definition changed")
+        return rollup
 
     def _answer(self, query: GroupedScan, found: Match) -> Relation:
         """Return the relation that computes an aggregation from a rollup, with the aggregation's output columns."""
@@ -327,27 +374,19 @@ class _Rewriter:
         progress, lowest = rollup.progress, rollup.levels[0]
         revisions = sum(level.progress.revision for level in rollup.levels[:-1])
         fingerprint = f"{rollup.fingerprint}/{revisions}" if revisions else rollup.fingerprint
-        base_uuid, is_current = lowest.groups.scan.table_uuid, fingerprint == progress.fingerprint
-        tables = self._state.tables
-        present = {uuid for uuid in tables_with_shards(self._state, base_uuid) if not tables[uuid].definition.is_closed}
-        gone = (mark.extent for key, mark in progress.marks.items() if table_of_shard(key) not in present)
-        changed = unite(span for spans in (progress.pending, *gone) for span in spans) if is_current else ALL_TIMES
         read = RollupRead(
             slot=len(self.reads),
             name=name,
             view_uuid=rollup.table.uuid,
-            generation=progress.generation,
-            base_uuid=base_uuid if is_fresh else "",
+            base_uuid=lowest.groups.scan.table_uuid if is_fresh else "",
             time_source=f"c{lowest.bucketing.column.id}",
             buckets=tuple(level.bucketing.expression for level in rollup.levels),
             fingerprint=fingerprint,
-            marks=progress.marks if is_current else {},
-            changed=changed if is_fresh else (),
             wanted=_list_times_from(progress.start),
             skipped=progress.skipped,
         )
-        self.reads.append(read)
-        return read
+        self.reads.append(_with_last_refresh(read, self._state))
+        return self.reads[-1]
 
     def _read_groups(
         self,
@@ -398,6 +437,14 @@ class _Rewriter:
             tuple(item for item in items if isinstance(item.expression, Aggregate)),
         )
         return Project(groups, tuple(replace(item, expression=item_reference(item)) for item in items))
+
+
+def _find_grouped_scan(aggregation: Aggregation) -> Scan | None:
+    """Return the scan whose rows an aggregation groups, after filters and projections only, or None."""
+    scan = aggregation.child
+    while isinstance(scan, Filter | Project):
+        scan = scan.child
+    return scan if isinstance(scan, Scan) else None
 
 
 def _find(inputs: GroupInputs, expression: Expression) -> Column:
