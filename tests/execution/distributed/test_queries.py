@@ -529,13 +529,13 @@ def test_a_subquery_runs_first_and_its_value_travels_with_the_statement(
 ) -> None:
     async def test(made: list[Node]) -> None:
         seen: list[Any] = []
-        inner = made[0].queries._try_run_local_query
+        inner = made[0].queries._short_queries.try_run
 
-        async def spy(run: Any) -> Any:
+        async def spy(job: Any, run: Any, state_version: int) -> Any:
             seen.append(run.plan.context.subquery_values)
-            return await inner(run)
+            return await inner(job, run, state_version)
 
-        made[0].queries._try_run_local_query = spy  # type: ignore[method-assign]
+        made[0].queries._short_queries.try_run = spy  # type: ignore[method-assign]
         await drain(await made[0].query(local("n1", subplans=(subplan(kind, one_row(rows)),))))
         assert seen[-1] == (value,)
         await all_idle(made)
