@@ -35,7 +35,7 @@ AIM: Final = 1.1
 #: high, so only the second measurement counts.
 _SEARCH_TURNS, _FINAL_TURNS = 1, 5
 _CANDIDATES: Final = 2
-_TAKEN: Final = re.compile(r'^cratepy_access_paths_total\{.*?path="(\w+)".*?outcome="taken".*?\} (\S+)', re.MULTILINE)
+_TAKEN: Final = re.compile(r'^cratepy_access_paths_total\{outcome="taken",path="(\w+)"\} (\S+)', re.MULTILINE)
 
 
 @dataclass(frozen=True, order=True)
@@ -102,6 +102,8 @@ def _count_taken_paths(nodes: Sequence[Node]) -> Counter[str]:
         with urllib.request.urlopen(f"{node.url}/metrics") as reply:
             for path, count in _TAKEN.findall(reply.read().decode()):
                 counts[path] += round(float(count))
+    if not counts:
+        raise RuntimeError("the metrics do not count access paths")
     return counts
 
 
