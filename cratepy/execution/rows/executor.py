@@ -122,6 +122,8 @@ def try_run_in_python(
 
 
 def _attempt(relation: Relation, given: Input, context: StatementContext, values_max: int) -> Rows | Declined:
+    if given is _ONE_EMPTY_ROW and (row := _as_literal_row(relation)) is not None:
+        return [row]
     if isinstance(given, RowInput):
         cost, _ = _estimate_cost(relation, len(given.rows))
     elif given.unread or given.files:
@@ -137,6 +139,18 @@ def _attempt(relation: Relation, given: Input, context: StatementContext, values
     if context.is_profiled:
         note_path(AccessPath.FEW_ROWS, context, rows=len(rows))
     return rows
+
+
+def _as_literal_row(relation: Relation) -> Row | None:
+    """Return the row of a SELECT of plain literals, or else None. Clients ping with ``SELECT 1``, so speed matters."""
+    if type(relation) is not Project or type(relation.child) is not Values or relation.child.rows != ((),):
+        return None
+    row = []
+    for item in relation.items:
+        if type(literal := item.expression) is not Literal or not _is_normalized(literal.value, literal.type.kind):
+            return None
+        row.append(literal.value)
+    return tuple(row)
 
 
 # --- cost estimation ---
