@@ -15,36 +15,32 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
 from cratepy.errors import CrateError
+from cratepy.model.catalog.materialized_views import MaterializedView
+from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState, TableState
-from cratepy.records import dataclass
 
 #: The answers of ``ClusterState.look_up``, by its arguments.
 _Answers = dict[tuple[Any, ...], Any]
-#: The fields whose entries are recorded one by one.
-_KEYED_FIELDS: Final = ("tables", "roles")
+#: The keys that were read from a mapping, and their values, which are None for missing keys.
+_Entries = tuple[tuple[str, ...], tuple[Any, ...]]
 
 
-@dataclass(frozen=True, slots=True)
-class StateReads:
+class StateReads(NamedTuple):
     """What a finished computation has read."""
 
     answers: _Answers
-    #: By field, the keys that were read and their values, which are None for missing keys.
-    entries: dict[str, tuple[tuple[str, ...], tuple[Any, ...]]]
-
-    @property
-    def table_uuids(self) -> tuple[str, ...]:
-        return self.entries["tables"][0]
+    tables: _Entries
+    roles: _Entries
 
     def count_records(self) -> int:
         """Return the number of tables, partitions and rollups' shard marks that these reads keep in memory."""
-        tables = self.entries["tables"][1]
+        tables = self.tables[1]
         return len(tables) + sum(len(one.definition.rollup.marks) for one in tables if one and one.definition.rollup)
 
     def hold_in(self, state: ClusterState, *, ignores_refreshes: bool = False) -> bool:
@@ -52,14 +48,18 @@ class StateReads:
 
         A caller that ``ignores_refreshes`` has to bring the progress of rollups up to date in the result.
         """
-        is_same = _differ_by_refreshes if ignores_refreshes else lambda _old, _new: False
-        for field, (keys, old) in self.entries.items():
-            new = tuple(map(getattr(state, field).get, keys))
-            if new != old and not all(a is b or a == b or is_same(a, b) for a, b in zip(old, new, strict=True)):
+
+        def is_same(old: object, new: object) -> bool:
+            return (
+                old is new or old == new or (ignores_refreshes and _without_refreshes(old) == _without_refreshes(new))
+            )
+
+        for (keys, old), current in (self.tables, state.tables), (self.roles, state.roles):
+            new = tuple(map(current.get, keys))
+            if new != old and not all(map(is_same, old, new)):
                 return False
         try:
-            pairs = ((old, state.look_up(*question)) for question, old in self.answers.items())
-            return all(a is b or a == b or is_same(a, b) for a, b in pairs)
+            return all(is_same(old, state.look_up(*question)) for question, old in self.answers.items())
         except CrateError:
             return False
 
@@ -70,13 +70,13 @@ class StateRecorder:
     def __init__(self, source: ClusterState) -> None:
         self._answers: _Answers = {}
         look_up = partial(_look_up, source, self._answers)
-        self._fields = {field: _RecordingMapping(getattr(source, field), look_up) for field in _KEYED_FIELDS}
-        self.state = cast(ClusterState, _StandIn(look_up=look_up, version=source.version, **self._fields))
+        self._tables, self._roles = _RecordingMapping(source.tables, look_up), _RecordingMapping(source.roles, look_up)
+        self.state = cast(ClusterState, _StandIn(look_up, source.version, self._tables, self._roles))
 
     def list_reads(self) -> StateReads:
         """Return the reads so far."""
-        entries = {field: (tuple(one.seen), tuple(one.seen.values())) for field, one in self._fields.items()}
-        return StateReads(self._answers.copy(), entries)
+        tables, roles = self._tables.seen, self._roles.seen
+        return StateReads(self._answers.copy(), ((*tables,), (*tables.values(),)), ((*roles,), (*roles.values(),)))
 
 
 def get_whole_state(state: ClusterState) -> ClusterState:
@@ -102,10 +102,8 @@ def _look_up(source: ClusterState, answers: _Answers, *question: Any) -> Any:
 class _StandIn:
     """Has the fields and methods of a cluster state, and reads those that it was not given through ``look_up``."""
 
-    look_up: Callable[..., Any]
-
-    def __init__(self, **attributes: Any) -> None:
-        vars(self).update(attributes)
+    def __init__(self, look_up: Callable[..., Any], version: int, tables: object, roles: object) -> None:
+        self.look_up, self.version, self.tables, self.roles = look_up, version, tables, roles
 
     def __getattr__(self, name: str) -> Any:
         member = getattr(ClusterState, name)
@@ -143,18 +141,15 @@ class _RecordingMapping(Mapping[str, Any]):
         return self._source
 
 
-def _differ_by_refreshes(old: object, new: object) -> bool:
-    """Return True for two entries or definitions of a rollup that differ only in what every refresh changes."""
-    if isinstance(old, TableState) and isinstance(new, TableState):
-        return old.routing == new.routing and _differ_by_refreshes(old.definition, new.definition)
-    if isinstance(old, TableDefinition) and isinstance(new, TableDefinition):
-        return _without_refreshes(old) == _without_refreshes(new)
-    return False
-
-
-def _without_refreshes(table: TableDefinition) -> TableDefinition:
-    """Return a rollup's definition without the record of its refreshes, and any other definition as it is."""
-    if (view := table.materialized) is None or view.rollup is None:
-        return table
-    view = replace(view, claim=None, refreshed_ms=None, duration_ms=None, rollup=view.rollup.without_generations())
-    return replace(table, version=0, materialized=view)
+def _without_refreshes(found: object) -> object:
+    """Return a rollup's entry, definition or record without what every refresh changes, and anything else as it is."""
+    match found:
+        case TableState():
+            return replace(found, definition=_without_refreshes(found.definition))
+        case TableDefinition(rollup=RollupProgress()):
+            return replace(found, version=0, materialized=_without_refreshes(found.materialized))
+        case MaterializedView(rollup=RollupProgress() as progress):
+            return replace(
+                found, claim=None, refreshed_ms=None, duration_ms=None, rollup=progress.without_generations()
+            )
+    return found

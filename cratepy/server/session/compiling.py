@@ -26,7 +26,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.state_reads import StateReads, StateRecorder, identify_state
 from cratepy.model.plan.compile_budget import CompileBudget, NeedsWorkerThread
 from cratepy.model.plan.expressions import Expression
-from cratepy.model.plan.plans import CompiledStatement, QueryPlan
+from cratepy.model.plan.plans import CompiledStatement, InsertPlan, QueryPlan
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.records import dataclass
@@ -109,13 +109,13 @@ class OffLoop(Protocol):
     def __call__(self, text: str, work: Callable[[], _T], /) -> Awaitable[_T]: ...
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True)
 class _Basis:
     """What a plan was made from, apart from its text and the session."""
 
     reads: StateReads
-    #: True for a query, whose plan can follow the refreshes of rollups.
-    is_query: bool
+    #: True if :func:`_for_state` brings the plan up to date after a refresh of a rollup.
+    follows_refreshes: bool
     #: The protocol level and the busy nodes.
     cluster: tuple[int, Set[str]]
     #: The last versions at which all of that was found unchanged.
@@ -210,14 +210,13 @@ class Compiler:
             raise
         if not (may_cache and compiled.is_cacheable):
             return compiled
-        is_query = type(compiled.plan) is QueryPlan
-        basis = _Basis(reads=recorder.list_reads(), is_query=is_query, cluster=cluster, versions=versions)
+        basis = _Basis(recorder.list_reads(), type(compiled.plan) in (QueryPlan, InsertPlan), cluster, versions)
         self._plans.put(
             key,
             _CachedPlan(compiled, basis),
             size=1 + basis.reads.count_records() // limits.PLAN_CACHE_RECORDS_PER_ENTRY,
         )
-        is_plain_query = is_query and not compiled.parameter_types
+        is_plain_query = type(compiled.plan) is QueryPlan and not compiled.parameter_types
         if split is not None and is_plain_query and is_open(AccessPath.PLAN_TEMPLATES, view.settings):
             if varied := self._templates.note_compiled(split, view_key, partial(self._holds, basis)):
                 make = partial(make_template, split, varied, compiled, state, compile_text, view.zone)
@@ -227,7 +226,7 @@ class Compiler:
                     coarse = partial(compile_text, view=msgspec.structs.replace(view, has_exact_times=False))
                     make = partial(make_template, split, varied, compiled, state, coarse, view.zone)
                     template = await self.run(text, partial(make, may_cut_times=False), off_loop)
-                basis = _Basis(reads=recorder.list_reads(), is_query=True, cluster=cluster, versions=versions)
+                basis = _Basis(recorder.list_reads(), basis.follows_refreshes, cluster, versions)
                 self._templates.add(split, view_key, template, partial(self._holds, basis))
         return compiled
 
@@ -246,8 +245,8 @@ class Compiler:
         resized = {} if self._row_counts is None else self._row_counts.table_versions
         if (
             basis.cluster != self._describe_cluster()
-            or max(map(resized.get, basis.reads.table_uuids, repeat(0)), default=0) > basis.versions[2]
-            or not basis.reads.hold_in(self._cluster.state, ignores_refreshes=basis.is_query)
+            or max(map(resized.get, basis.reads.tables[0], repeat(0)), default=0) > basis.versions[2]
+            or not basis.reads.hold_in(self._cluster.state, ignores_refreshes=basis.follows_refreshes)
         ):
             return False
         basis.versions = self._versions
@@ -310,7 +309,11 @@ class Compiler:
 
 def _for_state(compiled: CompiledStatement, state: ClusterState) -> CompiledStatement:
     """Return a statement that is still valid as the compiler would make it for this later state."""
-    plan = follow_refreshes(compiled.plan, state) if type(compiled.plan) is QueryPlan else compiled.plan
+    plan = compiled.plan
+    if type(plan) is QueryPlan:
+        plan = follow_refreshes(plan, state)
+    elif type(plan) is InsertPlan and plan.query is not None:
+        plan = msgspec.structs.replace(plan, query=follow_refreshes(plan.query, state))
     return msgspec.structs.replace(compiled, plan=plan, state_version=state.version)
 
 

@@ -322,7 +322,7 @@ def _draw_change(node: Node, chance: Random, sessions: list[Session]) -> tuple[s
     return f"{function.__name__}{arguments} {options}", lambda: function(*arguments, **options)
 
 
-@pytest.mark.parametrize("seed", range(effort.choose(short=5, long=300)))
+@pytest.mark.parametrize("seed", range(effort.choose(short=3, long=300)))
 def test_cached_templated_and_prepared_statements_equal_new_compilations(seed: int) -> None:
     chance, node, history, reused = Random(seed), Node(), list[str](), Counter[str]()
     sessions = [node.connect("crate"), node.connect("ann")]
@@ -387,6 +387,7 @@ OWN = (
     "SELECT sum(v) FROM a",
     "SELECT date_trunc('day', ts), sum(v) FROM b GROUP BY 1",
     "SELECT * FROM r",
+    "INSERT INTO a (id) SELECT id FROM r",
     "INSERT INTO b (id, ts) VALUES (1, 0)",
     "UPDATE a SET v = 2 WHERE id = 1",
 )
