@@ -283,7 +283,7 @@ class IncrementalRefresh:
             unmergeable = (rollup.stored_aggregates[canonical_key(one)] for one in list_unmergeable(rollup))
             stored = [*rollup.stored_keys.values(), *unmergeable]
         values = {name: quoted_name(name) for name in (*rollup.filled_outputs, *(one.column_name for one in stored))}
-        values |= {GENERATION_COLUMN: str(self._progress.started), EXPIRED_COLUMN: str(kind != "live")}
+        values |= {GENERATION_COLUMN: "$1::bigint", EXPIRED_COLUMN: str(kind != "live")}
         if kind == "whole":
             values[WHOLE_COLUMN] = rollup.stored_aggregates[canonical_key(COUNT_ALL)].column_name
         compiled = await self._session.compile(
@@ -316,7 +316,7 @@ class IncrementalRefresh:
         # A new plan would find other changes than those that the progress is going to record.
         bound = replace(compiled, plan=replace(compiled.plan, query=query), may_recompile=False)
         try:
-            rows = (await self._session.execute(bound)).rowcount
+            rows = (await self._session.execute(bound, (self._progress.started,))).rowcount
         except (NodeUnavailable, ShardUnavailable) as error:
             raise Unroutable(error) from error
         if rows:
