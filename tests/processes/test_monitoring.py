@@ -82,7 +82,7 @@ def test_templates_are_hit_beside_a_view_that_is_refreshed_every_second(node):
     node.sql("CREATE TABLE ticks (ts timestamptz, v int) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 0)")
     node.sql(
         "CREATE MATERIALIZED VIEW per_hour CLUSTERED INTO 1 SHARDS "
-        """WITH (number_of_replicas = 0, "refresh.every" = '1s') """
+        """WITH (number_of_replicas = 0, "refresh.every" = '1 second') """
         "AS SELECT date_trunc('hour', ts) AS hour, sum(v) AS total FROM ticks GROUP BY 1"
     )
     before = count_cache(node, "plan_templates")

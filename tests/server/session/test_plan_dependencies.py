@@ -448,3 +448,25 @@ def test_every_way_to_read_the_state_is_recorded(read: Callable[[ClusterState], 
         read((inner := StateRecorder(outer.state)).state)
     node.run(UNRELATED[0])
     assert [one.list_reads().hold_in(node.state) for one in (inner, outer)] == [holds, holds]
+
+
+@pytest.mark.parametrize(
+    ("text", "change"),
+    [
+        ("SELECT v FROM a", f"CREATE TABLE other.a {PLAIN}"),
+        ("SELECT v FROM w", "CREATE OR REPLACE VIEW doc.w AS SELECT * FROM doc.c"),
+        ("SELECT f(1 + v) FROM a", f"CREATE FUNCTION other.f{FUNCTION.format('bigint')}"),
+        ("SELECT 'sad'::mood", "CREATE TYPE other.mood AS ENUM ('glad', 'sad')"),
+        ("SELECT date_trunc('day', ts), sum(v) FROM c GROUP BY 1", f"CREATE MATERIALIZED VIEW x {HOURLY.format('c')}"),
+    ],
+)
+def test_a_plan_is_outdated_by_what_it_would_now_find(text: str, change: str) -> None:
+    node = Node()
+    session = node.connect()
+    session.settings.set("search_path", "other, doc")
+    first = trio.run(session.compile, text)
+    node.run(change)
+    again = trio.run(session.compile, text)
+    assert (
+        first.plan != again.plan == node.compile_anew(text, SessionView(search_path=session.settings.search_path)).plan
+    )
