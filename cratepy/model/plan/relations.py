@@ -96,12 +96,12 @@ class PartitionColumn(msgspec.Struct, frozen=True):
     generated: Expression | None = None
 
 
-class Scan(msgspec.Struct, frozen=True, tag_field="$", tag="scan", kw_only=True):
+class Scan(msgspec.Struct, frozen=True, tag_field="$", tag="scan", kw_only=True, dict=True):
     """Reads the rows of a user table as of the last refresh of each shard.
 
     The source may use ``filter`` to skip blocks and rows (zone maps, text index), but the reader must evaluate it again
     on the returned rows. ``limit`` lets a source stop early; it may return more. ``matches`` are evaluated by the text
-    index.
+    index. The instance's ``__dict__``, which is neither sent nor copied, keeps the analysis of the filter.
     """
 
     table_uuid: str
@@ -161,7 +161,7 @@ class SystemScan(msgspec.Struct, frozen=True, tag_field="$", tag="sys", kw_only=
     filter: Expression | None = None
 
 
-class ExternalScan(SystemScan, frozen=True, tag="ext", kw_only=True):
+class ExternalScan(SystemScan, frozen=True, tag="ext", kw_only=True, dict=True):
     """Reads files or a foreign table. As with a system table, there are no shards and the handler node produces the
     rows.
 

@@ -1,0 +1,224 @@
+"""Takes a condition apart into what it demands of single columns. This is the one analysis of WHERE clauses.
+
+The result is a tree of AND and OR whose leaves are terms of the form ``operand <operator> constants``. NOT is pushed
+into the leaves, the constant is on the right, and ``=``, IN and ``= ANY`` are one operator, so that a reader of the
+tree treats all spellings alike. A constant is anything that has one value in a statement, such as a parameter or
+``now() - interval '1 hour'``. Nothing is evaluated here, so one tree serves all executions of a plan;
+:mod:`cratepy.functions.bounds` computes its values. PostgreSQL's restriction clauses are the model.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from cratepy import limits
+from cratepy.functions.time_buckets import TimeBucket, as_time_bucket
+from cratepy.functions.volatility import is_volatile
+from cratepy.model.plan.expressions import (
+    FALSE,
+    MIRRORED_COMPARISONS,
+    TRUE,
+    Call,
+    Cast,
+    Column,
+    Expression,
+    InList,
+    Literal,
+    Parameter,
+    conjuncts,
+    operands,
+)
+from cratepy.model.plan.relations import ExternalScan, Scan
+from cratepy.model.plan.walk import has_columns
+from cratepy.types.cast_rules import keeps_ticks
+from cratepy.types.data_types import (
+    BOOLEAN,
+    DATETIME_KINDS,
+    DOUBLE,
+    FLOAT_KINDS,
+    INTEGER_DIGITS,
+    NUMERIC,
+    TEXT,
+    DataType,
+    TypeKind,
+    innermost,
+)
+
+#: For each inequality, the one that is true where it is false.
+INEQUALITIES: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
+
+
+class Term(msgspec.Struct, frozen=True):
+    """A condition without AND and OR, as ``operand <operator> values`` if it has that form."""
+
+    #: An expression that is true for the same rows as the term.
+    condition: Expression
+    #: ``op_=`` (with any of the values), an inequality, ``op_like`` or ``op_ilike`` (the values are the pattern and
+    #: its escape), or ``op_isnull``. It is empty for any other condition, whose operand is the condition without NOT.
+    operator: str
+    operand: Expression
+    #: True if the operator has to give false, as in ``<>`` and NOT IN. An inequality is reversed instead.
+    is_negated: bool
+    values: tuple[Expression, ...] = ()
+    #: True if the only value is an array, whose elements are compared.
+    is_array: bool = False
+    #: The column that the operand is, inside casts that keep its order or inside ``bucket``.
+    column: Column | None = None
+    bucket: TimeBucket | None = None
+
+    @property
+    def plain_column(self) -> Column | None:
+        """The column if its stored values can be compared with the term's values as they are, otherwise None."""
+        return None if self.column is None else find_plain_column(self.operand)
+
+    @property
+    def is_equality(self) -> bool:
+        """True for ``=``, IN and ``= ANY``."""
+        return self.operator == "op_=" and not self.is_negated
+
+
+class AllOf(msgspec.Struct, frozen=True):
+    """Restrictions that are joined by AND. Without any, it is true."""
+
+    parts: tuple[Restriction, ...]
+
+
+class AnyOf(msgspec.Struct, frozen=True):
+    """Restrictions that are joined by OR. Without any, it is false."""
+
+    parts: tuple[Restriction, ...]
+
+
+Restriction = Term | AllOf | AnyOf
+#: Tells whether an expression counts as a constant.
+IsConstant = Callable[[Expression], bool]
+
+
+def restrictions_of(scan: Scan | ExternalScan) -> AllOf:
+    """Return the analysis of a scan's filter, with one part for each of its conjuncts. The scan keeps the result."""
+    kept = vars(scan)
+    if "restrictions" not in kept:
+        kept["restrictions"] = analyze_conjuncts(scan.filter)
+    found: AllOf = kept["restrictions"]
+    return found
+
+
+def analyze_conjuncts(predicate: Expression | None) -> AllOf:
+    """Analyze a predicate. The result has one part for each of its conjuncts, in their order."""
+    return AllOf(tuple([analyze_condition(part) for part in conjuncts(predicate)]))
+
+
+def _is_repeatable_constant(expression: Expression) -> bool:
+    return type(expression) in (Literal, Parameter) or not (has_columns(expression) or is_volatile(expression))
+
+
+def analyze_condition(
+    condition: Expression, is_constant: IsConstant = _is_repeatable_constant, *, is_negated: bool = False
+) -> Restriction:
+    """Return the restriction that holds exactly where the condition is true or, with ``is_negated``, false."""
+    match condition:
+        case Call("op_and" | "op_or" as function):
+            parts = [analyze_condition(p, is_constant, is_negated=is_negated) for p in operands(condition, function)]
+            return (AllOf if (function == "op_and") is not is_negated else AnyOf)(tuple(parts))
+        case Call("op_not", (argument,)):
+            return analyze_condition(argument, is_constant, is_negated=not is_negated)
+        case Call("op_is_true" | "op_is_false" | "ignore3vl" as function, (argument,)) if not is_negated:
+            return analyze_condition(argument, is_constant, is_negated=function == "op_is_false")
+        case Literal(value):
+            return AllOf(()) if value is (not is_negated) else AnyOf(())
+    return _build_term(condition, is_constant, is_negated=is_negated)
+
+
+def required_parts(restriction: Restriction) -> list[Term | AnyOf]:
+    """Return the restrictions that all have to hold, by flattening AND."""
+    if isinstance(restriction, AllOf):
+        return [found for part in restriction.parts for found in required_parts(part)]
+    return [restriction]
+
+
+def find_plain_column(expression: Expression) -> Column | None:
+    """Return the column that has the same SQL values as the expression, which may cast it, or None."""
+    column = _find_column(expression)
+    return column if column is not None and _are_alike(column.type, expression.type) else None
+
+
+def _build_term(written: Expression, is_constant: IsConstant, *, is_negated: bool) -> Term:
+    """Bring a condition without AND, OR and NOT, or its negation, into the form of a term."""
+    condition = Call("op_not", (written,), BOOLEAN) if is_negated else written
+    operator, operand, is_reversed, is_array = "", written, is_negated, False
+    values: tuple[Expression, ...] = ()
+    match written:
+        case Call(function, (operand, value)) if function in MIRRORED_COMPARISONS or function == "op_<>":
+            operator, is_reversed = ("op_=", not is_negated) if function == "op_<>" else (function, is_negated)
+            if not is_constant(value):
+                operand, value, operator = value, operand, MIRRORED_COMPARISONS[operator]
+            if is_reversed and operator in INEQUALITIES:
+                operator, is_reversed = INEQUALITIES[operator], False
+            values = (value,)
+        case InList(operand, values):
+            operator = "op_="
+        case Call("op_any_=" | "op_all_<>" as function, (operand, array)):
+            operator, is_reversed = "op_=", is_negated is (function == "op_any_=")
+            elements = _list_elements(array, operand.type)
+            values, is_array = ((array,), True) if elements is None else (elements, False)
+        case Call("op_like" | "op_ilike" | "op_isnull" as operator, arguments):
+            operand, values = arguments[0], arguments[1:]
+        case Column():
+            operator, values, is_reversed = "op_=", (FALSE if is_negated else TRUE,), False
+        case _:
+            operator = ""
+    if not operator or not all(map(is_constant, values)):
+        return Term(condition, "", written, is_negated)
+    column, bucket = _find_column(operand), None
+    if column is None and operator in MIRRORED_COMPARISONS and (bucket := as_time_bucket(operand)) is not None:
+        column = bucket.column
+    if not all(_are_alike(innermost(kind), operand.type) for kind in {value.type for value in values}):
+        column = bucket = None
+    return Term(condition, operator, operand, is_reversed, values, is_array, column, bucket)
+
+
+def _list_elements(array: Expression, compared: DataType) -> tuple[Expression, ...] | None:
+    """Return the elements of an array of one dimension, or None unless they are written out and not too many."""
+    element = array.type.element
+    if element is None or element.element is not None or compared.element is not None:
+        return None
+    match array:
+        case Literal(list(values)) if len(values) <= limits.PRIMARY_KEY_GETS_MAX:
+            return tuple([Literal(value, element) for value in values])
+        case Call("_array", items) if len(items) <= limits.PRIMARY_KEY_GETS_MAX:
+            return items
+    return None
+
+
+def _find_column(operand: Expression) -> Column | None:
+    """Return the column inside casts that keep its order and cannot fail, or None if the operand is something else.
+
+    Only the outermost cast may make a float of an integer, which keeps the order of small integers alone.
+    """
+    if isinstance(operand, Cast) and operand.type.kind in FLOAT_KINDS and operand.argument.type.is_integer:
+        operand = operand.argument
+    while isinstance(operand, Cast) and _keeps_value(operand.argument.type, operand.type):
+        operand = operand.argument
+    return operand if isinstance(operand, Column) else None
+
+
+def _keeps_value(source: DataType, target: DataType) -> bool:
+    """Return True if the cast gives each value an equal one."""
+    if source.is_integer:
+        is_wider = target.is_integer and INTEGER_DIGITS[source.kind] <= INTEGER_DIGITS[target.kind]
+        return is_wider or msgspec.structs.replace(target, bounds=None) == NUMERIC
+    if source.kind == TypeKind.DATE and target.is_timestamp:
+        return not target.has_micros
+    if source.kind == TypeKind.REAL and target == DOUBLE:
+        return True
+    return source == target or keeps_ticks(source, target) or (source.kind == TypeKind.TEXT and target == TEXT)
+
+
+def _are_alike(one: DataType, other: DataType) -> bool:
+    """Return True if equal values of the two types are the same SQL value."""
+    if one.kind in DATETIME_KINDS:
+        return other.kind in DATETIME_KINDS and one.unit is other.unit
+    return one.kind == other.kind or (one.is_integer and other.is_integer)
