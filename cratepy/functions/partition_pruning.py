@@ -10,52 +10,30 @@ Modelled on CrateDB's ``PartitionResolver`` and ``GeneratedColumnExpander``.
 
 from __future__ import annotations
 
-import operator
-from collections.abc import Callable, Iterable, Sequence
-from functools import reduce
-from typing import Any, Final
+from collections.abc import Iterable, Sequence
+from typing import Any, assert_never
 
 from cratepy.errors import CrateError
-from cratepy.functions.evaluate import NO_COLUMNS
+from cratepy.functions.bounds import Domain, compute_bounds
 from cratepy.functions.evaluate import evaluate_expression as evaluated
-from cratepy.functions.generated_partitions import describe_generated
-from cratepy.functions.scalar.arrays import flatten_array
-from cratepy.functions.scalar.operators import array_depth
-from cratepy.functions.time_buckets import as_time_bucket
+from cratepy.functions.generated_partitions import GeneratedPartition, describe_generated
+from cratepy.functions.restrictions import AllOf, AnyOf, Restriction, Term, restrictions_of
 from cratepy.functions.volatility import is_foldable, is_volatile
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import parse_key_string, partitions_of
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Call, Cast, Column, Expression, InList, Literal
+from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import PartitionColumn, Scan
 from cratepy.model.plan.rollup_reads import as_placeholder
-from cratepy.model.plan.walk import column_ids, has_columns, subexpressions
-from cratepy.types.cast_rules import keeps_ticks
+from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.types.data_types import (
-    BOOLEAN,
-    DATETIME_KINDS,
-    INTEGER_KINDS,
-    TypeKind,
+    IDENTICAL_KINDS,
 )
 
 #: A partition: its SQL values in the order of the PARTITIONED BY columns, followed by its uuid.
 PartitionEntry = tuple[Any, ...]
-#: A function that returns the partitions which may hold matching rows, in their original order.
-Pruner = Callable[[Sequence[PartitionEntry]], Sequence[PartitionEntry]]
-
-#: The type kinds that Python compares as SQL does, and whose equal values behave alike in every function.
-_PLAIN: Final = INTEGER_KINDS | DATETIME_KINDS | {TypeKind.TEXT, TypeKind.BOOLEAN}
-_COMPARISONS: Final[dict[str, Callable[[Any, Any], bool]]] = {
-    "op_=": operator.eq,
-    "op_<": operator.lt,
-    "op_<=": operator.le,
-    "op_>": operator.gt,
-    "op_>=": operator.ge,
-}
-#: The negation of each comparison.
-_OPPOSITE: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
 
 
 def remaining_partitions(state: ClusterState, scan: Scan, context: StatementContext | None = None) -> list[str]:
@@ -65,9 +43,8 @@ def remaining_partitions(state: ClusterState, scan: Scan, context: StatementCont
     Raise OperationOnInaccessibleRelation if a table block forbids reading one of the partitions.
     """
     entries = _partition_entries(state, scan.table_uuid, scan.partition_columns)
-    choice = None if scan.filter is None else _PrunerBuilder(scan, context).build(scan.filter)
     found = []
-    for entry in entries if choice is None else choice(entries):
+    for entry in entries if scan.filter is None else _Pruner(scan, context).keep(restrictions_of(scan), entries):
         uuid = entry[-1]
         own = state.tables[uuid].definition
         if not own.is_closed:
@@ -143,223 +120,103 @@ def _partition_entries(
     return partitions.entries
 
 
-class _PrunerBuilder:
-    """Translates the filter of one scan into a pruner of partitions."""
+class _Pruner:
+    """Selects the partitions in which the filter of one scan may be true."""
 
     def __init__(self, scan: Scan, context: StatementContext | None) -> None:
         self._context = context
-        self._sources = {column.id: column.source for column in scan.columns}
-        self._columns = scan.partition_columns
         self._places = _partition_column_indexes(scan)
+        #: For each column by id: the partition columns that are generated from it, with their indexes.
+        self._generated: dict[int, list[tuple[int, GeneratedPartition]]] = {}
+        # The values of other kinds may be equal although a function tells them apart, as 0.0 and -0.0 are.
+        ids = {column.source: column.id for column in scan.columns if column.type.kind in IDENTICAL_KINDS}
+        for index, derived in enumerate(map(describe_generated, scan.partition_columns)):
+            if derived is not None and derived.is_stable and (source := f"c{derived.column.id}") in ids:
+                self._generated.setdefault(ids[source], []).append((index, derived))
+        self._bounded = {*self._generated, *self._places.keys() & ids.values()}
 
-    def build(self, expression: Expression) -> Pruner | None:
-        """Return a pruner that keeps the partitions in which the expression may be true, or None if it
-        rules out none.
-        """
-        match expression:
-            case Call(function="op_and", arguments=parts):
-                return _combine_and(map(self.build, parts))
-            case Call(function="op_or", arguments=parts):
-                return _combine_or(map(self.build, parts))
-            case Call(function="op_not", arguments=(argument,)):
-                return self._build_negated(argument) or self._build_by_evaluation(expression)
-            case Call(function="op_is_true" | "ignore3vl", arguments=(argument,)):
-                return self.build(argument)
-            case Call(function=function, arguments=(one, other)) if function in _COMPARISONS:
-                return (
-                    self._build_comparison(function, one, other)
-                    or self._build_comparison(MIRRORED_COMPARISONS[function], other, one)
-                    or self._build_by_evaluation(expression)
-                )
-            case InList(operand=operand, items=items) if as_time_bucket(operand):
-                choices = (self._build_comparison("op_=", operand, item) for item in items)
-                return _combine_or(choices) or self._build_by_evaluation(expression)
-            case InList(operand=operand, items=items):
-                return self._build_in_list(
-                    operand, [constant_value(item, self._context) for item in items]
-                ) or self._build_by_evaluation(expression)
-            case Call(function="op_any_=", arguments=(operand, array)):
-                values = constant_value(array, self._context)
-                if values is None or not isinstance(values[0], list):
-                    return self._build_by_evaluation(expression)
-                elements = flatten_array(values[0], array_depth(array.type))
-                return self._build_in_list(operand, [[element] for element in elements]) or self._build_by_evaluation(
-                    expression
-                )
+    def keep(self, restriction: Restriction, entries: Sequence[PartitionEntry]) -> Sequence[PartitionEntry]:
+        """Return the partitions that may have a row which satisfies the restriction, in their order."""
+        match restriction:
+            case AllOf(parts):
+                for part in parts:
+                    entries = self.keep(part, entries)
+                return entries
+            case AnyOf(parts):
+                return _unite(entries, (self.keep(part, entries) for part in parts))
+            case Term():
+                bounds = compute_bounds(restriction, self._bounded, self._context)
+                for key, domain in bounds.domains.items():
+                    entries = self._keep_by_column(key, domain, entries)
+                if bounds.is_exact:
+                    return () if bounds.is_empty else entries
+                return self._keep_by_evaluation(restriction.condition, entries)
             case _:
-                return self._build_by_evaluation(expression)
+                assert_never(restriction)
 
-    def _build_negated(self, expression: Expression) -> Pruner | None:
-        """Return a pruner that keeps the partitions in which the expression may be false, or None if it
-        rules out none.
+    def _keep_by_column(self, key: int, domain: Domain, entries: Sequence[PartitionEntry]) -> Sequence[PartitionEntry]:
+        """Return the partitions in which the column with this id may have a value of the domain."""
+        if domain.alternatives:
+            return _unite(entries, (self._keep_by_column(key, part, entries) for part in domain.alternatives))
+        if key in self._places:
+            return _keep_within(self._places[key], domain, entries)
+        for index, derived in self._generated[key]:
+            if (image := _find_image(derived, domain)) is not None:
+                entries = _keep_within(index, image, entries)
+        return entries
+
+    def _keep_by_evaluation(self, condition: Expression, entries: Sequence[PartitionEntry]) -> Sequence[PartitionEntry]:
+        """Return the partitions for which the condition is true or fails.
+
+        All are kept unless it reads only partition columns, at least one, and can be computed now.
         """
-        match expression:
-            case Call(function="op_and", arguments=parts):
-                return _combine_or(map(self._build_negated, parts))
-            case Call(function="op_or", arguments=parts):
-                return _combine_and(map(self._build_negated, parts))
-            case Call(function="op_not", arguments=(argument,)):
-                return self.build(argument)
-            case Call(function=function, arguments=arguments) if function in _OPPOSITE:
-                return self.build(Call(_OPPOSITE[function], arguments, BOOLEAN))
-            case _:
-                return self._build_by_evaluation(Call("op_not", (expression,), BOOLEAN))
-
-    def _build_comparison(self, function: str, one: Expression, other: Expression) -> Pruner | None:
-        """Return a pruner for ``column <function> constant``, or None if the comparison rules out no partition.
-
-        That is so if the operands are not of that form, or the column implies nothing about the partition columns. A
-        time bucket may stand for a column from which a partition column is generated.
-        """
-        if (bucket := as_time_bucket(one)) is not None and bucket.column.id not in self._places:
-            known = constant_value(other, self._context) if other.type.kind == one.type.kind else None
-            if known is None or known[0] is None:
-                return None
-            bounds = zip(("op_>=", "op_<="), bucket.column_bounds(function, known[0]), strict=True)
-            return _combine_and(
-                self._build_implied(f, bucket.column, bound) for f, bound in bounds if bound is not None
-            )
-        column = _unwrap_column(one)
-        if column is None or not _is_directly_comparable(column, one, other):
-            return None
-        if (known := constant_value(other, self._context)) is None:
-            return None
-        if known[0] is None:
-            return _keep_none
-        if column.id in self._places:
-            return _keep_compared(self._places[column.id], _COMPARISONS[function], known[0])
-        return self._build_implied(function, column, known[0])
-
-    def _build_implied(self, function: str, column: Column, value: Any) -> Pruner | None:
-        """Return the pruner that a comparison of a column implies for the partition columns generated
-        from it, or None.
-        """
-        choices: list[Pruner | None] = []
-        for index, partition in enumerate(self._columns):
-            derived = describe_generated(partition)
-            if derived is None or not derived.is_stable or f"c{derived.column.id}" != self._sources.get(column.id):
-                continue
-            if function == "op_=":
-                image = derived.evaluate(value)
-                choices.append(None if image is None else _keep_equal(index, image[0]))
-            else:
-                # Even a strict bound may share its partition with matching values, so the comparison is inclusive.
-                is_lower = function in ("op_>", "op_>=")
-                bound = derived.bound(value, is_lower=is_lower)
-                if bound is not None:
-                    choices.append(_keep_compared(index, operator.ge if is_lower else operator.le, bound))
-        return _combine_and(choices)
-
-    def _build_in_list(self, operand: Expression, items: Sequence[Sequence[Any] | None]) -> Pruner | None:
-        """Return a pruner for ``operand IN (items)``, or None if the test rules out no partition.
-
-        The operand must be a partition column or a column from which one is generated. Each item is a 1-tuple of a
-        constant, or None if its value is unknown, which prevents pruning.
-        """
-        column = _unwrap_column(operand)
-        if column is None or not _is_directly_comparable(column, operand, operand) or None in items:
-            return None
-        wanted = [item[0] for item in items if item is not None and item[0] is not None]
-        if column.id in self._places:
-            index, allowed = self._places[column.id], frozenset(wanted)
-            return lambda entries: [entry for entry in entries if entry[index] in allowed]
-        return _combine_or(self._build_implied("op_=", column, value) for value in wanted)
-
-    def _build_by_evaluation(self, expression: Expression) -> Pruner | None:
-        """Return a pruner that evaluates the expression for each partition and keeps it on True or an error.
-
-        Return None unless the expression reads at least one column, reads only partition columns and can be computed
-        now.
-        """
-        named = column_ids(expression) if self._places else frozenset()
-        if not named or not named <= self._places.keys() or not _is_computable(expression, self._context):
-            return None
-        if any(map(as_placeholder, subexpressions(expression))):
-            return None  # The times that a rollup recomputes are not known yet.
+        named = column_ids(condition) if self._places else frozenset()
+        if not named or not named <= self._places.keys():
+            return entries
+        if not is_foldable(condition) if self._context is None else is_volatile(condition):
+            return entries
+        if any(map(as_placeholder, subexpressions(condition))):
+            return entries  # The times that a rollup recomputes are not known yet.
         places = {column_id: self._places[column_id] for column_id in named}
         context = self._context or NO_STATEMENT
 
         def may_be_true(entry: PartitionEntry) -> bool:
             try:
-                return evaluated(expression, {key: entry[index] for key, index in places.items()}, context) is True
+                return evaluated(condition, {key: entry[index] for key, index in places.items()}, context) is True
             except CrateError:
                 return True  # Keep the partition, so that the error is raised only if it has rows.
 
-        return lambda entries: [entry for entry in entries if may_be_true(entry)]
+        return [entry for entry in entries if may_be_true(entry)]
 
 
-def constant_value(expression: Expression, context: StatementContext | None) -> tuple[Any] | None:
-    """Return the value of a constant expression in a 1-tuple, or None if it cannot be computed yet or raises."""
-    if isinstance(expression, Literal):
-        return (expression.value,)
-    if has_columns(expression) or not _is_computable(expression, context):
+def _find_image(derived: GeneratedPartition, domain: Domain) -> Domain | None:
+    """Return the values of a generated column in the rows whose source is in the domain, or None if unknown."""
+    if domain.allows_null:
         return None
-    try:
-        return (evaluated(expression, NO_COLUMNS, context or NO_STATEMENT),)
-    except CrateError:
-        return None
+    if domain.values is None:
+        low = None if domain.low is None else derived.bound(domain.low, is_lower=True)
+        high = None if domain.high is None else derived.bound(domain.high, is_lower=False)
+        return None if low is None and high is None else Domain(low, high)
+    images = [image[0] for image in map(derived.evaluate, domain.values) if image and image[0] == image[0]]
+    return Domain(values=frozenset(images), allows_null=None in images) if len(images) == len(domain.values) else None
 
 
-def _is_computable(expression: Expression, context: StatementContext | None) -> bool:
-    """Return True if the expression may be evaluated now.
-
-    While a statement runs it must not be volatile. At compile time, without a context, it must be foldable.
-    """
-    return is_foldable(expression) if context is None else not is_volatile(expression)
-
-
-def _combine_and(choices: Iterable[Pruner | None]) -> Pruner | None:
-    """Combine pruners with AND, ignoring those that are None. Return None if all are."""
-    known = [choice for choice in choices if choice is not None]
-    if len(known) < 2:
-        return known[0] if known else None
-    return lambda entries: reduce(lambda left, choice: choice(left), known, entries)
+def _keep_within(index: int, domain: Domain, entries: Sequence[PartitionEntry]) -> Sequence[PartitionEntry]:
+    """Return the partitions whose value at the index is in a domain that has no alternatives."""
+    if domain.values is not None:
+        allowed = domain.values | {None} if domain.allows_null else domain.values
+        return [entry for entry in entries if entry[index] in allowed]
+    low, high = domain.low, domain.high
+    return [
+        e for e in entries if (v := e[index]) is not None and (low is None or low <= v) and (high is None or v <= high)
+    ]
 
 
-def _combine_or(choices: Iterable[Pruner | None]) -> Pruner | None:
-    """Combine pruners with OR. Return None if any of them is None."""
-    found = list(choices)
-    known = [choice for choice in found if choice is not None]
-    if len(known) < len(found):
-        return None
-
-    def choose(entries: Sequence[PartitionEntry]) -> Sequence[PartitionEntry]:
-        kept = {entry[-1] for choice in known for entry in choice(entries)}
-        return [entry for entry in entries if entry[-1] in kept]
-
-    return choose
-
-
-def _keep_none(_entries: Sequence[PartitionEntry]) -> Sequence[PartitionEntry]:
-    """Prune every partition."""
-    return ()
-
-
-def _keep_compared(index: int, compare: Callable[[Any, Any], bool], bound: Any) -> Pruner:
-    """Return a pruner that keeps the partitions whose value at the index is non-NULL and satisfies ``compare(value,
-    bound)``.
-    """
-    return lambda entries: [e for e in entries if (value := e[index]) is not None and compare(value, bound)]
-
-
-def _keep_equal(index: int, image: Any) -> Pruner:
-    """Return a pruner that keeps the partitions whose value at the index equals the given one. NULL matches NULL."""
-    return lambda entries: [entry for entry in entries if entry[index] == image]
-
-
-def _unwrap_column(expression: Expression) -> Column | None:
-    """Return the column inside any casts that keep its numeric value, or None if the expression is something else."""
-    while isinstance(expression, Cast) and not expression.is_try:
-        kinds = {expression.type.kind, expression.argument.type.kind}
-        if not (kinds <= INTEGER_KINDS or keeps_ticks(expression.argument.type, expression.type)):
-            return None
-        expression = expression.argument
-    return expression if isinstance(expression, Column) else None
-
-
-def _is_directly_comparable(column: Column, one: Expression, other: Expression) -> bool:
-    """Return True if both operands can be compared with the column's values in Python without a conversion."""
-    kinds = {column.type.kind, one.type.kind, other.type.kind}
-    return column.type.length is None and (
-        kinds <= INTEGER_KINDS or kinds <= DATETIME_KINDS or (len(kinds) == 1 and kinds <= _PLAIN)
-    )
+def _unite(entries: Sequence[PartitionEntry], choices: Iterable[Sequence[PartitionEntry]]) -> Sequence[PartitionEntry]:
+    """Return the entries that are in any of the choices."""
+    kept: set[str] = set()
+    for choice in choices:
+        if len(choice) == len(entries):
+            return entries
+        kept.update([entry[-1] for entry in choice])
+    return [entry for entry in entries if entry[-1] in kept]

@@ -12,15 +12,15 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.functions.partition_pruning import constant_value, remaining_partitions
+from cratepy.functions.bounds import compute_bounds
+from cratepy.functions.partition_pruning import remaining_partitions
+from cratepy.functions.restrictions import restrictions_of
 from cratepy.functions.volatility import is_foldable
 from cratepy.model.cluster.routing import key_text, shard_of
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Call, Expression, InList
 from cratepy.model.plan.plans import HashPartition, Phase, ShardSource, StatementContext
 from cratepy.model.plan.relations import ExchangeInput, Relation, Scan, SystemScan, children, with_children
-from cratepy.model.plan.walk import has_subquery_or_recursion, operators, unwrap_key_column
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.model.plan.walk import has_subquery_or_recursion, operators
 
 
 def prune_phases(
@@ -64,7 +64,7 @@ def _prune_shards(phase: Phase, state: ClusterState, context: StatementContext |
         is_partitioned = bool(scan.partition_columns)
         for uuid in remaining_partitions(state, scan, context) if is_partitioned else (table.definition.uuid,):
             known = needed.get(uuid, set())
-            if known is None or not values:
+            if known is None or values is None:
                 needed[uuid] = None
             else:
                 needed[uuid] = known | {shard_of(value, state.tables[uuid].definition) for value in values}
@@ -90,47 +90,13 @@ def _keep_needed_shards(
 def _find_routing_values(scan: Scan, context: StatementContext | None) -> set[str] | None:
     """Return the routing values, as key strings, of all rows that can pass the scan's filter, or None if unknown."""
     column = next((column for column in scan.columns if column.source == scan.routing_source), None)
-    if column is None or scan.filter is None:
+    if column is None:
         return None
-
-    def compare(operand: Expression, items: Sequence[Expression], *, is_array: bool = False) -> set[str] | None:
-        found = unwrap_key_column(operand)
-        if found is None or found.id != column.id or len(items) > limits.ROUTING_VALUES_MAX:
-            return None
-        values: list[object] = []
-        for item in items:
-            is_comparable = _have_same_key_strings(item.type.element if is_array else item.type, column.type)
-            if not is_comparable or (known := constant_value(item, context)) is None:
-                return None
-            values += (known[0] or []) if is_array else known
-        if len(values) > limits.ROUTING_VALUES_MAX:
-            return None
-        return {key_text(value, column.type) for value in values if value is not None}
-
-    def find(condition: Expression) -> set[str] | None:
-        match condition:
-            case Call("op_and", parts):
-                return min((found for found in map(find, parts) if found is not None), key=len, default=None)
-            case Call("op_or", parts):
-                known = [found for found in map(find, parts) if found is not None]
-                return set().union(*known) if len(known) == len(parts) else None
-            case Call("op_=", (one, other)):
-                return compare(one, (other,)) or compare(other, (one,))
-            case Call("op_any_=", (operand, array)):
-                return compare(operand, (array,), is_array=True)
-            case InList(operand, items):
-                return compare(operand, items)
-        return None
-
-    values = find(scan.filter)
-    return values if values is None or len(values) <= limits.ROUTING_VALUES_MAX else None
-
-
-def _have_same_key_strings(one: DataType | None, other: DataType) -> bool:
-    """Return True if a value of one type has the same key string as an equal value of the other."""
-    if one is None:
-        return False
-    return one == other or (one.is_integer and other.is_integer) or one.kind == other.kind == TypeKind.TEXT
+    bounds = compute_bounds(restrictions_of(scan), (column.id,), context)
+    domain = bounds.domains.get(column.id)
+    if domain is None or domain.allows_null or domain.values is None or len(domain.values) > limits.ROUTING_VALUES_MAX:
+        return set() if bounds.is_empty else None
+    return {key_text(value, column.type) for value in domain.values}
 
 
 def _drop_idle_nodes(phases: Sequence[Phase]) -> list[Phase]:

@@ -119,6 +119,7 @@ DERIVED = (
     "SELECT count(*), sum(v) FROM readings WHERE ts > '2024-10-25 03:17' AND ts <= '2024-10-29 00:00'",
     "SELECT count(*), sum(v) FROM readings WHERE ts BETWEEN '2024-10-25 03:17' AND '2024-10-25 03:50'",
     "SELECT count(*), sum(v) FROM readings WHERE ts > now()",
+    "SELECT count(*), sum(v) FROM readings WHERE NOT (ts <= '2024-10-25 03:17' OR '2024-10-29 00:00' < ts)",
     "SELECT ts::date, count(DISTINCT host) FROM readings WHERE ts < now() - INTERVAL '1 day' GROUP BY 1",
     "SELECT date_trunc('day', 'Europe/Berlin', ts), count(*) FROM readings GROUP BY 1 HAVING sum(v) > 0",
     "SELECT host, distinct_count(hyperloglog(256, v)), approx_percentile(0.1, percentile_agg(v)) FROM readings "

@@ -63,8 +63,7 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.types.data_types import BOOLEAN, TEXT, TypeKind
-from cratepy.types.values import INTEGER_RANGES
+from cratepy.types.data_types import BOOLEAN
 
 ExpressionMap = Callable[[Expression], Expression]
 _LITERALS: Final = frozenset({Literal})
@@ -265,22 +264,6 @@ def bind_outer_columns(expression: Expression, values: Mapping[int, Expression])
 def has_columns(expression: Expression) -> bool:
     """Return True if the expression depends on rows: it has a column, an aggregate or a window function."""
     return type(expression) is not Literal and not _ROW_DEPENDENT.isdisjoint(map(type, subexpressions(expression)))
-
-
-def unwrap_key_column(expression: Expression) -> Column | None:
-    """Return the column that the expression is, looking through casts that cannot change or reject a value.
-
-    Those are casts to a wider integer, and from a string of limited length to text.
-    """
-    while isinstance(expression, Cast):
-        given, wanted = expression.argument.type, expression.type
-        if given.is_integer and wanted.is_integer:
-            if INTEGER_RANGES[wanted.kind][1] < INTEGER_RANGES[given.kind][1]:
-                return None
-        elif given.kind != TypeKind.TEXT or wanted != TEXT:
-            return None
-        expression = expression.argument
-    return expression if isinstance(expression, Column) else None
 
 
 def expression_key(expression: Expression) -> bytes:

@@ -1,8 +1,8 @@
 """Detects queries that the handler node answers without distributed phases: reads by primary key, and table row counts.
 
 The scan of such a query is replaced by a :class:`KeyRead` or :class:`RowCount`. A predicate pins the primary key if it
-restricts it to a list of values, with ``=``, ``IN`` or ``= ANY`` of an array literal, joined by AND (which combines
-columns) and OR (which adds keys). For a single-column key, ``= ANY($1)`` reads as many keys as the array has.
+restricts it to a list of values: its equalities (:mod:`cratepy.functions.restrictions`) are joined by AND, which
+combines columns, and OR, which adds keys. For a single-column key, ``= ANY($1)`` reads as many keys as the array has.
 
 These rows are read in real time, and the rest of the predicate is evaluated on the rows that were found. Above
 ``PRIMARY_KEY_GETS_MAX`` keys a scan is better. Tables inside joins, aggregations and subqueries are always scanned, so
@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
+from cratepy.functions.restrictions import AllOf, Restriction, Term, restrictions_of
 from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.schema import TableDefinition
@@ -30,10 +31,8 @@ from cratepy.model.plan.expressions import (
     Cast,
     Column,
     Expression,
-    InList,
     Literal,
     conjuncts,
-    disjuncts,
 )
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -50,12 +49,12 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.plan.walk import column_ids, expressions_of, has_columns, map_keys, operators, subexpressions
+from cratepy.model.plan.walk import column_ids, expressions_of, map_keys, operators, subexpressions
 from cratepy.records import dataclass
 from cratepy.sql.plan.distribute.placement import shard_sources
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.columns import prune_columns
-from cratepy.types.data_types import BOOLEAN, INTEGER_KINDS, DataType, TypeKind, array_of, with_micros
+from cratepy.types.data_types import BOOLEAN, DataType, TypeKind, array_of, innermost, with_micros
 from cratepy.types.temporal import MICROS
 
 #: The system columns available in a read by key. ``_score`` is NULL because nothing is scored; ``_docid`` needs a scan.
@@ -122,7 +121,7 @@ def as_key_read(relation: Relation, state: ClusterState) -> Relation | None:
         return None
     table = state.tables.get(scan.table_uuid)
     pinned = None if table is None else _extract_keys(scan, table.definition)
-    if pinned is None:
+    if pinned is None or is_volatile(scan.filter) or _needs_index(scan.filter):
         return None
     expressions = (expression for operator in above for expression in expressions_of(operator))
     if any(is_volatile(one, counts_user_functions=False) or _needs_index(one) for one in expressions):
@@ -208,81 +207,55 @@ class _PinnedKeys:
 def _extract_keys(scan: Scan, table: TableDefinition) -> _PinnedKeys | None:
     """Extract the primary keys (or ``_id`` values) and the residual predicate from a scan's filter.
 
-    Returns None if the filter does not restrict the whole key to a limited list of values, or if it is volatile or
-    needs an index.
+    Returns None if the filter does not restrict the whole key to a limited list of values.
     """
-    assert scan.filter is not None
-    if is_volatile(scan.filter) or _needs_index(scan.filter):
-        return None
+    conditions, parts = conjuncts(scan.filter), restrictions_of(scan).parts
     sources = {column.id: column.source for column in scan.columns}
     primary = tuple(get_key_column(table, name).source for name in table.primary_key)
     choices: list[tuple[tuple[str, ...], bool]] = [(primary, False)] if primary else []
     choices += [(("_id",), True), (("_uid",), True)]
     for wanted, is_by_id in choices:
         kept = {id_: source for id_, source in sources.items() if source in wanted}
-        found = _allowed_keys(scan.filter, kept)
-        if found is None and len(wanted) == 1:
-            pinned = _extract_key_array(scan.filter, kept, is_by_id=is_by_id)
-            if pinned is not None:
-                return pinned
-        if found is None or not all(assignment.keys() == set(wanted) for assignment in found.assignments):
-            continue
-        keys = _deduplicate_keys([tuple(assignment[source] for source in wanted) for assignment in found.assignments])
-        return _PinnedKeys(keys, None if found.is_exact else _residual_predicate(scan.filter, kept), is_by_id)
+        found = [_allowed_keys(part, kept) for part in parts]
+        keyed = _combine_and([keys for keys in found if keys is not None])
+        if keyed is not None and all(assignment.keys() == set(wanted) for assignment in keyed.assignments):
+            keys = _deduplicate_keys([tuple(one[source] for source in wanted) for one in keyed.assignments])
+            others = [condition for condition, own in zip(conditions, found, strict=True) if own is None]
+            return _PinnedKeys(keys, merge_predicates(others) if keyed.is_exact else scan.filter, is_by_id)
+        for condition, part in zip(conditions, parts, strict=True) if len(wanted) == 1 else ():
+            if isinstance(part, Term) and (key_list := _as_key_list(part, kept)) is not None:
+                # A cast to milliseconds cuts digits off, so the rows that it finds are compared again.
+                others = [other for other in conditions if other is not condition or part.bucket is not None]
+                return _PinnedKeys((), merge_predicates(others), is_by_id, key_list)
     return None
 
 
-def _extract_key_array(predicate: Expression, sources: dict[int, str], *, is_by_id: bool) -> _PinnedKeys | None:
-    """Extract a conjunct ``key = ANY(array)`` whose array is known only at run time, or return None if
-    there is none.
+def _as_key_list(term: Term, sources: dict[int, str]) -> Expression | None:
+    """Return the array of keys of a term ``key = ANY(array)`` whose array is known only at run time, or None."""
+    column = _key_column(term, sources)
+    if column is None or not term.is_array or column.type.kind == TypeKind.NUMERIC:
+        return None
+    (array,) = term.values
+    if isinstance(array, Literal) or (element := array.type.element) is None or element.element is not None:
+        return None
+    if term.bucket is not None:
+        return Cast(array, array_of(column.type))
+    return _with_both_zeros(array, element) if element.kind in FLOAT_KINDS else array
+
+
+def _key_column(term: Term, sources: dict[int, str]) -> Column | None:
+    """Return the key column that a term makes equal to its values, or None.
+
+    The term has a bucket only if it casts a timestamp in milliseconds to all six digits.
     """
-    parts = conjuncts(predicate)
-    for index, part in enumerate(parts):
-        match part:
-            case Call(function="op_any_=", arguments=(operand, array)) if not isinstance(array, Literal):
-                if (coarse := _millisecond_column(operand)) and coarse.id in sources and not has_columns(array):
-                    # The cast cuts digits off, so the rows that it finds are compared again.
-                    return _PinnedKeys((), predicate, is_by_id, key_list=Cast(array, array_of(coarse.type)))
-                column, element = _key_column(operand), array.type.element
-                is_known = column is not None and column.id in sources and not has_columns(array)
-                if (
-                    not is_known
-                    or element is None
-                    or element.kind != operand.type.kind
-                    or element.kind == TypeKind.NUMERIC
-                ):
-                    continue
-                others = merge_predicates([other for i, other in enumerate(parts) if i != index])
-                keys = _with_both_zeros(array, element) if element.kind in FLOAT_KINDS else array
-                return _PinnedKeys((), others, is_by_id, key_list=keys)
-            case _:
-                continue
-    return None
-
-
-def _key_column(operand: Expression) -> Column | None:
-    """Return the column that the operand refers to, or None.
-
-    An implicit cast to a wider integer is ignored, since it changes neither the number nor the key string.
-    """
-    if isinstance(operand, Cast) and operand.is_implicit and operand.type.kind in INTEGER_KINDS:
-        argument = operand.argument
-        if isinstance(argument, Column) and argument.type.kind in INTEGER_KINDS:
-            return argument
-    return operand if isinstance(operand, Column) else None
-
-
-def _residual_predicate(predicate: Expression, sources: dict[int, str]) -> Expression | None:
-    """Return the part of the predicate that must still be evaluated after reading by key.
-
-    That is the conjuncts that do not restrict the key, or the whole predicate if they cannot be separated.
-    """
-    parts = conjuncts(predicate)
-    found = [_allowed_keys(part, sources) for part in parts]
-    keyed = _combine_and([keys for keys in found if keys is not None])
-    if keyed is None or not keyed.is_exact:
-        return predicate
-    return merge_predicates([part for part, keys in zip(parts, found, strict=True) if keys is None])
+    column, operand = term.column, term.operand
+    if column is None or column.id not in sources or not term.is_equality:
+        return None
+    if any(innermost(value.type).kind != operand.type.kind for value in term.values):
+        return None
+    is_cast = isinstance(operand, Cast) and operand.argument == column and operand.type.is_timestamp
+    is_refined = is_cast and operand.type == with_micros(operand.type) and not column.type.has_micros
+    return column if is_refined else term.plain_column
 
 
 def _deduplicate_keys(keys: list[tuple[Expression, ...]]) -> tuple[tuple[Expression, ...], ...]:
@@ -299,61 +272,24 @@ def _needs_index(expression: Expression) -> bool:
     return any(isinstance(node, Call) and node.function in _INDEX_FUNCTIONS for node in subexpressions(expression))
 
 
-def _allowed_keys(predicate: Expression, sources: dict[int, str]) -> KeySet | None:
-    """Return the keys that the predicate allows, or None if they cannot be listed or are too many.
+def _allowed_keys(restriction: Restriction, sources: dict[int, str]) -> KeySet | None:
+    """Return the keys that a restriction allows, or None if they cannot be listed or are too many.
 
-    ``sources`` maps the ids of the key columns to their stored names. Unless the result's ``is_exact`` is set, rows
-    with these keys must still be tested against the predicate.
+    ``sources`` maps the ids of the key columns to their stored names. NULL literals are left out.
     """
-    match predicate:
-        case Call(function="op_and"):
-            return _combine_and([_allowed_keys(part, sources) for part in conjuncts(predicate)])
-        case Call(function="op_or"):
-            return _combine_or([_allowed_keys(part, sources) for part in disjuncts(predicate)])
-        case Call(function="op_=", arguments=(one, other)):
-            return _keys_from_values(one, [other], sources) or _keys_from_values(other, [one], sources)
-        case InList(operand=operand, items=items):
-            return _keys_from_values(operand, items, sources)
-        case Call(function="op_any_=", arguments=(operand, Literal(value=list(values), type=array))):
-            if array.element is None:
-                return None
-            element = array.element
-            return _keys_from_values(operand, [Literal(value, element) for value in values], sources)
-        case _:
-            return None
-
-
-def _keys_from_values(operand: Expression, values: Sequence[Expression], sources: dict[int, str]) -> KeySet | None:
-    """Return the keys allowed by ``operand IN (values)``, leaving out NULLs.
-
-    Return None unless the operand is one of the key columns in ``sources`` and the values are constants of the same
-    type, at most ``PRIMARY_KEY_GETS_MAX`` of them.
-    """
-    if (coarse := _millisecond_column(operand)) is not None and all(value.type == operand.type for value in values):
-        if coarse.id not in sources or any(map(has_columns, values)):
-            return None
-        operand, values = coarse, [_in_milliseconds(value, coarse.type) for value in values]
-    column = _key_column(operand)
-    if column is None or column.id not in sources or len(values) > limits.PRIMARY_KEY_GETS_MAX:
+    if not isinstance(restriction, Term):
+        found = [_allowed_keys(part, sources) for part in restriction.parts]
+        return (_combine_and if isinstance(restriction, AllOf) else _combine_or)(found) if found else None
+    column = _key_column(restriction, sources)
+    if column is None or restriction.is_array or len(restriction.values) > limits.PRIMARY_KEY_GETS_MAX:
         return None
-    source = sources[column.id]
-    if not all(not has_columns(value) and value.type.kind == operand.type.kind for value in values):
-        return None
+    values = [_in_milliseconds(one, column.type) if restriction.bucket else one for one in restriction.values]
     known = [value for value in values if not (isinstance(value, Literal) and value.value is None)]
     if column.type.kind == TypeKind.NUMERIC and any(value.type != column.type for value in known):
         return None  # Equal numbers of different scale have different strings, and the string is the key.
     if column.type.kind in FLOAT_KINDS:
         known = [key for value in known for key in _equal_floats(value)]
-    return KeySet(tuple({source: value} for value in known), is_exact=True)
-
-
-def _millisecond_column(operand: Expression) -> Column | None:
-    """Return the timestamp column in milliseconds that the operand casts to all six digits, or None."""
-    if isinstance(operand, Cast) and operand.type.is_timestamp and operand.type == with_micros(operand.type):
-        column = operand.argument
-        if isinstance(column, Column) and column.type.is_timestamp and not column.type.has_micros:
-            return column
-    return None
+    return KeySet(tuple({sources[column.id]: value} for value in known), is_exact=True)
 
 
 def _in_milliseconds(time: Expression, millis: DataType) -> Expression:
@@ -384,37 +320,27 @@ def _with_both_zeros(array: Expression, element: DataType) -> Expression:
     return Case((Branch(has_zero, extended),), array, array.type)
 
 
-def _combine_and(found: list[KeySet | None]) -> KeySet | None:
-    """Combine the key sets of predicates joined by AND. Return None if there is none, or there are too many keys."""
-    result: KeySet | None = None
-    is_exact = None not in found
-    for keys in found:
-        if keys is None:
+def _combine_and(found: Sequence[KeySet | None]) -> KeySet | None:
+    """Combine the key sets of predicates joined by AND, as far as the keys stay few. Return None if there is none."""
+    known = [keys for keys in found if keys is not None]
+    if not known:
+        return None
+    merged, is_exact = known[0].assignments, len(known) == len(found) and all(keys.is_exact for keys in known)
+    for keys in known[1:]:
+        if len(merged) * len(keys.assignments) > limits.PRIMARY_KEY_GETS_MAX:
+            is_exact = False
             continue
-        if result is None:
-            result = keys
-            continue
-        if len(result.assignments) * len(keys.assignments) > limits.PRIMARY_KEY_GETS_MAX:
-            return None
-        pairs = [(a, b) for a in result.assignments for b in keys.assignments]
-        overlaps = any(a.keys() & b.keys() for a, b in pairs)
+        pairs = [(a, b) for a in merged for b in keys.assignments]
         # Two restrictions of one column: the keys of the first must still be tested against the second.
-        is_exact = is_exact and not overlaps
-        if all(b.keys() <= a.keys() for a, b in pairs):
-            merged = result.assignments
-        else:
+        is_exact = is_exact and not any(a.keys() & b.keys() for a, b in pairs)
+        if not pairs or not all(b.keys() <= a.keys() for a, b in pairs):
             merged = tuple({**b, **a} for a, b in pairs)
-        result = KeySet(merged, is_exact and result.is_exact and keys.is_exact)
-    return None if result is None else KeySet(result.assignments, is_exact and result.is_exact)
+    return KeySet(merged, is_exact)
 
 
-def _combine_or(found: list[KeySet | None]) -> KeySet | None:
+def _combine_or(found: Sequence[KeySet | None]) -> KeySet | None:
     """Combine the key sets of predicates joined by OR. Return None if one is missing, or there are too many keys."""
-    total: list[Assignment] = []
-    is_exact = True
-    for keys in found:
-        if keys is None:
-            return None
-        total.extend(keys.assignments)
-        is_exact = is_exact and keys.is_exact
-    return KeySet(tuple(total), is_exact) if len(total) <= limits.PRIMARY_KEY_GETS_MAX else None
+    known = [keys for keys in found if keys is not None]
+    total = tuple(assignment for keys in known for assignment in keys.assignments)
+    is_listed = len(known) == len(found) and len(total) <= limits.PRIMARY_KEY_GETS_MAX
+    return KeySet(total, all(keys.is_exact for keys in known)) if is_listed else None

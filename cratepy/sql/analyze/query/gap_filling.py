@@ -216,26 +216,32 @@ class GapFiller:
         """Return the first (1) or the last (-1) time that the query's conditions allow, or None if they do not say.
 
         Comparisons of the time with constants in WHERE come first. Without any, joins and subqueries count too, and
-        then the conditions on the time from which this one is converted.
+        then the conditions on the time from which this one is converted. Negations and lists of values come last.
         """
         strict = "op_>" if direction > 0 else "op_<"
-        for compared, conditions, constant_ids in (
-            (time, self._where, None),
-            (time, self._conditions, self._subqueries.keys()),
-            (find_unconverted_time(time), self._conditions, self._subqueries.keys()),
+        inner, outer = ("greatest", "least") if direction > 0 else ("least", "greatest")
+        unconverted, subqueries = find_unconverted_time(time), self._subqueries.keys()
+        for compared, conditions, constant_ids, is_any_spelling in (
+            (time, self._where, None, False),
+            (time, self._conditions, subqueries, False),
+            (unconverted, self._conditions, subqueries, False),
+            (time, self._conditions, subqueries, True),
+            (unconverted, self._conditions, subqueries, True),
         ):
-            bounds = [
-                convert_bound(
-                    self._a.context, self._adjacent(value, direction) if operator == strict else value, compared, time
-                )
-                for operator, value in find_comparisons(compared, conditions, constant_ids)
-                if operator in (strict, f"{strict}=", "op_=")
-            ]
-            if len(bounds) > 1:
-                return self._a.call("greatest" if direction > 0 else "least", bounds, _CALL)
+            bounds = []
+            for operator, values in find_comparisons(
+                compared, conditions, constant_ids, is_any_spelling=is_any_spelling
+            ):
+                if operator in (strict, f"{strict}=", "op_="):
+                    value = self._adjacent(values[0], direction) if operator == strict else self._choose(outer, values)
+                    bounds.append(convert_bound(self._a.context, value, compared, time))
             if bounds:
-                return bounds[0]
+                return self._choose(inner, bounds)
         return None
+
+    def _choose(self, function: str, values: Sequence[Expression]) -> Expression:
+        """Return the ``least`` or the ``greatest`` of the values."""
+        return values[0] if len(values) == 1 else self._a.call(function, list(values), _CALL)
 
     def _adjacent(self, value: Expression, direction: int) -> Expression:
         """Return the next value of the type in a direction, 1 or -1. That makes an exclusive bound inclusive."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence, Set
 
+from cratepy.functions.restrictions import Term, analyze_condition, required_parts
 from cratepy.functions.scalar.time.zones import CAST_IN_ZONE
 from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Call, Cast, Expression, Literal, conjuncts
 from cratepy.model.plan.relations import Apply, Filter, Join, Relation
@@ -44,24 +45,25 @@ def list_conditions(steps: Sequence[Filter | Join | Apply]) -> list[Expression]:
 
 
 def find_comparisons(
-    time: Expression, conditions: Sequence[Expression], constant_ids: Set[int] | None
-) -> Iterator[tuple[str, Expression]]:
-    """Yield the operator and the constant of each condition of the form ``time <operator> constant``.
+    time: Expression, conditions: Sequence[Expression], constant_ids: Set[int] | None, *, is_any_spelling: bool
+) -> Iterator[tuple[str, Sequence[Expression]]]:
+    """Yield the operator and the constants of each condition of the form ``time <operator> constant``.
 
-    Unless ``constant_ids`` is None, a constant may read those columns and the columns of an enclosing query.
+    Unless ``constant_ids`` is None, a constant may read those columns and the columns of an enclosing query. With
+    ``is_any_spelling``, negated comparisons and lists of values count too.
     """
+
+    def is_constant(value: Expression) -> bool:
+        return not has_columns(value) if constant_ids is None else column_ids(value) <= constant_ids
+
     wanted = expression_key(strip_implicit_casts(time))
     for condition in conditions:
-        if isinstance(condition, Call) and condition.function in MIRRORED_COMPARISONS:
-            left, right = condition.arguments
-            for operator, one, other in (
-                (condition.function, left, right),
-                (MIRRORED_COMPARISONS[condition.function], right, left),
-            ):
-                is_discrete = other.type.is_integer or other.type.kind in DATETIME_KINDS
-                is_constant = not has_columns(other) if constant_ids is None else column_ids(other) <= constant_ids
-                if is_discrete and is_constant and expression_key(strip_implicit_casts(one)) == wanted:
-                    yield operator, other
+        if is_any_spelling or (isinstance(condition, Call) and condition.function in MIRRORED_COMPARISONS):
+            for term in required_parts(analyze_condition(condition, is_constant)):
+                if isinstance(term, Term) and term.values and not term.is_negated:
+                    is_discrete = all(one.type.is_integer or one.type.kind in DATETIME_KINDS for one in term.values)
+                    if is_discrete and expression_key(strip_implicit_casts(term.operand)) == wanted:
+                        yield term.operator, term.values
 
 
 def strip_implicit_casts(expression: Expression) -> Expression:

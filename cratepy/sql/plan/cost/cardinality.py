@@ -11,7 +11,17 @@ import math
 from collections.abc import Sequence
 from typing import Final
 
-from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InList, Literal, conjuncts, disjuncts
+from cratepy.functions.bounds import compute_bounds
+from cratepy.functions.restrictions import (
+    INEQUALITIES,
+    AnyOf,
+    Restriction,
+    Term,
+    analyze_conjuncts,
+    required_parts,
+    restrictions_of,
+)
+from cratepy.model.plan.expressions import Cast, Column, Expression, conjuncts
 from cratepy.model.plan.relations import (
     ASOF,
     Aggregation,
@@ -36,6 +46,8 @@ EQUALITY_SELECTIVITY: Final = 0.1
 DEFAULT_SELECTIVITY: Final = 0.3
 #: Min/max come from a sample and cached plans outlive new rows, so no range is assumed to be empty.
 _RANGE_SELECTIVITY_MIN: Final = 0.001
+#: The assumed length of an array that is known only when the statement runs.
+_ARRAY_VALUES: Final = 10
 SMALL_GROUP_ROWS: Final = 4
 _LOOKUP_SELECTIVITY_MAX: Final = 0.05
 
@@ -47,12 +59,18 @@ def estimate_cardinality(relation: Relation, estimates: Estimates) -> float | No
     and GROUP BY are ignored.
     """
     match relation:
-        case Scan(filter=condition):
+        case Scan():
             rows = estimates.rows(relation)
-            return None if rows is None else max(1.0, rows * _selectivity(condition, relation, estimates))
+            return (
+                None if rows is None else max(1.0, rows * _selectivity(restrictions_of(relation), relation, estimates))
+            )
         case Filter(child=child, predicate=condition):
             below = estimate_cardinality(child, estimates)
-            return None if below is None else max(1.0, below * _selectivity(condition, child, estimates))
+            return (
+                None
+                if below is None
+                else max(1.0, below * _selectivity(analyze_conjuncts(condition), child, estimates))
+            )
         case Project(child=child) | Sort(child=child):
             return estimate_cardinality(child, estimates)
         case Join():
@@ -83,9 +101,9 @@ def is_lookup(scan: Scan, estimates: Estimates) -> bool:
     The answer does not depend on the values themselves, so it is the same for literals and for parameters.
     """
     return any(
-        _conjunct_selectivity(part, scan, estimates) <= _LOOKUP_SELECTIVITY_MAX
-        for part in conjuncts(scan.filter)
-        if isinstance(part, InList) or (isinstance(part, Call) and part.function == "op_=")
+        _selectivity(part, scan, estimates) <= _LOOKUP_SELECTIVITY_MAX
+        for part in required_parts(restrictions_of(scan))
+        if all(isinstance(one, Term) and one.is_equality for one in (part.parts if isinstance(part, AnyOf) else [part]))
     )
 
 
@@ -131,59 +149,49 @@ def equi_join_selectivity(sides: Sequence[tuple[Expression, Relation]], estimate
     return EQUALITY_SELECTIVITY if len(rows) < len(sides) else 1 / max(1, min(rows))
 
 
-def _selectivity(condition: Expression | None, relation: Relation, estimates: Estimates) -> float:
-    """Estimate the fraction of the relation's rows that satisfy a condition."""
+def _selectivity(restriction: Restriction, relation: Relation, estimates: Estimates) -> float:
+    """Estimate the fraction of the relation's rows that satisfy a restriction."""
     selectivity = 1.0
     # Two bounds on one column are not independent: each removes its own end of the range.
     within: dict[frozenset[int], float] = {}
-    for part in conjuncts(condition):
-        outside = _fraction_outside_range(part, relation, estimates)
-        if outside is None:
-            selectivity *= _conjunct_selectivity(part, relation, estimates)
+    for part in required_parts(restriction):
+        if isinstance(part, AnyOf):
+            selectivity *= min(1.0, sum(_selectivity(one, relation, estimates) for one in part.parts))
+        elif (outside := _fraction_outside_range(part, relation, estimates)) is None:
+            selectivity *= _term_selectivity(part, relation, estimates)
         else:
-            within[column_ids(part)] = within.get(column_ids(part), 1.0) - outside
+            within[column_ids(part.operand)] = within.get(column_ids(part.operand), 1.0) - outside
     return selectivity * math.prod(max(rest, _RANGE_SELECTIVITY_MIN) for rest in within.values())
 
 
-def _fraction_outside_range(condition: Expression, relation: Relation, estimates: Estimates) -> float | None:
-    """Estimate the fraction of rows that a range comparison of a column with a number or time rejects.
+def _fraction_outside_range(term: Term, relation: Relation, estimates: Estimates) -> float | None:
+    """Estimate the fraction of rows that an inequality of a column and a number or time rejects.
 
-    Return None for any other condition, or if the column's minimum and maximum are unknown or equal.
+    Return None for any other term, or if the column's minimum and maximum are unknown or equal.
     """
-    match condition:
-        case Call("op_<" | "op_<=" | "op_>" | "op_>=" as operator, (operand, Literal(int() | float() as value))):
-            origin = _find_source_column(operand, relation)
-            known = None if origin is None else _statistics(*origin, estimates)
-            if known is not None and known.bounds is not None and known.bounds[0] < known.bounds[1]:
-                least, most = known.bounds
-                below = min(1.0, max(0.0, (value - least) / (most - least)))
-                return below if ">" in operator else 1 - below
-    return None
+    if term.operator not in INEQUALITIES or term.column is None:
+        return None
+    origin = _find_source_column(term.column, relation)
+    known = None if origin is None else _statistics(*origin, estimates)
+    if known is None or known.bounds is None or not known.bounds[0] < known.bounds[1]:
+        return None
+    domain = compute_bounds(term, (term.column.id,), None).domains.get(term.column.id)
+    if domain is None or not isinstance(end := domain.high if domain.low is None else domain.low, int | float):
+        return None
+    least, most = known.bounds
+    outside = most - end if domain.low is None else end - least
+    return min(1.0, max(0.0, outside / (most - least + isinstance(end, int))))
 
 
-def _conjunct_selectivity(condition: Expression, relation: Relation, estimates: Estimates) -> float:
-    """Estimate the selectivity of a single conjunct from its operator."""
-    match condition:
-        case Call(function="op_or"):
-            return min(1.0, sum(_selectivity(part, relation, estimates) for part in disjuncts(condition)))
-        case Call(function="op_=", arguments=(one, other)) if not (column_ids(one) and column_ids(other)):
-            return _equality_selectivity(one if column_ids(one) else other, relation, estimates)
-        case Call(function="op_<>", arguments=(operand, Literal())):
-            return max(EQUALITY_SELECTIVITY, 1 - _equality_selectivity(operand, relation, estimates))
-        case Call(function="op_not", arguments=(negated,)):
-            return max(EQUALITY_SELECTIVITY, 1 - _selectivity(negated, relation, estimates))
-        case Call(function="op_like" | "op_ilike"):
-            return EQUALITY_SELECTIVITY
-        case InList(operand=operand, items=items):
-            return min(1.0, len(items) * _equality_selectivity(operand, relation, estimates))
-        case _:
-            return DEFAULT_SELECTIVITY
-
-
-def _equality_selectivity(operand: Expression, relation: Relation, estimates: Estimates) -> float:
-    """Estimate the fraction of rows in which the operand equals one given value."""
-    distinct = _estimate_distinct(operand, relation, estimates)
-    return EQUALITY_SELECTIVITY if distinct is None else 1 / distinct
+def _term_selectivity(term: Term, relation: Relation, estimates: Estimates) -> float:
+    """Estimate the selectivity of a term from its operator."""
+    if term.operator == "op_=":
+        distinct = _estimate_distinct(term.operand, relation, estimates)
+        each = EQUALITY_SELECTIVITY if distinct is None else 1 / distinct
+        passing = min(DEFAULT_SELECTIVITY, _ARRAY_VALUES * each) if term.is_array else min(1.0, len(term.values) * each)
+    else:
+        passing = EQUALITY_SELECTIVITY if term.operator in ("op_like", "op_ilike") else DEFAULT_SELECTIVITY
+    return max(EQUALITY_SELECTIVITY, 1 - passing) if term.is_negated else passing
 
 
 def _estimate_distinct(expression: Expression, relation: Relation, estimates: Estimates) -> float | None:

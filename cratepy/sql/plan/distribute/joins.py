@@ -16,9 +16,9 @@ from typing import Final
 
 import msgspec
 
+from cratepy.functions.restrictions import find_plain_column
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.relations import ASOF, Join
-from cratepy.model.plan.walk import unwrap_key_column
 from cratepy.sql.plan.distribute.fragments import (
     Fragment,
     FragmentBuilder,
@@ -146,7 +146,7 @@ def _exchange_order(side: Fragment, keys: list[Expression]) -> list[int] | None:
 def _pair_order(partitioning: Partitioning, keys: list[Expression]) -> list[int] | None:
     """Return, for each partitioning key, the index of the join key that it equals. Return None if one equals none."""
     # Routing hashes a value's digits, so it does not depend on the width of an integer. An exchange's hash may.
-    found = keys if partitioning.layout is None else [unwrap_key_column(key) for key in keys]
+    found = keys if partitioning.layout is None else [find_plain_column(key) for key in keys]
     order: list[int] = []
     for columns in partitioning.keys:
         at = next((i for i, key in enumerate(found) if isinstance(key, Column) and key.id in columns), None)

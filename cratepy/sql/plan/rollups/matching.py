@@ -15,17 +15,17 @@ from msgspec.structs import replace
 
 from cratepy.functions.aggregate.partial import IGNORE_DUPLICATES, split_aggregate
 from cratepy.functions.bucket_boundaries import find_time_bucket
+from cratepy.functions.restrictions import INEQUALITIES, AllOf, Term, analyze_condition, required_parts
 from cratepy.functions.volatility import is_volatile
-from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Aggregate, Call, Cast, Column, Expression
+from cratepy.model.plan.expressions import Aggregate, Column, Expression
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.rollup_reads import TimeBound
 from cratepy.model.plan.walk import column_ids, has_columns, replace_subexpressions, substitute
 from cratepy.records import dataclass
 from cratepy.sql.plan.rollups.definition import GroupedScan, Rollup, StoredValue, canonical_key
-from cratepy.types.data_types import DATETIME_KINDS, FLOAT_KINDS, INTEGER_DIGITS, DataType, TypeKind, innermost
+from cratepy.types.data_types import FLOAT_KINDS, TypeKind, innermost
 from cratepy.types.time_spans import EARLIEST, NULL_TIME
 
-INEQUALITIES: Final = frozenset({"op_<", "op_<=", "op_>", "op_>="})
 #: The aggregates whose results ``rollup`` merges if their periods do not overlap.
 _SUMMARIES: Final = frozenset({"counter_agg", "time_weight"})
 #: The kinds of keys whose equal values, such as 0.0 and -0.0, form one group although functions tell them apart.
@@ -112,9 +112,9 @@ def match_rollup(query: GroupedScan, rollup: Rollup, new_id: Callable[[], int]) 
     if not required <= conditions.keys():
         return None
     for condition in (condition for key, condition in conditions.items() if key not in required):
-        if (bound := _as_time_bound(condition, rollup.bucketing.column)) is not None:
+        if (bounds := _as_time_bounds(condition, rollup.bucketing.column)) is not None:
             found.time_conditions.append(condition)
-            found.bounds.append(bound)
+            found.bounds += bounds
         elif (derived := _derive(condition, found)) is not None:
             found.conditions.append(derived)
         else:
@@ -143,32 +143,19 @@ def match_rollup(query: GroupedScan, rollup: Rollup, new_id: Callable[[], int]) 
 
 def _list_fixed_values(conditions: Iterable[Expression]) -> Iterator[Expression]:
     """Yield the expressions that a condition makes equal to a constant."""
-    for condition in conditions:
-        if isinstance(condition, Call) and condition.function == "op_=":
-            left, right = condition.arguments
-            yield from (one for one, other in ((left, right), (right, left)) if not has_columns(other))
+    for part in required_parts(AllOf(tuple(map(analyze_condition, conditions)))):
+        if isinstance(part, Term) and part.is_equality and len(part.values) == 1 and not part.is_array:
+            yield part.operand
 
 
-def _as_time_bound(condition: Expression, time: Column) -> TimeBound | None:
-    """Return the bound that a condition puts on the time column, or None if it is something else."""
-    match condition:
-        case Call(operator, (left, right)) if operator in INEQUALITIES:
-            if not has_columns(left):
-                left, right, operator = right, left, MIRRORED_COMPARISONS[operator]
-            if isinstance(left, Cast) and _keeps_ticks(time.type, left.type):
-                left = left.argument
-            is_alike = right.type.is_integer if time.type.is_integer else right.type.kind in DATETIME_KINDS
-            is_alike = is_alike and right.type.unit is time.type.unit
-            if left == time and is_alike and not has_columns(right) and not is_volatile(right):
-                return TimeBound(operator, right)
-    return None
-
-
-def _keeps_ticks(source: DataType, target: DataType) -> bool:
-    """Return True if a cast of a time column changes no value."""
-    if source.is_integer:
-        return target.is_integer and INTEGER_DIGITS[target.kind] >= INTEGER_DIGITS[source.kind]
-    return target.is_timestamp and target.precision == source.precision
+def _as_time_bounds(condition: Expression, time: Column) -> list[TimeBound] | None:
+    """Return the bounds of the time column that together mean the same as a condition, or None if there are none."""
+    bounds = []
+    for part in required_parts(analyze_condition(condition)):
+        if not isinstance(part, Term) or part.operator not in INEQUALITIES or part.plain_column != time:
+            return None
+        bounds.append(TimeBound(part.operator, part.values[0]))
+    return bounds
 
 
 def _derive(expression: Expression, found: Match) -> Expression | None:

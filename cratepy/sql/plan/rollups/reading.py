@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from cratepy.errors import CrateError, TypeMismatch, UnsupportedFeature, ViewNotPopulated
+from cratepy.functions.restrictions import INEQUALITIES, Term, analyze_condition, required_parts
 from cratepy.functions.span_conditions import build_span_condition
 from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.materialized_views import RECOMPUTED
@@ -30,7 +31,7 @@ from cratepy.model.catalog.rollups import table_of_shard
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal
+from cratepy.model.plan.expressions import Aggregate, Column, Expression, Literal
 from cratepy.model.plan.plans import QueryPlan
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -68,7 +69,7 @@ from cratepy.model.settings.session_settings import VIEW_READS
 from cratepy.records import dataclass
 from cratepy.sql.plan.rollups.definition import COUNT_ALL, GroupedScan, Rollup, as_grouped_scan, cast_if_needed
 from cratepy.sql.plan.rollups.group_parts import GroupParts
-from cratepy.sql.plan.rollups.matching import INEQUALITIES, GroupInputs, Match, match_rollup
+from cratepy.sql.plan.rollups.matching import GroupInputs, Match, match_rollup
 from cratepy.sql.plan.rollups.stored_rows import StoredRows
 from cratepy.sql.plan.rules.constants import Fold, fold_constants
 from cratepy.types.data_types import TypeKind
@@ -410,9 +411,14 @@ def _may_be_direct_read(query: GroupedScan, table: TableDefinition) -> bool:
     """Return True for a bare row count, and for a filter on the whole primary key, which sees unrefreshed rows."""
     if not query.keys and not query.conditions and all(item.expression == COUNT_ALL for item in query.aggregates):
         return True
-    compared = [one for one in query.conditions if not isinstance(one, Call) or one.function not in INEQUALITIES]
+    compared = [one for one in query.conditions if not _is_range(one)]
     names = {node.name for one in compared for node in subexpressions(one) if isinstance(node, Column)}
     return bool(table.primary_key) and names.issuperset(table.primary_key)
+
+
+def _is_range(condition: Expression) -> bool:
+    parts = required_parts(analyze_condition(condition))
+    return all(isinstance(part, Term) and part.operator in INEQUALITIES for part in parts)
 
 
 def _is_readable(state: ClusterState, view: TableDefinition) -> bool:

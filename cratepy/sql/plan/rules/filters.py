@@ -14,6 +14,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.functions.can_raise import may_fail
+from cratepy.functions.restrictions import INEQUALITIES, Term, analyze_condition
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.plan.expressions import (
     TRUE,
@@ -50,7 +51,6 @@ from cratepy.model.plan.walk import (
     column_ids,
     count_nodes,
     depth_of,
-    has_columns,
     outer_column_ids,
     output_ids,
     reference,
@@ -288,18 +288,14 @@ def _derive_transitive_predicates(predicates: Predicates, on: Predicates, ids: f
                     if meant.id in ids:
                         equal.setdefault(named.id, []).append(meant)
     found: list[Expression] = []
-    for predicate in predicates:
-        match predicate:
-            case Call(function=name, arguments=(Column() as column, value)) if name in _ORDERINGS and not has_columns(
-                value
-            ):
-                found.extend(substitute(predicate, {column.id: meant}) for meant in equal.get(column.id, ()))
-            case InList(operand=Column() as column) if not any(map(has_columns, predicate.items)):
-                found.extend(substitute(predicate, {column.id: meant}) for meant in equal.get(column.id, ()))
+    for predicate in predicates if equal else ():
+        term = analyze_condition(predicate)
+        if isinstance(term, Term) and (term.is_equality or term.operator in INEQUALITIES) and term.plain_column:
+            key = term.plain_column.id
+            found.extend(substitute(predicate, {key: meant}) for meant in equal.get(key, ()))
     return found
 
 
-_ORDERINGS: Final = frozenset({"op_=", "op_<", "op_<=", "op_>", "op_>="})
 #: The join kinds whose condition may be pushed into that side.
 _LEFT_FILTERABLE: Final = frozenset({"inner", "cross", "right", "semi"})
 _RIGHT_FILTERABLE: Final = frozenset({"inner", "cross", "left", "semi", "anti"})

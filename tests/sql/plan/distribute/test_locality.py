@@ -167,6 +167,8 @@ OTHERS = (
     "SELECT count(*), sum(v) FROM parts WHERE k = 3",
     "SELECT p, count(*) FROM nullable WHERE k IN (2, 7, NULL) OR k = 1 GROUP BY p",
     "SELECT v FROM nullable WHERE k = 2 OR v = 4",
+    "SELECT count(*), max(v) FROM strict WHERE k = 2 AND k = 3",
+    "SELECT a.v, b.v FROM strict a LEFT JOIN strict b ON a.k = b.k AND b.k IN (1, 2) AND b.k > 2",
     "SELECT v FROM nullable WHERE k = 2 OR k IS NULL",
     "SELECT v FROM texts WHERE k = ANY (['3', '5']) ORDER BY v LIMIT 2",
     "SELECT v FROM strict WHERE k = 3 UNION ALL SELECT v FROM strict WHERE k = 6",
@@ -232,6 +234,12 @@ def test_filter_on_the_routing_column_reaches_one_node(key: int) -> None:
     for phases in (_plan(sql.format(key), ALIGNED).phases, with_parameter):
         assert [phase.nodes for phase in phases] == [(one,) for one in dict.fromkeys((node, "n1"))]
         assert [source.shards for source in phases[0].shards] == [(shard,)]
+
+
+@pytest.mark.parametrize("condition", ["NOT k <> 3", "k = 3.0", "(3 = k) IS TRUE", "k IN (1, 2, 3) AND k > 2"])
+def test_other_spellings_of_a_routing_value_reach_the_same_shard(condition: str) -> None:
+    found, wanted = (_plan(f"SELECT v FROM strict WHERE {one}", ALIGNED).phases[0] for one in (condition, "k = 3"))
+    assert found.shards == wanted.shards
 
 
 def test_parameter_that_selects_a_partition_leaves_out_the_other_nodes() -> None:
