@@ -1281,7 +1281,7 @@ ROLLUP_WRITE_ATTEMPTS_MAX: Final = 5
 ROLLUP_ABORTED_RUNS_KEPT: Final = 8
 #: How many bucket boundaries are tried to find one that no change of a time zone's clocks is near.
 BUCKET_BOUNDARY_ATTEMPTS_MAX: Final = 128
-#: The alternatives of an OR on one column that are compared with the statistics of a block one by one.
+#: The values or ranges of an IN or OR on one column that are compared with the statistics of a block one by one.
 RANGE_ALTERNATIVES_MAX: Final = 64
 
 # --- monitoring ------------------------------------------------------------------------------------------------------

@@ -129,14 +129,14 @@ Scalar = int | float | str | bool | None
 
 @dataclass(frozen=True, slots=True)
 class ColumnRange:
-    """The condition that one conjunct of a filter puts on one column.
+    """The condition that a filter puts on one column.
 
     A scan uses it only to skip blocks, never to filter rows.
     """
 
     #: ``c<oid>``, a system column, or a sub-column of an object.
     source: str
-    #: The inclusive limits as SQL values, or None if unbounded. A strict comparison is widened to an inclusive one.
+    #: The inclusive limits as SQL values, or None if unbounded.
     minimum: Scalar = None
     maximum: Scalar = None
     #: True if only NULL can match, False if NULL cannot. Any limit already implies False.

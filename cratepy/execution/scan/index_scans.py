@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
 
@@ -22,12 +22,13 @@ from cratepy import limits
 from cratepy.errors import BadRequest, CrateError
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.functions.analysis.match_options import match_options
+from cratepy.functions.bounds import compute_bounds
 from cratepy.functions.evaluate import evaluate_expression
+from cratepy.functions.restrictions import restrictions_of
 from cratepy.model.catalog.full_text import IndexedSource, MatchQuery, PrefixQuery, TermsQuery, TextQuery
-from cratepy.model.plan.expressions import Call, Column, Expression, InList, conjuncts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, TextMatch
-from cratepy.model.plan.walk import column_ids, has_columns
+from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import AccessPath, is_open
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange, SearchRequest
@@ -41,8 +42,6 @@ if TYPE_CHECKING:
 SCORE: Final = "_score"
 #: Extra rows requested beyond the top k, so that most searches see the end of the ties in one attempt.
 _TIES_EXPECTED: Final = 32
-#: A shorter prefix matches too many terms to be worth an index lookup.
-_PREFIX_MIN: Final = 1
 #: The index is used if it finds at most one row in this many. Otherwise a column scan is as fast.
 _ROWS_PER_HIT_MIN: Final = 16
 
@@ -290,9 +289,9 @@ def _search_with_ties(shard: Shard, best: SearchRequest, wanted: int) -> list[pa
 
 
 def _exact_index_queries(scan: Scan, context: StatementContext) -> list[TextQuery]:
-    """Return index queries for the filter's ``=``, IN and LIKE conjuncts on text columns with an exact index.
+    """Return index queries for the filter's conjuncts that limit a column with an exact index to values or a prefix.
 
-    A query may find more rows than its conjunct accepts, since only the fixed prefix of a LIKE pattern is looked up.
+    A query may find more rows than its conjunct accepts.
     """
     if not scan.exact_indexes or scan.filter is None or not is_open(AccessPath.TEXT_INDEX, context.settings):
         return []
@@ -301,59 +300,14 @@ def _exact_index_queries(scan: Scan, context: StatementContext) -> list[TextQuer
         c.id: by_source[c.source] for c in scan.columns if c.source in by_source and c.type.kind == TypeKind.TEXT
     }
     found: list[TextQuery] = []
-    query: TextQuery | None
-    for predicate in conjuncts(scan.filter):
-        match predicate:
-            case Call(function="op_=", arguments=(Column(id=known), value)) if known in indexes:
-                query = _build_terms_query(indexes[known], [value], context)
-            case Call(function="op_=", arguments=(value, Column(id=known))) if known in indexes:
-                query = _build_terms_query(indexes[known], [value], context)
-            case InList(operand=Column(id=known), items=items) if known in indexes:
-                query = _build_terms_query(indexes[known], list(items), context)
-            case Call(function="op_like", arguments=(Column(id=known), pattern)) if known in indexes:
-                query = _build_prefix_query(indexes[known], pattern, context)
-            case _:
-                query = None
-        if query is not None:
-            found.append(query)
+    bounds = [compute_bounds(part, indexes, context) for part in restrictions_of(scan).parts]
+    for key, domain in (item for one in bounds for item in one.domains.items()):
+        values = () if domain.allows_null else domain.values or ()
+        if 0 < len(values) <= limits.INDEXED_TERMS_MAX and all(map(_is_term, values)):
+            found.append(TermsQuery(source=indexes[key], values=tuple(sorted(values))))
+        elif _is_term(domain.prefix):
+            found.append(PrefixQuery(source=indexes[key], prefix=domain.prefix))
     return found
-
-
-def _build_terms_query(index: str, values: Sequence[Expression], context: StatementContext) -> TermsQuery | None:
-    """Build an index query for a list of values, or return None unless they are short constant strings.
-
-    NULLs are skipped, because they match no row.
-    """
-    if len(values) > limits.INDEXED_TERMS_MAX or any(has_columns(value) for value in values):
-        return None
-    texts = [text for text in _try_evaluate(values, context) if text is not None]
-    if not texts or not all(isinstance(text, str) and _is_term(text) for text in texts):
-        return None
-    return TermsQuery(source=index, values=tuple(dict.fromkeys(texts)))
-
-
-def _build_prefix_query(index: str, pattern: Expression, context: StatementContext) -> PrefixQuery | None:
-    """Build an index query for the part of a LIKE pattern before its first wildcard or escape, or return None if there
-    is no usable prefix.
-    """
-    if has_columns(pattern):
-        return None
-    (text,) = _try_evaluate([pattern], context)
-    if not isinstance(text, str):
-        return None
-    end = min((i for i in map(text.find, "%_\\") if i >= 0), default=len(text))
-    return PrefixQuery(source=index, prefix=text[:end]) if end >= _PREFIX_MIN and _is_term(text[:end]) else None
-
-
-def _try_evaluate(values: Sequence[Expression], context: StatementContext) -> Sequence[Any]:
-    """Evaluate constant expressions, or return all NULLs if one fails.
-
-    The filter raises the error later if it sees a row.
-    """
-    try:
-        return compute_constants(values, context)
-    except CrateError:
-        return [None] * len(values)
 
 
 def _is_term(text: str) -> bool:

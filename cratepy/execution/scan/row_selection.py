@@ -120,22 +120,18 @@ ALL_ROWS: Final = RowSelection((), None, uses_codes=False, uses_postings=False, 
 
 def plan_row_selection(scan: Scan, blocks: Sequence[BlockRows], context: StatementContext) -> RowSelection | None:
     """Choose the conditions that are applied to the blocks directly. Return None if there are none."""
-    conditions = conjuncts(scan.filter)
     largest = max(blocks, key=lambda block: block.row_count).block
     is_small = row_count(blocks) <= limits.EAGER_SCAN_ROWS_MAX
-    ranges: dict[str, ColumnRange] = {}
-    remaining = []
-    for condition, wanted in zip(conditions, exact_ranges(scan, conditions, context), strict=True):
-        if wanted is None or (_is_text(wanted) and not is_small and not _has_dictionary(largest, wanted.source)):
-            remaining.append(condition)
-        elif (earlier := ranges.setdefault(wanted.source, wanted)) is not wanted:
-            if earlier.values or wanted.values:
-                remaining.append(condition)
-            else:
-                ranges[wanted.source] = _intersect(earlier, wanted)
+    ranges: list[ColumnRange] = []
+    remaining = conjuncts(scan.filter)
+    for wanted, conditions in exact_ranges(scan, context):
+        if is_small or not _is_text(wanted) or _has_dictionary(largest, wanted.source):
+            ranges.append(wanted)
+            taken = set(map(id, conditions))
+            remaining = [condition for condition in remaining if id(condition) not in taken]
     if not ranges:
         return None
-    ordered = sorted(ranges.values(), key=lambda one: (not _is_text(one), not one.values))
+    ordered = sorted(ranges, key=lambda one: (not _is_text(one), not one.values))
     uses_codes = _is_text(ordered[0]) and _has_dictionary(largest, ordered[0].source)
     return RowSelection(
         ordered,
@@ -144,13 +140,6 @@ def plan_row_selection(scan: Scan, blocks: Sequence[BlockRows], context: Stateme
         uses_postings=is_open(AccessPath.COLUMN_INDEX, context.settings),
         is_forced=forces_optimizations(context),
     )
-
-
-def _intersect(one: ColumnRange, other: ColumnRange) -> ColumnRange:
-    """Return the range of non-NULL values that lie in both ranges of a column."""
-    lows: list[Any] = [bound for bound in (one.minimum, other.minimum) if bound is not None]
-    highs: list[Any] = [bound for bound in (one.maximum, other.maximum) if bound is not None]
-    return ColumnRange(one.source, max(lows, default=None), min(highs, default=None), is_null=False)
 
 
 def _is_text(wanted: ColumnRange) -> bool:

@@ -15,6 +15,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.storage.operations import Bounds, ColumnRange, Scalar
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import is_fixed_width, view_numbers
@@ -125,6 +126,8 @@ def may_match(block: BlockStatistics, wanted: ColumnRange) -> bool:
             return False
         if wanted.minimum is not None and block.maximum is not None and block.maximum < wanted.minimum:  # type: ignore[operator]
             return False
+        if 1 < len(wanted.values) <= limits.RANGE_ALTERNATIVES_MAX and block.maximum is not None:
+            return any(block.minimum <= value <= block.maximum for value in wanted.values)  # type: ignore[operator]
     except TypeError:
         return True  # The value's type differs from the column's; leave it to the filter.
     return True

@@ -20,7 +20,7 @@ from cratepy.model.plan.expressions import Call, Column, Expression, InList, Lit
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Scan, ScanColumn, TextMatch, TopKLimit
 from cratepy.storage.operations import ColumnRange, SearchRequest
-from cratepy.types.data_types import BIGINT, BOOLEAN, REAL, TEXT
+from cratepy.types.data_types import BIGINT, BOOLEAN, REAL, TEXT, array_of
 
 Row = tuple[int, str]
 
@@ -261,6 +261,8 @@ def both(one: Expression, other: Expression) -> Expression:
             InList(TITLE_COLUMN, (Literal("rare", TEXT), Literal("rarest", TEXT), Literal(None, TEXT))),
             ["rare", "rarest"],
         ),
+        (Call("op_or", (eq("rare"), eq("rarest")), BOOLEAN), ["rare", "rarest"]),
+        (Call("op_any_=", (TITLE_COLUMN, Literal(["rare"], array_of(TEXT))), BOOLEAN), ["rare"]),
         (like("rare%"), ["rare", "rarest"]),
         (like("quite\\_rare"), ["quite_rare"]),
         (both(eq("t1"), eq("rare")), ["rare"]),
@@ -286,7 +288,8 @@ def test_a_selective_filter_uses_the_exact_index(condition: Expression, expected
         like(""),
         like("t%"),
         eq("x" * limits.INDEXED_TERM_BYTES_MAX),
-        Call("op_or", (eq("rare"), eq("rarest")), BOOLEAN),
+        Call("op_or", (eq("rare"), like("rarest%")), BOOLEAN),
+        Call("op_or", (eq("rare"), Call("op_isnull", (TITLE_COLUMN,), BOOLEAN)), BOOLEAN),
         Call("op_=", (TITLE_COLUMN, TITLE_COLUMN), BOOLEAN),
         InList(TITLE_COLUMN, tuple(Literal(str(i), TEXT) for i in range(limits.INDEXED_TERMS_MAX + 1))),
     ],

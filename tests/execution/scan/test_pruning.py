@@ -16,6 +16,7 @@ import pyarrow as pa
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.scan.block_rows import list_block_rows, read_all
@@ -257,6 +258,13 @@ def test_a_selective_filter_prunes_most_blocks(shards: list[Shard]) -> None:
     assert 0 < len(identities(shards, column_ranges(scan, context()))) < len(identities(shards, ())) / 2
 
 
+def test_a_list_of_values_skips_the_blocks_between_them(shards: list[Shard]) -> None:
+    ends = (Literal(-(2**63), BIGINT), Literal(2**63 - 1, BIGINT))
+    scans = [replace(SCAN, filter=one) for one in (InList(N, ends), *(compared("=", N, end) for end in ends))]
+    listed, first, last = (identities(shards, column_ranges(scan, context())) for scan in scans)
+    assert listed == first | last
+
+
 # --- supported predicates ---
 
 N = Column(COLUMNS[BIGINT], "n", BIGINT)
@@ -282,7 +290,7 @@ def like(pattern: str) -> Expression:
 
 
 FIVE, NINE = Literal(5, BIGINT), Literal(9, BIGINT)
-ONLY_FIVE = ColumnRange(SOURCE_N, 5, 5, False)
+ONLY_FIVE = ColumnRange(SOURCE_N, 5, 5, False, frozenset({5}))
 NOW = Call("now", (), TIMESTAMPTZ)
 HOUR_AGO = Call("op_-", (NOW, Literal([0, 0, 3_600_000_000], DataType("interval"))), TIMESTAMPTZ)
 
@@ -290,12 +298,16 @@ HOUR_AGO = Call("op_-", (NOW, Literal([0, 0, 3_600_000_000], DataType("interval"
 @pytest.mark.parametrize(
     ("predicate", "expected"),
     [
-        (compared("=", N, FIVE), [ColumnRange(SOURCE_N, 5, 5, False)]),
-        (compared("<", FIVE, N), [ColumnRange(SOURCE_N, 5, None, False)]),
-        (both(compared(">=", N, FIVE), compared("<", N, NINE)), [ColumnRange(SOURCE_N, 5, 9, False)]),
+        (compared("=", N, FIVE), [ONLY_FIVE]),
+        (compared("<", FIVE, N), [ColumnRange(SOURCE_N, 6, None, False)]),
+        (both(compared(">=", N, FIVE), compared("<", N, NINE)), [ColumnRange(SOURCE_N, 5, 8, False)]),
         (
             either(compared("=", N, FIVE), compared("=", N, NINE)),
-            [ColumnRange(SOURCE_N, 5, 9, False, alternatives=(ONLY_FIVE, ColumnRange(SOURCE_N, 9, 9, False)))],
+            [ColumnRange(SOURCE_N, 5, 9, False, frozenset({5, 9}))],
+        ),
+        (
+            either(compared("=", N, FIVE), compared(">=", N, NINE)),
+            [ColumnRange(SOURCE_N, 5, None, False, alternatives=(ONLY_FIVE, ColumnRange(SOURCE_N, 9, None, False)))],
         ),
         (either(compared("=", N, FIVE), compared("=", T, Literal("x", TEXT))), []),
         (
@@ -309,18 +321,18 @@ HOUR_AGO = Call("op_-", (NOW, Literal([0, 0, 3_600_000_000], DataType("interval"
         (Call("op_isnull", (N,), BOOLEAN), [ColumnRange(SOURCE_N, is_null=True)]),
         (compared("<>", N, FIVE), [ColumnRange(SOURCE_N, is_null=False)]),
         (InList(N, (NINE, FIVE)), [ColumnRange(SOURCE_N, 5, 9, False, frozenset({5, 9}))]),
-        (compared("=", N, Parameter(0, BIGINT)), [ColumnRange(SOURCE_N, 7, 7, False)]),
+        (compared("=", N, Parameter(0, BIGINT)), [ColumnRange(SOURCE_N, 7, 7, False, frozenset({7}))]),
         (compared("=", N, compared("=", N, FIVE)), []),
         (like("abc%"), [ColumnRange(SOURCE_T, "abc", "abd", False)]),
         (like("a\\%c_%"), [ColumnRange(SOURCE_T, "a%c", "a%d", False)]),
         (like("\ud7ff%"), [ColumnRange(SOURCE_T, "\ud7ff", "\ue000", False)]),
-        (like("abc"), [ColumnRange(SOURCE_T, "abc", "abc", False)]),
+        (like("abc"), [ColumnRange(SOURCE_T, "abc", "abc", False, frozenset({"abc"}))]),
         (like("%abc"), [ColumnRange(SOURCE_T, is_null=False)]),
         (
             compared(">", N, Literal(None, BIGINT)),
             [ColumnRange(SOURCE_N, is_null=True), ColumnRange(SOURCE_N, is_null=False)],
         ),
-        (compared("<", TS, NOW), [ColumnRange(SOURCE_TS, None, 1_600_000_000_000, False)]),
+        (compared("<", TS, NOW), [ColumnRange(SOURCE_TS, None, 1_599_999_999_999, False)]),
         (compared("=", N, Call("random", (), DOUBLE)), []),
         (compared("=", Cast(N, TEXT), Literal("5", TEXT)), []),
         (compared("<", Cast(N, DOUBLE), Literal(1e300, DOUBLE)), [ColumnRange(SOURCE_N, is_null=False)]),
