@@ -13,7 +13,7 @@ from cratepy.functions.restrictions import restrictions_of
 from cratepy.model.plan.expressions import Expression, conjuncts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExternalScan, Scan, ScanColumn
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, may_try
 from cratepy.storage.operations import ColumnRange
 from cratepy.types.data_types import TypeKind
 
@@ -28,7 +28,7 @@ def column_ranges(scan: Scan | ExternalScan, context: StatementContext) -> tuple
 
     The result is empty if there is no filter or pruning by block statistics is disabled.
     """
-    if scan.filter is None or not is_open(AccessPath.BLOCK_STATISTICS, context.settings):
+    if scan.filter is None or not may_try(AccessPath.BLOCK_STATISTICS, context):
         return ()
     columns = _columns_with_statistics(scan)
     bounds = compute_bounds(restrictions_of(scan), columns, context)

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import decimal
 import struct
-from collections import OrderedDict
 from collections.abc import Callable, Sequence, Set
 from typing import Any, Final, Generic, TypeVar
 
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError, VersionConflict
 from cratepy.execution.column_values import ValueConverter
 from cratepy.execution.engine.constants import compute_constants
@@ -56,7 +56,7 @@ from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.plans import InsertPlan, StatementContext, UpdatePlan
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import column_ids
-from cratepy.model.settings.access_paths import AccessPath, is_open
+from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
 from cratepy.records import dataclass
 from cratepy.storage.rows.missing_values import fill_missing, stored_field
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -293,7 +293,7 @@ class RowInsert:
         Return its id and the row, or None if it must take the columnar path: the general path for batches of rows,
         which also reports the errors of an invalid row.
         """
-        if self.objects and not is_open(AccessPath.KNOWN_OBJECTS, context.settings):
+        if self.objects and not may_try(AccessPath.KNOWN_OBJECTS, context):
             return None
         row = list(self.literals)
         given = context.parameters
@@ -318,6 +318,8 @@ class RowInsert:
         for position in self.required:
             if row[position] is None:
                 return None
+        if self.objects:
+            note_path(AccessPath.KNOWN_OBJECTS, context)
         return self.id_of(row, take_ids), TupleRow(self.layout.schema, row)
 
 
@@ -460,15 +462,11 @@ class RowProgramCache(Generic[_Plan, _Program]):
 
     def __init__(self, compile_plan: Callable[[_Plan, TableLayout], _Program | None]) -> None:
         self._compile = compile_plan
-        self._known: OrderedDict[int, tuple[_Plan, TableLayout, _Program | None]] = OrderedDict()
+        self._known: Cache[int, tuple[_Plan, _Program | None]] = Cache(
+            CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX
+        )
 
     def of(self, plan: _Plan, layout: TableLayout) -> _Program | None:
         """Return the cached or newly compiled single-row program of a plan, or None if it needs the columnar path."""
-        known = self._known.get(id(plan))
-        if known is not None and known[0] is plan and known[1] is layout:
-            return known[2]
-        program = self._compile(plan, layout)
-        self._known[id(plan)] = (plan, layout, program)
-        if len(self._known) > limits.PLAN_CACHE_ENTRIES_MAX:
-            self._known.popitem(last=False)
-        return program
+        known = self._known.get(id(plan), layout)
+        return (known or self._known.put(id(plan), (plan, self._compile(plan, layout)), layout))[1]
