@@ -1,35 +1,30 @@
 """``python -m tests.fuzz``: compares random statements with PostgreSQL, and reports every kind of difference at the
-end.
+end, and how often each access path was taken.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
+import itertools
 import multiprocessing
 import os
 import signal
 import sys
 import time
-from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
+from multiprocessing.sharedctypes import Synchronized
+from pathlib import Path
 
 from cratepy.model.settings.session_settings import CRATEDB, POSTGRES
-from tests.fuzz.checking import GRAMMARS, SEEDS_PER_TABLES, Failure
-from tests.fuzz.servers import open_checker, postgres_dsn
+from tests.fuzz.comparing import Failure
+from tests.fuzz.fuzzer import DASHBOARDS, GRAMMARS, Fuzzer, choose_grammar
+from tests.fuzz.report import Finding, Report
+from tests.fuzz.servers import postgres_dsn
+from tests.fuzz.tables import SEEDS_PER_TABLES
 
 PROGRESS_EVERY = 5_000
-SEEDS_SHOWN = 8
-
-
-@dataclass
-class Report:
-    """What one worker, or all of them, have found."""
-
-    counts: Counter[str] = field(default_factory=Counter)
-    failures: list[Failure] = field(default_factory=list)
 
 
 def main() -> int:
@@ -42,33 +37,38 @@ def main() -> int:
     parser.add_argument("--nodes", type=int, default=1, help="the size of each cluster")
     parser.add_argument("--shrink", type=int, default=30, help="how many differences each worker makes smaller")
     parser.add_argument("--seconds", type=float, default=float("inf"), help="end after this time")
-    parser.add_argument("--ours", metavar="DSN", help="a node that runs already; implies one worker")
+    parser.add_argument("--ours", metavar="DSN", help="a node on this machine that runs already; implies one worker")
+    parser.add_argument("--report", metavar="FILE", type=Path, help="for python -m tests.fuzz.report to add up")
     options = parser.parse_args()
     if options.grammar == "differing" and options.compatibility != POSTGRES:
         parser.error("the grammar differing needs --compatibility postgres")
     options.workers = 1 if options.ours else max(1, min(options.workers, options.queries // SEEDS_PER_TABLES))
+    if options.report:
+        options.report.unlink(missing_ok=True)  # A run that dies must not leave the report of an earlier one.
     # Treat SIGTERM like Ctrl-C, so that the servers are stopped on exit.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
-    started, total = time.monotonic(), Report()
+    started, next_seed = time.monotonic(), multiprocessing.get_context("fork").Value("q", options.seed)
     with postgres_dsn() as postgres, contextlib.ExitStack() as stack:
         if postgres is None:
             print("no PostgreSQL here (apt-get install -y postgresql): answers are compared with each other only")
-        pipes = [stack.enter_context(_start_worker(number, options, postgres)) for number in range(options.workers)]
-        for pipe in pipes:
-            report = pipe.recv()
-            total.counts += report.counts
-            total.failures += report.failures
-    _print_failures(total.failures, options)
-    counts = ", ".join(f"{count} {name}" for name, count in total.counts.items())
-    print(f"From seed {options.seed}, in {time.monotonic() - started:.0f} s: {counts}; {len(total.failures)} failed")
-    return 1 if total.failures else 0
+        workers = [_start_worker(number, options, postgres, next_seed) for number in range(options.workers)]
+        pipes = [stack.enter_context(worker) for worker in workers]
+        total = sum((pipe.recv() for pipe in pipes), Report())
+    if options.report:
+        total.write(options.report)
+    print("\n".join(total.format_lines()))
+    print(f"From seed {options.seed}, in {time.monotonic() - started:.0f} s")
+    return 1 if total.findings else 0
 
 
 @contextlib.contextmanager
-def _start_worker(number: int, options: argparse.Namespace, postgres: str | None) -> Iterator[Connection]:
+def _start_worker(
+    number: int, options: argparse.Namespace, postgres: str | None, next_seed: Synchronized[int]
+) -> Iterator[Connection]:
     """Start a worker process, and yield the pipe on which it sends its report."""
     receiving, sending = multiprocessing.Pipe(duplex=False)
-    process = multiprocessing.get_context("fork").Process(target=_work, args=(number, options, postgres, sending))
+    arguments = (number, options, postgres, next_seed, sending)
+    process = multiprocessing.get_context("fork").Process(target=_work, args=arguments)
     process.start()
     sending.close()
     try:
@@ -78,35 +78,45 @@ def _start_worker(number: int, options: argparse.Namespace, postgres: str | None
         process.join()
 
 
-def _work(number: int, options: argparse.Namespace, postgres: str | None, pipe: Connection) -> None:
-    """Check this worker's seeds. Seeds that use the same tables go to the same worker."""
-    seeds = range(options.seed, options.seed + options.queries)
-    own = (seed for seed in seeds if seed // SEEDS_PER_TABLES % options.workers == number)
-    started, failures = time.monotonic(), []
-    with open_checker(
+def _work(
+    number: int, options: argparse.Namespace, postgres: str | None, next_seed: Synchronized[int], pipe: Connection
+) -> None:
+    """Check seeds until none is left, and send the report."""
+    started, findings = time.monotonic(), []
+    seeds = itertools.chain.from_iterable(_claim_seeds(next_seed, options.seed + options.queries))
+    fuzzer = Fuzzer(
         postgres, name=f"fuzz_{number}", nodes=options.nodes, ours=options.ours, compatibility=options.compatibility
-    ) as checker:
-        for done, seed in enumerate(own, 1):
+    )
+    with contextlib.closing(fuzzer):
+        for done, seed in enumerate(seeds, 1):
             if time.monotonic() - started > options.seconds:
                 break
-            if failure := checker.check(seed, options.grammar, shrinks=len(failures) < options.shrink):
-                failures.append(failure)
+            if failure := fuzzer.check(seed, options.grammar, shrinks=len(findings) < options.shrink):
+                findings.append(Finding(seed, failure.kind, str(failure), _format_command(failure, options)))
                 print(f"seed {seed}: {failure.kind}", flush=True)
             if done % PROGRESS_EVERY == 0:
                 print(f"worker {number}: {done} statements in {time.monotonic() - started:.0f} s", flush=True)
-    pipe.send(Report(checker.counts, failures))
+        report = Report(dict(fuzzer.counts), dict(fuzzer.count_paths()), findings)
+    pipe.send(report)
 
 
-def _print_failures(failures: list[Failure], options: argparse.Namespace) -> None:
-    """Print the shortest statement of each kind of failure, and the seeds of the others."""
-    kinds: dict[str, list[Failure]] = {}
-    for failure in sorted(failures, key=lambda failure: len(failure.statement)):
-        kinds.setdefault(failure.kind, []).append(failure)
-    for kind, found in kinds.items():
-        seeds = ", ".join(str(failure.seed) for failure in found[:SEEDS_SHOWN])
-        print(f"\n{len(found)} × {kind} (seeds {seeds})\n{found[0]}")
-        arguments = f"--grammar {options.grammar} --nodes {options.nodes} --compatibility {options.compatibility}"
-        print(f'  again: make fuzz SEED={found[0].seed} QUERIES=1 ARGS="{arguments}"')
+def _claim_seeds(next_seed: Synchronized[int], end: int) -> Iterator[range]:
+    """Yield the next seeds that no worker has claimed. Those that use the same tables go to the same worker."""
+    while True:
+        with next_seed.get_lock():
+            first = next_seed.value
+            next_seed.value = stop = min(end, first - first % SEEDS_PER_TABLES + SEEDS_PER_TABLES)
+        if first >= end:
+            return
+        yield range(first, stop)
+
+
+def _format_command(failure: Failure, options: argparse.Namespace) -> str:
+    """Return the command that repeats a failure. A dashboard's earlier queries run too, to fill the caches."""
+    is_dashboard = choose_grammar(failure.seed, options.grammar) == DASHBOARDS
+    earlier = failure.seed % SEEDS_PER_TABLES if is_dashboard else 0
+    arguments = f"--grammar {options.grammar} --nodes {options.nodes} --compatibility {options.compatibility}"
+    return f'make fuzz SEED={failure.seed - earlier} QUERIES={earlier + 1} ARGS="{arguments}"'
 
 
 if __name__ == "__main__":

@@ -35,9 +35,11 @@ class AnalyticalQueries(Queries):
             query = self.body(inner, columns, 1) if self.chance.random() < 0.5 else self._first_rows(inner, columns)
             columns = (*columns, *((kind, f"{name}.c{place}") for place, kind in enumerate(inner)))
             item = f"LATERAL ({query}) AS {name} (c0, c1)"
-            condition = self.chance.choice(("TRUE", self.expressions.one("boolean", Scope(columns), 1)))
-            joins = (f", {item}", f" CROSS JOIN {item}", f" JOIN {item} ON {condition}")
-            joined = self.chance.choice((*joins, *[f" LEFT JOIN {item} ON {condition}"] * 2))
+            join = self.chance.choice((",", " CROSS JOIN", " JOIN", " LEFT JOIN", " LEFT JOIN"))
+            # The condition of an outer join with LATERAL cannot have a subquery.
+            scope = Scope(columns, has_subqueries=join == " JOIN")
+            condition = self.chance.choice(("TRUE", self.expressions.one("boolean", scope, 1)))
+            joined = f"{join} {item}" if join in (",", " CROSS JOIN") else f"{join} {item} ON {condition}"
             # After a comma, the condition of a later join could not name the first table.
             text += joined if "LATERAL" in text else joined.replace(", LATERAL", " CROSS JOIN LATERAL", 1)
         shown = [*columns[-2:], self.chance.choice(columns)]
@@ -47,7 +49,7 @@ class AnalyticalQueries(Queries):
     def _first_rows(self, kinds: Sequence[str], outer: Columns) -> str:
         """Return a subquery for the first rows of a table that match the outer row."""
         table, columns = self._table((), 0)
-        condition = self._join_condition(outer, columns, (), 1, is_plain=False)
+        condition = self._join_condition(outer, columns, (), 1, join="JOIN")
         order = ", ".join(f"{place}{self.expressions.direction()}" for place in self._shuffled(len(kinds)))
         limit = f"LIMIT {self.chance.choice((1, 1, 2))}{optional(' OFFSET 1') if self.chance.random() < 0.2 else ''}"
         return (

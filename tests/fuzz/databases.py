@@ -1,4 +1,4 @@
-"""Connects to the compared databases: cratepy with one and four shards, DuckDB, and PostgreSQL if it is installed."""
+"""Connects to the compared databases, cratepy, PostgreSQL and DuckDB, and makes their answers comparable."""
 
 from __future__ import annotations
 
@@ -14,11 +14,12 @@ from typing import Any, Final
 import duckdb
 import psycopg
 
-from cratepy.model.settings.session_settings import POSTGRES
-from tests.fuzz import tables, times
-from tests.fuzz.marks import written_for
+from tests.fuzz.marks import bind_values, inline_values, written_for
 
-SHARDS: Final = (1, 4)
+#: The settings of cratepy's tables, as a template for the number of replicas.
+TABLE_SETTINGS: Final = "number_of_replicas = {}, refresh_interval = 0, \"translog.durability\" = 'ASYNC'"
+#: The ways to send the values that a text marks: in the text, as parameters, or as those of a prepared statement.
+PROTOCOLS: Final = ("literals", "parameters", "prepared")
 _EXCEPTION: Final = re.compile(
     r"^(?!.*internal error in job)[\w.]*(?:Error|Exception|Panic)\b.*(?:\ncaused by\n.*)*", re.MULTILINE
 )
@@ -43,6 +44,7 @@ class Database:
     is_postgres: bool = False
     #: The logs of the nodes. They contain the cause of an internal error, which the client does not receive.
     logs: Sequence[Path] = ()
+    protocol: str = PROTOCOLS[0]
     _answers: dict[str, Rows] = field(default_factory=dict)
 
     def read(self, sql: str) -> Rows:
@@ -53,15 +55,22 @@ class Database:
 
     def do(self, sql: str) -> None:
         """Execute a statement that changes tables or the session. Raise Refused on an error."""
-        self._answers.clear()
+        self.forget_answers()
         self._ask(sql)
+
+    def forget_answers(self) -> None:
+        self._answers.clear()
 
     def _ask(self, sql: str) -> Rows:
         sql = written_for(sql, is_ours=self.is_ours and not self.is_postgres)
+        sql, values = (inline_values(sql), []) if self.protocol == PROTOCOLS[0] else bind_values(sql)
         if self.mutation[0]:
             sql = sql.replace(*self.mutation)
         try:
-            cursor = self.connection.execute(sql)
+            if isinstance(self.connection, duckdb.DuckDBPyConnection):
+                cursor = self.connection.execute(sql)
+            else:
+                cursor = self.connection.execute(sql, values or None, prepare=self.protocol == "prepared")
             return [tuple(map(comparable, row)) for row in cursor.fetchall()] if cursor.description else []
         except psycopg.OperationalError as error:
             if self.connection.closed:
@@ -95,55 +104,28 @@ def comparable(value: Any) -> Any:
     return value
 
 
-def open_ours(dsn: str, shards: int, logs: Sequence[Path] = (), *, compatibility: str) -> Database:
-    """Connect to cratepy, and create the tables with this many shards in a separate schema."""
-    database = Database(f"cratepy with {shards} shards", psycopg.connect(dsn, autocommit=True, prepare_threshold=None))
-    database.logs, database.is_postgres = logs, compatibility == POSTGRES
+def open_ours(dsn: str, logs: Sequence[Path], *, name: str, schema: str, compatibility: str) -> Database:
+    """Open a session of cratepy."""
+    # With a threshold of None, psycopg would ignore the requests to prepare a statement.
+    connection = psycopg.connect(dsn, autocommit=True, prepare_threshold=0, cursor_factory=psycopg.RawCursor)
+    database = Database(name, connection, logs=logs)
     database.do(f"SET compatibility = {compatibility}")
-    database.do(f"SET search_path TO shards_{shards}")
+    database.do(f"SET search_path TO {schema}")
     database.do("SET statement_timeout = '60s'")
-    settings = "number_of_replicas = 0, refresh_interval = 0, \"translog.durability\" = 'ASYNC'"
-    _create_tables(database, f" CLUSTERED INTO {shards} SHARDS WITH ({settings})")
     return database
 
 
 def open_postgres(dsn: str, name: str) -> Database:
-    """Create a PostgreSQL database with the tables. Its strings sort by code point, as cratepy's do."""
+    """Create an empty PostgreSQL database. Its strings sort by code point, as cratepy's do."""
     with psycopg.connect(dsn, autocommit=True) as connection:
+        connection.execute(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)")
         connection.execute(f"CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C.UTF-8'")
-    connection = psycopg.connect(f"{dsn} dbname={name}", autocommit=True)
+    connection = psycopg.connect(f"{dsn} dbname={name}", autocommit=True, prepare_threshold=None)
     connection.execute(
         "SET TimeZone = 'UTC'; SET statement_timeout = '5s'; SET jit = off; SET synchronous_commit = off"
     )
-    database = Database("PostgreSQL", connection, is_ours=False)
-    _create_tables(database)
-    return database
+    return Database("PostgreSQL", connection, is_ours=False)
 
 
 def open_duckdb() -> Database:
-    """Create the tables in DuckDB."""
-    database = Database("DuckDB", duckdb.connect(config={"threads": 1}), is_ours=False)
-    _create_tables(database)
-    return database
-
-
-def _create_tables(database: Database, more: str = "") -> None:
-    for name in (*tables.NAMES, "written"):
-        database.do(f"DROP TABLE IF EXISTS {name}")
-        database.do(tables.create_statement(name, more))
-    if not isinstance(database.connection, duckdb.DuckDBPyConnection):
-        database.do(f"DROP TABLE IF EXISTS {times.TABLE}")
-        database.do(times.CREATE + more)
-
-
-def fill(databases: Sequence[Database], rows: Sequence[tuple[str, str]], names: Sequence[str]) -> None:
-    """Replace the contents of the tables with these rows, in two batches so that they span several segments."""
-    for database in databases:
-        for name in names:
-            database.do(f"DELETE FROM {name}")
-            own = [row for table, row in rows if table == name]
-            for portion in (own[::2], own[1::2]):
-                if portion:
-                    database.do(f"INSERT INTO {name} VALUES {', '.join(portion)}")
-                    database.refresh(name)
-        database.refresh(*names)
+    return Database("DuckDB", duckdb.connect(config={"threads": 1}), is_ours=False)

@@ -33,6 +33,7 @@ class Scope:
     #: Under GROUP BY: the rows that aggregates read.
     rows: Scope | None = None
     has_windows: bool = False
+    has_subqueries: bool = True
 
 
 def _are_rows_of_tables(columns: Columns) -> bool:
@@ -100,7 +101,7 @@ class Expressions:
             lambda: f"NULLIF({same()}, {same()})",
             lambda: f"greatest({same()}, {same()})",
             lambda: f"least({same()}, {same()})",
-            scalar_subquery,
+            *[scalar_subquery] * scope.has_subqueries,
         ]
         if scope.rows is not None:
             rows = scope.rows
@@ -260,6 +261,11 @@ class Expressions:
             return ", ".join(of(other) for _ in range(self.chance.randint(1, 3)))
 
         comparison = self.chance.choice(_COMPARISONS)
+        of_subqueries = (
+            lambda: f"({of(other)} {negation}IN ({subquery(other)}))",
+            lambda: f"({of(other)} {comparison} {self.chance.choice(('ANY', 'ALL'))} ({subquery(other)}))",
+            lambda: f"({negation}EXISTS ({subquery(other)}))",
+        )
         return self.chance.choice(
             (
                 lambda: f"({of(other)} {comparison} {of(other)})",
@@ -276,8 +282,6 @@ class Expressions:
                     f"({of('text')} {negation}{self.chance.choice(('LIKE', 'ILIKE'))} {self.chance.choice(_PATTERNS)})"
                 ),
                 lambda: f"({of(other)} {comparison} {self.chance.choice(('ANY', 'ALL'))} (ARRAY[{items()}]))",
-                lambda: f"({of(other)} {negation}IN ({subquery(other)}))",
-                lambda: f"({of(other)} {comparison} {self.chance.choice(('ANY', 'ALL'))} ({subquery(other)}))",
-                lambda: f"({negation}EXISTS ({subquery(other)}))",
+                *(of_subqueries if scope.has_subqueries else ()),
             )
         )()

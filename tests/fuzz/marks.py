@@ -7,6 +7,8 @@ which one marked span is omitted, or replaced by a constant or by a span of the 
 
 from __future__ import annotations
 
+import ast
+import itertools
 import re
 from collections.abc import Iterator
 from typing import Final
@@ -26,7 +28,8 @@ CONSTANTS: Final = {
     "source": ("t1", "t2", "t3"),
 }
 _MARK: Final = re.compile(r"⟦([\w?]+):|⟧")
-_DIFFERING: Final = re.compile(r"⟪(.*?)∥(.*?)⟫")
+_DIFFERING: Final = re.compile(r"⟪([^⟪∥]*)∥([^⟪⟫]*)⟫")
+_VALUE: Final = re.compile(r"‹(.*?)›")
 
 
 def mark(kind: str, text: str) -> str:
@@ -43,8 +46,25 @@ def differing(ours: str, reference: str) -> str:
 
 
 def written_for(text: str, *, is_ours: bool) -> str:
-    """Choose one side of every :func:`differing` span."""
-    return _DIFFERING.sub(r"\1" if is_ours else r"\2", text)
+    """Choose one side of every :func:`differing` span. They may be nested."""
+    while "⟪" in text:
+        text = _DIFFERING.sub(r"\1" if is_ours else r"\2", text)
+    return text
+
+
+def value(given: str | float) -> str:
+    """Return a literal that a session may send as a parameter instead. A string must not contain a quote."""
+    return f"‹{given!r}›"
+
+
+def inline_values(text: str) -> str:
+    return _VALUE.sub(r"\1", text)
+
+
+def bind_values(text: str) -> tuple[str, list[str | float]]:
+    """Return the text with a parameter in place of every :func:`value`, and the values of these parameters."""
+    numbers = itertools.count(1)
+    return _VALUE.sub(lambda _: f"${next(numbers)}", text), list(map(ast.literal_eval, _VALUE.findall(text)))
 
 
 def plain(text: str) -> str:

@@ -132,3 +132,6 @@ class DifferingQueries(Queries):
     def __init__(self, chance: random.Random) -> None:
         super().__init__(chance)
         self.expressions = DifferingExpressions(chance, self.body)
+
+    def _condition_of_all_rows(self, condition: str) -> str:
+        return condition

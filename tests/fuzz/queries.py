@@ -1,4 +1,7 @@
-"""Generates random queries and writes whose answers do not depend on the order in which rows are read."""
+"""Generates random queries and writes whose answers do not depend on the order in which rows are read.
+
+What the manual lists as a difference from PostgreSQL is not generated, so every error of cratepy is a failure.
+"""
 
 from __future__ import annotations
 
@@ -87,10 +90,14 @@ class Queries:
             grouping = " GROUP BY " + ", ".join(key for _, key in keys) if keys else ""
             if self.chance.random() < 0.3 or not keys:
                 condition = self.expressions.one("boolean", replace(scope, has_windows=False), depth - 1)
-                grouping += optional(f" HAVING {condition}")
+                grouping += optional(f" HAVING {condition if keys else self._condition_of_all_rows(condition)}")
         distinct = optional("DISTINCT ") if self.chance.random() < 0.2 else ""
         items = ", ".join(self.expressions.one(kind, scope, depth) for kind in kinds)
         return f"SELECT {distinct}{items}{tables}{where}{grouping}"
+
+    def _condition_of_all_rows(self, condition: str) -> str:
+        """Add an aggregate to a HAVING without GROUP BY, because CrateDB's compatibility needs one there."""
+        return f"count(*) >= 0 AND {condition}"
 
     def _key(self, rows: Scope) -> tuple[str, str]:
         """Return the kind and SQL of a group key that is neither a constant nor a subquery.
@@ -125,16 +132,21 @@ class Queries:
                 continue
             text = f"{text} {join} {right}"
             if join != "CROSS JOIN":
-                text += f" ON {self._join_condition(columns, added, outer, depth, is_plain=join == 'FULL JOIN')}"
+                text += f" ON {self._join_condition(columns, added, outer, depth, join=join)}"
             columns = both
         return f" FROM {text}", columns
 
-    def _join_condition(self, left: Columns, right: Columns, outer: Columns, depth: int, *, is_plain: bool) -> str:
+    def _join_condition(self, left: Columns, right: Columns, outer: Columns, depth: int, *, join: str) -> str:
         # Prefer integers: there are few distinct ones, so they often match.
         wanted = ("integer",) if self.chance.random() < 0.7 else KINDS
         pairs = [f"{a} = {b}" for kind, a in left for other, b in right if kind == other and kind in wanted]
-        rest = self.expressions.one("boolean", Scope((*left, *right), outer), depth - 1)
-        if not pairs or (not is_plain and self.chance.random() < 0.3):
+        scope = Scope((*left, *right), outer)
+        if join != "JOIN":
+            # A subquery in the condition of an outer join can refer to only one side.
+            one_side = Scope(self.chance.choice((left, right)), outer)
+            scope = one_side if self.chance.random() < 0.3 else replace(scope, has_subqueries=False)
+        rest = self.expressions.one("boolean", scope, depth - 1)
+        if not pairs or (join != "FULL JOIN" and self.chance.random() < 0.3):
             return rest
         return self.chance.choice(pairs) + (optional(f" AND {rest}") if self.chance.random() < 0.4 else "")
 

@@ -1,4 +1,4 @@
-"""Starts the servers that the fuzzer compares, and stops them again."""
+"""Starts the servers that the fuzzer compares, connects to them, and stops them again."""
 
 from __future__ import annotations
 
@@ -6,14 +6,20 @@ import contextlib
 import glob
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
-from cratepy.model.settings.session_settings import CRATEDB
+from cratepy.model.settings.session_settings import POSTGRES
 from harness.postgres import postgres_server
-from harness.processes import Cluster
-from tests.fuzz.checking import Checker
-from tests.fuzz.databases import SHARDS, open_duckdb, open_ours, open_postgres
+from harness.processes import Cluster, tail
+from tests.fuzz.databases import Database, open_ours, open_postgres
+
+#: The kinds of clusters. The last two are the names of the modules that start their nodes.
+ORDINARY: Final = "ordinary"
+SMALL_BATCHES: Final = "small_batches"
+SMALL_BLOCKS: Final = "small_blocks"
 
 
 @contextlib.contextmanager
@@ -26,34 +32,63 @@ def postgres_dsn() -> Iterator[str | None]:
         yield server.dsn
 
 
-@contextlib.contextmanager
-def open_checker(
-    postgres: str | None, *, name: str, nodes: int = 1, ours: str | None = None, compatibility: str = CRATEDB
-) -> Iterator[Checker]:
-    """Yield a checker over an ordinary cluster and one with small batches, or over the node at ``ours`` alone.
+@dataclass(frozen=True)
+class _Nodes:
+    dsns: Sequence[str]
+    logs: Sequence[Path] = ()
 
-    ``name`` is the database to create in PostgreSQL.
+
+class Servers:
+    """Clusters of ``nodes`` nodes, each started on first use, and the PostgreSQL server at ``postgres``, if any.
+
+    The node at ``ours`` stands in for all clusters. The databases in PostgreSQL begin with ``name``.
     """
-    with contextlib.ExitStack() as stack:
-        dsn, logs = (ours, []) if ours else stack.enter_context(_start_cluster(nodes, prefix=()))
-        databases = [open_ours(dsn, shards, logs, compatibility=compatibility) for shards in SHARDS]
-        if ours is None:
-            prefix = (sys.executable, "-m", "tests.fuzz.small_batches")
-            dsn, logs = stack.enter_context(_start_cluster(nodes, prefix=prefix))
-            databases.append(open_ours(dsn, max(SHARDS), logs, compatibility=compatibility))
-            databases[-1].name += " and small batches"
-        checker = Checker(databases, open_postgres(postgres, name) if postgres else None, open_duckdb())
-        for database in checker.databases:
-            stack.callback(database.connection.close)
-        yield checker
 
+    def __init__(self, postgres: str | None, *, name: str, nodes: int, ours: str | None, compatibility: str) -> None:
+        self._postgres, self._name, self._nodes, self._ours = postgres, name, nodes, ours
+        self._compatibility = compatibility
+        self.is_postgres = compatibility == POSTGRES
+        self._stack = contextlib.ExitStack()
+        self._clusters: dict[str, _Nodes] = {}
+        self._observers: list[Database] = []
 
-@contextlib.contextmanager
-def _start_cluster(nodes: int, *, prefix: tuple[str, ...]) -> Iterator[tuple[str, list[Path]]]:
-    """Start a cluster, and yield the address of its first node and the logs of all nodes."""
-    with tempfile.TemporaryDirectory(prefix="fuzz-") as directory:
-        cluster = Cluster(Path(directory), size=nodes)
+    def connect(self, kind: str, *, name: str, schema: str, node: int = 0) -> Database:
+        """Open a session in the cluster of this kind. The number of the ``node`` wraps around."""
+        if kind not in self._clusters:
+            self._clusters[kind] = _Nodes([self._ours]) if self._ours else self._start_cluster(kind)
+            self._observers.append(self.connect(kind, name=kind, schema="sys"))
+        nodes = self._clusters[kind]
+        dsn = nodes.dsns[node % len(nodes.dsns)]
+        return self.close_later(open_ours(dsn, nodes.logs, name=name, schema=schema, compatibility=self._compatibility))
+
+    def connect_postgres(self, purpose: str) -> Database | None:
+        """Open an empty database in PostgreSQL, or return None if there is no such server."""
+        return self.close_later(open_postgres(self._postgres, f"{self._name}_{purpose}")) if self._postgres else None
+
+    def make_directory(self) -> Path:
+        """Return a new directory, which is removed when the servers are closed."""
+        return Path(self._stack.enter_context(tempfile.TemporaryDirectory(prefix="fuzz-")))
+
+    def close_later(self, database: Database) -> Database:
+        self._stack.callback(database.connection.close)
+        return database
+
+    def list_observers(self) -> Sequence[Database]:
+        """Return a session for the system tables of each cluster that runs."""
+        return self._observers
+
+    def list_log_tails(self) -> list[str]:
+        return [f"{kind} {log.name}: {tail(log)}" for kind, nodes in self._clusters.items() for log in nodes.logs]
+
+    def close(self) -> None:
+        """Close the connections and stop the clusters. Later connections start new ones."""
+        self._clusters.clear()
+        self._observers.clear()
+        self._stack.close()
+
+    def _start_cluster(self, kind: str) -> _Nodes:
+        cluster = Cluster(self.make_directory(), size=self._nodes)
         for node in cluster.nodes:
-            node.prefix = prefix
-        with cluster:
-            yield f"host=127.0.0.1 port={cluster.nodes[0].psql_port} user=crate", [node.log for node in cluster.nodes]
+            node.prefix = () if kind == ORDINARY else (sys.executable, "-m", f"tests.fuzz.{kind}")
+        self._stack.enter_context(cluster)
+        return _Nodes([node.dsn for node in cluster.nodes], [node.log for node in cluster.nodes])

@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from typing import Final
 
+#: The number of statements that share one set of tables. Filling the tables costs as much as several queries.
+SEEDS_PER_TABLES: Final = 200
 #: The kind and type of each column. The extremes of ``big`` are compared, counted and sorted, but not computed with.
 COLUMNS: Final = {
     "id": ("integer", "INTEGER PRIMARY KEY"),
@@ -52,13 +54,13 @@ ROWS_MAX: Final = 12
 def random_rows(chance: random.Random) -> list[tuple[str, str]]:
     """Return random rows for all tables, as (table name, row SQL) pairs."""
     sizes = (0, 1, 4, *(7, 10, 10, ROWS_MAX, ROWS_MAX) * 4)
-    rows = [(name, _row(chance, key)) for name in NAMES for key in range(chance.choice(sizes))]
+    rows = [(name, random_row(chance, key)) for name in NAMES for key in range(chance.choice(sizes))]
     # Rows that are stored in the order of their ids would hide a missing sort.
     chance.shuffle(rows)
     return rows
 
 
-def _row(chance: random.Random, key: int) -> str:
+def random_row(chance: random.Random, key: int) -> str:
     values = [str(key)]
     for kind, _ in list(COLUMNS.values())[1:]:
         values.append("NULL" if chance.random() < 0.2 else chance.choice(VALUES[kind]))

@@ -1,14 +1,21 @@
-"""Runs the fuzzer briefly, and checks that it finds and shrinks an injected fault."""
+"""Runs the fuzzer briefly, and checks that it finds and shrinks injected faults."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import contextlib
+from collections.abc import Iterable, Iterator
 
 import pytest
 
+from cratepy import limits
+from cratepy.model.settings.access_paths import AccessPath
 from tests import effort
-from tests.fuzz.checking import Checker
-from tests.fuzz.servers import open_checker, postgres_dsn
+from tests.fuzz import scalars, small_blocks
+from tests.fuzz.dashboards.checking import DashboardChecker
+from tests.fuzz.fuzzer import DASHBOARDS, SCALARS, Fuzzer
+from tests.fuzz.servers import postgres_dsn
+
+pytestmark = pytest.mark.processes
 
 
 @pytest.fixture(scope="module")
@@ -18,13 +25,18 @@ def postgres() -> Iterator[str | None]:
 
 
 @pytest.fixture(scope="module")
-def checker(postgres: str | None) -> Iterator[Checker]:
-    """Yield a checker. Without PostgreSQL installed, it compares cratepy's answers with each other."""
-    with open_checker(postgres, name="fuzz") as opened:
+def fuzzer(postgres: str | None) -> Iterator[Fuzzer]:
+    """Yield a fuzzer. Without PostgreSQL installed, it compares cratepy's answers with each other."""
+    with contextlib.closing(Fuzzer(postgres, name="fuzz")) as opened:
         yield opened
 
 
-@pytest.mark.processes
+def assert_no_failures(fuzzer: Fuzzer, grammar: str, seeds: Iterable[int]) -> None:
+    fuzzer.counts.clear()
+    failures = [str(failure) for seed in seeds if (failure := fuzzer.check(seed, grammar)) is not None]
+    assert not failures, "\n\n".join(failures)
+
+
 @pytest.mark.parametrize(
     ("grammar", "count"),
     [
@@ -34,30 +46,74 @@ def checker(postgres: str | None) -> Iterator[Checker]:
         ("analytical", effort.choose(short=20, long=100)),
     ],
 )
-def test_random_queries_give_the_same_answer_everywhere(checker: Checker, grammar: str, count: int) -> None:
-    checker.counts.clear()
-    failures = [str(failure) for seed in range(count) if (failure := checker.check(seed, grammar)) is not None]
-    assert not failures, "\n\n".join(failures)
-    assert checker.counts["answers compared"] > count // 3
+def test_random_queries_give_the_same_answer_everywhere(fuzzer: Fuzzer, grammar: str, count: int) -> None:
+    assert_no_failures(fuzzer, grammar, range(count))
+    assert fuzzer.counts["answers compared"] > count // 3
 
 
-@pytest.mark.processes
-def test_an_injected_fault_is_found_and_shrunk(checker: Checker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dashboards_give_the_same_answers_and_take_their_paths(fuzzer: Fuzzer) -> None:
+    before, count = fuzzer.count_paths().copy(), effort.choose(short=80, long=1_000)
+    assert_no_failures(fuzzer, DASHBOARDS, range(count))
+    assert fuzzer.counts["answers compared"] > count * 2 // 3
+    taken = fuzzer.count_paths() - before
+    assert {AccessPath.ROLLUPS, AccessPath.OBJECT_PARTS} <= taken.keys()
+    assert max(taken.values()) <= 2 * count
+
+
+def test_the_limits_that_are_lowered_exist() -> None:
+    assert all(getattr(limits, name) > value for name, value in small_blocks.LIMITS.items())
+
+
+def test_an_injected_fault_is_found_and_shrunk(fuzzer: Fuzzer, monkeypatch: pytest.MonkeyPatch) -> None:
     """All connections but the first replace ``DESC`` by ``ASC``."""
-    for database in checker.ours[1:]:
+    for database in fuzzer.find_checker("nested").ours[1:]:
         monkeypatch.setattr(database, "mutation", ("DESC", "ASC"))
-    found = next(failure for seed in range(300, 400) if (failure := checker.check(seed, "nested")) is not None)
+    found = next(failure for seed in range(300, 400) if (failure := fuzzer.check(seed, "nested")) is not None)
     assert "DESC" in found.statement
     assert len(found.statement) < 200
 
 
-@pytest.mark.processes
-def test_the_same_text_gives_the_same_answer_with_postgres_compatibility(
-    checker: Checker, postgres: str | None
+def test_a_dashboard_notices_a_write_that_is_lost(
+    fuzzer: Fuzzer, postgres: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It uses the first node of ``checker`` and replaces the tables there, so it comes last."""
-    ours, count = checker.ours[0].connection.info.dsn, effort.choose(short=40, long=200)
-    with open_checker(postgres, name="compatible", ours=ours, compatibility="postgres") as compatible:
-        failures = [str(failure) for seed in range(count) if (failure := compatible.check(seed, "differing"))]
-    assert not failures, "\n\n".join(failures)
+    """Only PostgreSQL gets the changes after the first rows, as if cratepy answered from a stale cache."""
+    if postgres is None:
+        pytest.skip("PostgreSQL is not installed")
+    checker = fuzzer.find_checker(DASHBOARDS)
+    assert isinstance(checker, DashboardChecker)
+    assert fuzzer.check(0, DASHBOARDS) is None
+    monkeypatch.setattr(checker.writer, "do", lambda _: None)
+    seeds = [seed for seed in range(20, 80) if fuzzer.check(seed, DASHBOARDS, shrinks=False)]
+    assert seeds
+    assert min(seeds) >= 24
+
+
+@pytest.mark.parametrize("compatibility", ["cratedb", "postgres"])
+def test_expressions_have_postgresqls_values_without_a_node(postgres: str | None, compatibility: str) -> None:
+    if postgres is None:
+        pytest.skip("PostgreSQL is not installed")
+    seeds = range(0, 800, effort.choose(short=49, long=1))
+    with contextlib.closing(Fuzzer(postgres, name="scalars", compatibility=compatibility)) as fuzzer:
+        assert_no_failures(fuzzer, SCALARS, seeds)
+        assert not fuzzer.servers.list_observers()
+    assert fuzzer.counts["expressions compared"] > 0.9 * len(seeds) * scalars.EXPRESSIONS_PER_SEED
+
+
+def test_a_wrong_function_is_found_and_shrunk_without_a_node(
+    fuzzer: Fuzzer, postgres: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if postgres is None:
+        pytest.skip("PostgreSQL is not installed")
+    read = scalars.Evaluator.read
+    monkeypatch.setattr(scalars.Evaluator, "read", lambda self, sql: read(self, sql.replace("least(", "greatest(")))
+    found = next(failure for seed in range(20) if (failure := fuzzer.check(seed, SCALARS)) is not None)
+    assert "least(" in found.statement
+    assert len(found.statement) < 120
+
+
+def test_the_same_text_gives_the_same_answer_with_postgres_compatibility(fuzzer: Fuzzer, postgres: str | None) -> None:
+    """It uses the first node of ``fuzzer`` and replaces the tables there, so it comes last."""
+    ours, count = fuzzer.find_checker("all").ours[0].connection.info.dsn, effort.choose(short=40, long=200)
+    with contextlib.closing(Fuzzer(postgres, name="compatible", ours=ours, compatibility="postgres")) as compatible:
+        assert_no_failures(compatible, "differing", range(count))
     assert compatible.counts["answers compared"] > count // 3

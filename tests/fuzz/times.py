@@ -108,8 +108,7 @@ class TimeQueries:
     # --- statements ---
 
     def _select(self) -> str:
-        makers = (self.instant, self.local, self.number, self.string, self.condition, self.day, self.duration)
-        items = "".join(optional(f", {self.chance.choice(makers)(2)}") for _ in range(3))
+        items = "".join(optional(f", {self.expression()}") for _ in range(3))
         where = optional(f" WHERE {self.condition(1)}") if self.chance.random() < 0.4 else ""
         return f"SELECT id{items} FROM {TABLE}{where}"
 
@@ -199,6 +198,10 @@ class TimeQueries:
         return differing(ours, reference)
 
     # --- expressions ---
+
+    def expression(self) -> str:
+        makers = (self.instant, self.local, self.number, self.string, self.condition, self.day, self.duration)
+        return self.chance.choice(makers)(2)
 
     def _pick(self, kind: str, depth: int, leaves: tuple[str, ...], *makers) -> str:
         is_leaf = depth <= 0 or self.chance.random() < 0.15

@@ -1,0 +1,38 @@
+"""Starts a node for which a thousand rows are as many as a million usually are: its blocks have 64 rows, and the sizes
+at which it changes its plans and access paths are as small.
+
+Use it as the ``prefix`` of a node: ``python -m tests.fuzz.small_blocks python -m cratepy start …``.
+"""
+
+from __future__ import annotations
+
+import runpy
+import sys
+from typing import Final
+
+from cratepy import limits
+
+LIMITS: Final = {
+    "SEGMENT_BLOCK_ROWS": 64,
+    "EAGER_SCAN_ROWS_MAX": 64,
+    "ARRAY_EXECUTOR_ROWS_MAX": 256,
+    "SMALL_FRAGMENT_ROWS_MAX": 512,
+    "INDEXED_SCAN_ROWS_MIN": 16,
+    "VECTOR_INDEX_ROWS_MIN": 64,
+    "TOP_K_PEER_VALUES_MIN": 64,
+    "BROADCAST_ROWS_MAX": 50,
+    "NEAR_ROWS_MAX": 100,
+    "GATHERED_ROWS_MAX": 500,
+    "GATHERED_GROUPS_MAX": 20,
+    "EARLY_GROUPING_ROWS_MIN": 20,
+}
+
+if __name__ == "__main__":
+    # Other modules copy these constants when they are imported.
+    assert not any(name.startswith(("cratepy.execution", "cratepy.storage")) for name in sys.modules)
+    vars(limits).update(LIMITS)
+    from cratepy.execution.engine import layout
+
+    vars(layout).update(ONE_PARTITION_ROWS_MAX=256)
+    sys.argv = sys.argv[sys.argv.index("cratepy") :]
+    runpy.run_module("cratepy", run_name="__main__")
