@@ -267,7 +267,7 @@ class AccessPath(StrEnum):
         "Each request is written on its own.",
     )
     LITERAL_ROWS = (
-        "literal_rows", _BOTH, "sql.parse.parser",
+        "literal_rows", _WRITES, "sql.parse.parser",
         "Long VALUES lists of literals",
         "The grammar parses them.",
     )
