@@ -73,6 +73,7 @@ def _start_worker(
     sending.close()
     try:
         yield receiving
+        process.join()
     finally:
         process.terminate()
         process.join()

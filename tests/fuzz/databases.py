@@ -50,27 +50,27 @@ class Database:
     def read(self, sql: str) -> Rows:
         """Return the rows of a query, cached until the next call of ``do``. Raise Refused on an error."""
         if sql not in self._answers:
-            self._answers[sql] = self._ask(sql)
+            self._answers[sql] = self._ask(sql, self.protocol)
         return self._answers[sql]
 
     def do(self, sql: str) -> None:
         """Execute a statement that changes tables or the session. Raise Refused on an error."""
         self.forget_answers()
-        self._ask(sql)
+        self._ask(sql, PROTOCOLS[0])
 
     def forget_answers(self) -> None:
         self._answers.clear()
 
-    def _ask(self, sql: str) -> Rows:
+    def _ask(self, sql: str, protocol: str) -> Rows:
         sql = written_for(sql, is_ours=self.is_ours and not self.is_postgres)
-        sql, values = (inline_values(sql), []) if self.protocol == PROTOCOLS[0] else bind_values(sql)
+        sql, values = (inline_values(sql), []) if protocol == PROTOCOLS[0] else bind_values(sql)
         if self.mutation[0]:
             sql = sql.replace(*self.mutation)
         try:
             if isinstance(self.connection, duckdb.DuckDBPyConnection):
                 cursor = self.connection.execute(sql)
             else:
-                cursor = self.connection.execute(sql, values or None, prepare=self.protocol == "prepared")
+                cursor = self.connection.execute(sql, values or None, prepare=protocol == "prepared")
             return [tuple(map(comparable, row)) for row in cursor.fetchall()] if cursor.description else []
         except psycopg.OperationalError as error:
             if self.connection.closed:
