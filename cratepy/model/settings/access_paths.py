@@ -1,7 +1,7 @@
 """Declares the access paths, which are the shortcuts that a statement may take, and runs them.
 
 Every access path returns the same result as the general path, only faster. ``SET closed_access_paths = 'few_rows,
-top_k'`` (or ``'all'``) disables ("closes") paths for a session: if a result changes, that path has a bug. The setting
+rollups'`` (or ``'all'``) disables ("closes") paths for a session: if a result changes, that path has a bug. The setting
 is sent with the statement, so it applies on every node.
 
 :func:`run_path` checks that setting, tries the path, and notes for the statement whether the path was taken or why it
@@ -77,11 +77,6 @@ class AccessPath(StrEnum):
         "`SELECT count(*) FROM t`",
         "A scan counts the rows.",
     )
-    CONSTANT_ROWS = (
-        "constant_rows", _READS, "execution.rows.constant_rows",
-        "A SELECT of literals and parameters without FROM",
-        "The engine runs it.",
-    )
     UNNESTED_ARRAYS = (
         "unnested_arrays", _BOTH, "execution.rows.unnested_arrays",
         "Arrays that come with the statement, as in `SELECT * FROM unnest($1, $2)` or `SELECT unnest($1), "
@@ -90,24 +85,20 @@ class AccessPath(StrEnum):
     )
     FEW_ROWS = (
         "few_rows", _READS, "execution.rows.executor",
-        "Filters, projections, sorts and counts over a few rows, computed in Python",
+        "A SELECT without FROM, and filters, projections, sorts and counts over a few rows, computed in Python",
         "The engine runs them.",
     )
     SMALL_BATCHES = (
-        "small_batches", _READS, "execution.rows.array_executor",
+        "small_batches", _BOTH, "execution.rows.array_executor, execution.engine.direct_kernels",
         "Simple aggregations, sorts, limits and unions over up to 65,536 rows, or twice as many that are only "
-        "grouped, computed with NumPy",
+        "grouped, and the expressions of a write, such as `date_trunc('day', ts)`. NumPy and Arrow compute them.",
         "The engine runs them.",
     )
     SHORT_FRAGMENTS = (
-        "short_fragments", _READS, "execution.local_operators",
-        "Fragments over few rows, run in one call of the engine",
-        "The engine streams the result.",
-    )
-    TOP_K = (
-        "top_k", _READS, "sql.plan.optimizer, execution.scan.top_k",
-        "`ORDER BY _score DESC LIMIT k`",
-        "All matches are sorted.",
+        "short_fragments", _READS, "execution.distributed.short_queries, execution.local_operators",
+        "Phases over few rows, which run in one call. A query of such phases needs no task of its own, and each other "
+        "node replies to one request with its rows.",
+        "The engine streams its results, and rows travel between nodes in streams.",
     )
     TEXT_INDEX = (
         "text_index", _READS, "sql.plan.optimizer, execution.scan.index_scans",
@@ -125,42 +116,29 @@ class AccessPath(StrEnum):
         "They are extracted from the whole objects.",
     )
     BLOCK_STATISTICS = (
-        "block_statistics", _READS, "execution.scan.pruning, execution.scan.top_k_pruning",
-        "Skipping blocks that cannot pass the filter, or cannot hold the requested `min` or `max`",
+        "block_statistics", _READS, "execution.scan.pruning",
+        "Skipping blocks that cannot pass the filter",
         "All blocks are read.",
     )
-    COLUMN_INDEX = (
-        "column_index", _READS, "storage.read.column_index",
-        "Selective `=`, IN, ranges and prefixes on scalar columns, and posting lists of dictionary-encoded strings",
-        "Every row of the blocks is tested.",
-    )
     ROW_SELECTION = (
-        "row_selection", _READS, "execution.scan.row_selection",
-        "Comparisons of numbers and times with constants, and `=` and IN on strings, if few rows pass",
-        "The filter tests those rows.",
+        "row_selection", _READS,
+        "execution.scan.row_selection, storage.read.column_index, execution.scan.dictionary_filters",
+        "Conditions that a scan applies itself if few rows pass: by column indexes and posting lists, by comparing "
+        "numbers and dictionary codes, or once for each value of a dictionary",
+        "The engine tests every row of the blocks.",
     )
     LEADING_ROWS = (
-        "leading_rows", _READS, "execution.scan.leading_rows",
-        "The first rows by a number or time, overall or in each group: ORDER BY with LIMIT, `min`, `max`, `min_by`, "
-        "`max_by` and DISTINCT ON",
-        "The rows of all shards and blocks are candidates.",
-    )
-    CODE_FILTERS = (
-        "code_filters", _READS, "execution.scan.dictionary_filters",
-        "Conditions on one low-cardinality column, evaluated on its dictionary if they are expensive or the scan is "
-        "too large for the cache",
-        "The engine tests every row.",
+        "leading_rows", _READS,
+        "execution.scan.leading_rows, execution.scan.late_materialization, execution.scan.top_k",
+        "The first rows in an order, overall or in each group: ORDER BY with LIMIT, also by `_score` or by time "
+        "bucket, `min`, `max`, `min_by`, `max_by` and DISTINCT ON",
+        "All selected columns of all rows are read and sorted.",
     )
     CODE_GROUPS = (
         "code_groups", _READS, "execution.scan.dictionary_groups, execution.scan.block_groups",
         "GROUP BY and DISTINCT on long low-cardinality strings and on functions of them, by dictionary code. Simple "
         "aggregates by time buckets and tags, computed and cached for each block.",
         "The engine groups the values.",
-    )
-    LATE_READING = (
-        "late_reading", _READS, "execution.scan.late_materialization",
-        "Late materialization for ORDER BY with LIMIT, and for filters on wide rows",
-        "All selected columns of all rows are read.",
     )
     JOIN_FILTERS = (
         "join_filters", _READS, "execution.scan.runtime_filters, execution.distributed.key_summaries",
@@ -234,12 +212,6 @@ class AccessPath(StrEnum):
         "`ORDER BY count(…) DESC LIMIT k` above groups that are merged on several nodes",
         "All partial groups are exchanged.",
     )
-    SMALL_QUERIES = (
-        "small_queries", _READS, "execution.distributed.small_queries",
-        "Queries that read small tables, or look up few rows of large ones, on other nodes. Each node replies to one "
-        "request with its rows.",
-        "The rows travel in streams.",
-    )
     SINGLE_WRITES = (
         "single_writes", _WRITES, "execution.writes.rows.program",
         "INSERT, UPDATE and DELETE of one row by its key",
@@ -249,11 +221,6 @@ class AccessPath(StrEnum):
         "known_objects", _WRITES, "execution.writes.rows.known_objects",
         "Written objects that have no new key and whose values already have the right types",
         "Every key is cast and fitted.",
-    )
-    DIRECT_KERNELS = (
-        "direct_kernels", _WRITES, "execution.engine.direct_kernels",
-        "Generated columns and other expressions of a write, such as `date_trunc('day', ts)`",
-        "They are computed row by row or by the engine.",
     )
     ID_POOLS = (
         "id_pools", _WRITES, "execution.writes.rows.id_pools",
@@ -278,6 +245,13 @@ _BY_NAME: Final = {path.value: path for path in AccessPath}
 #: The names of earlier versions, which are still accepted: each with the path that now does its job, or None.
 FORMER_NAMES: Final[Mapping[str, AccessPath | None]] = {
     "key_texts": AccessPath.PLAN_TEMPLATES,
+    "top_k": AccessPath.LEADING_ROWS,
+    "late_reading": AccessPath.LEADING_ROWS,
+    "column_index": AccessPath.ROW_SELECTION,
+    "code_filters": AccessPath.ROW_SELECTION,
+    "constant_rows": AccessPath.FEW_ROWS,
+    "direct_kernels": AccessPath.SMALL_BATCHES,
+    "small_queries": AccessPath.SHORT_FRAGMENTS,
 }
 
 
@@ -368,8 +342,9 @@ def is_forced(scope: PathScope) -> bool:
 
     Closing ``short_fragments`` implies it.
     """
-    settings = scope.settings
-    return settings.get(FORCE_OPTIMIZATIONS) == "on" or not is_open(AccessPath.SHORT_FRAGMENTS, settings)
+    if (closed := scope.settings.get(CLOSED_PATHS)) and AccessPath.SHORT_FRAGMENTS in _parse_closed_paths(closed):
+        return True
+    return scope.settings.get(FORCE_OPTIMIZATIONS) == "on"
 
 
 def may_try(path: AccessPath, scope: PathScope) -> bool:
@@ -426,12 +401,6 @@ def _note_outcome(
     else:
         add_notes(scope.path_notes, {(path, reason): PathWork(seconds=time.perf_counter() - started)})
     return result
-
-
-def is_open(path: AccessPath, settings: Mapping[str, SettingValue]) -> bool:
-    """Return True unless the setting ``closed_access_paths`` disables this way of executing statements."""
-    closed = settings.get(CLOSED_PATHS)
-    return not closed or path not in _parse_closed_paths(closed)
 
 
 @functools.lru_cache(maxsize=limits.CLOSED_PATH_LISTS_MAX)
