@@ -20,7 +20,6 @@ from msgspec.structs import replace
 from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import CrateError
 from cratepy.execution.engine.constants import fold
-from cratepy.execution.rows.executor import normalize_values
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Project, Scan
@@ -32,6 +31,7 @@ from cratepy.sql.parse.parser import parse
 from cratepy.sql.plan.rules.constants import fold_constants
 from cratepy.sql.session_view import SessionView
 from cratepy.types import intervals
+from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.data_types import DataType, TypeKind
 from tests.fuzz import tables, times
 from tests.fuzz.comparing import Comparison, Failure
@@ -91,7 +91,8 @@ class Evaluator:
                 item.expression.type,
                 [evaluate_expression(item.expression, row, self._context) for row in rows],
             )
-            columns[item.id] = [comparable(self._decode(one, kind)) for one in normalize_values(values, kind)]
+            # A column rounds its values to the precision of its type.
+            columns[item.id] = [comparable(self._decode(one, kind)) for one in from_arrow(to_arrow(values, kind), kind)]
         return list(zip(*(columns[column.id] for column in query.columns), strict=True))
 
     def _decode(self, value: Any, data_type: DataType) -> Any:
