@@ -407,6 +407,8 @@ class Engine:
         are_plain = register_inputs(
             session, inputs, kind, status, eager_bytes_max=eager_bytes_max, series_check=series_check
         )
+        if are_plain and any(isinstance(one, FragmentInput) and one.unread for one in inputs):
+            note_path(AccessPath.WHOLE_SCANS, context)
         is_reusable = are_plain and not kind.memory_bytes and kind.batch_rows >= BATCH_ROWS
 
         def release() -> None:
