@@ -56,7 +56,8 @@ def test_dashboards_give_the_same_answers_and_take_their_paths(fuzzer: Fuzzer) -
     assert_no_failures(fuzzer, DASHBOARDS, range(count))
     assert fuzzer.counts["answers compared"] > count * 2 // 3
     taken = fuzzer.count_paths() - before
-    assert {AccessPath.ROLLUPS, AccessPath.OBJECT_PARTS} <= taken.keys()
+    assert {AccessPath.BLOCK_STATISTICS, AccessPath.ROW_SELECTION, AccessPath.OBJECT_PARTS} <= taken.keys()
+    assert AccessPath.SINGLE_WRITES not in taken
     assert max(taken.values()) <= 2 * count
 
 

@@ -39,9 +39,10 @@ class Panels:
 
     def statement(self) -> str:
         panels = [self._series, self._rolled_up, self._first_rows, self._last_points, self._joined] * 3
-        panels += [self._totals, self._top_groups, self._search, self._large_join, self._by_key, self._rows] * 2
-        panels += [self._count, self._variables, self._twice, self._subtotals, self._windows, self._gaps]
-        panels += [self._ranked, self._nearest, self._files, self._log_series]
+        panels += [self._top_groups, self._large_join] * 3
+        panels += [self._totals, self._search, self._by_key, self._rows, self._per_host, self._nearest] * 2
+        panels += [self._variables, self._twice, self._files] * 2
+        panels += [self._count, self._subtotals, self._windows, self._gaps, self._ranked, self._log_series]
         return self.shape.choice(panels + [self._of_view] * 2 * bool(self.data.views))()
 
     # --- parts ---
@@ -91,6 +92,12 @@ class Panels:
             else self._some(_TAGS, (1, 2))
         )
         return self._grouped(keys, self._some(_AGGREGATES, (1, 2, 3)), f"metrics{self._where()}")
+
+    def _per_host(self) -> str:
+        """Return an aggregation by the column that often routes the rows, of all hosts or of some."""
+        hosts = f"host IN ({self.conditions.value_of('host')}, {self.conditions.value_of('host')})"
+        where = self._where(*[hosts] * (self.shape.random() < 0.4))
+        return self._grouped(["host", *self._some(_TAGS, (0, 1))], self._some(_AGGREGATES, (1, 2)), f"metrics{where}")
 
     def _rolled_up(self) -> str:
         """Return a query that a rollup of ``metrics`` can usually answer."""

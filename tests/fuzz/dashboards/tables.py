@@ -140,9 +140,9 @@ class Tables:
             yield f"CREATE TABLE archive ({columns})"
             yield f"INSERT INTO archive VALUES {_format_rows([row[: len(FLAT_COLUMNS)] for row in self.rows])}"
             return
-        shards = chance.choice((1, 2, 3, 3))
+        shards = chance.choice((1, 2, 2, 3, 3, 3))
         key = f", PRIMARY KEY ({', '.join(self.key)}{', day' * self.is_partitioned})" if self.key else ""
-        routing = "BY (host) " if self.key != ("id",) and chance.random() < 0.6 else ""
+        routing = "BY (host) " if self.key != ("id",) and chance.random() < 0.7 else ""
         settings = TABLE_SETTINGS.format(chance.choice(("0", "'0-1'")))
         yield (
             f"CREATE TABLE metrics ({columns}, price NUMERIC(8, 2), tags OBJECT AS (rack TEXT, slot INTEGER), "
