@@ -124,6 +124,8 @@ def open_postgres(dsn: str, name: str) -> Database:
     connection.execute(
         "SET TimeZone = 'UTC'; SET statement_timeout = '5s'; SET jit = off; SET synchronous_commit = off"
     )
+    # A merge join of times with and without a zone loses rows where the clocks skip an hour, which breaks their order.
+    connection.execute("SET enable_mergejoin = off")
     return Database("PostgreSQL", connection, is_ours=False)
 
 
