@@ -17,7 +17,7 @@ from cratepy.model.catalog.names import SUPERUSER, quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.plans import CompiledStatement, RefreshPlan
 from cratepy.model.plan.scanned_tables import find_scanned_tables
-from cratepy.model.settings.session_settings import TIME_ZONE
+from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, TIME_ZONE
 from cratepy.server.session.session import Session, SessionServices
 from cratepy.types.arrow import from_arrow
 from cratepy.types.time_zones import UTC
@@ -48,16 +48,26 @@ class MaintenanceSession:
             settings.set("search_path", ", ".join(map(quoted_name, record.search_path)))
         for name, value in {TIME_ZONE: UTC.name, **({} if record is None else record.settings)}.items():
             settings.set(name, value)
+        self._compatibility = CRATEDB if record is None else record.settings.get(COMPATIBILITY, CRATEDB)
 
     async def compile(self, text: str) -> CompiledStatement:
         """Compile one statement. Raises the CrateError for an invalid statement or a missing privilege."""
         return await self._session.compile(text + self._comment)
 
     async def run(self, text: str, parameters: Sequence[Any] = ()) -> Result:
-        """Run one statement so that it sees every write acknowledged so far. The caller drains or closes the result."""
-        compiled = await self.compile(text)
-        await self.refresh_tables(sorted({uuid for _, uuid in find_scanned_tables(compiled.plan)}))
-        return await self.execute(compiled, parameters)
+        """Run one statement so that it sees every write acknowledged so far. The caller drains or closes the result.
+
+        A parameter that is compared with a time counts the ticks of that time. With PostgreSQL's meaning it would count
+        microseconds, so a statement with parameters has CrateDB's meaning, and must not contain the view's own query.
+        """
+        settings = self._session.settings
+        settings.set(COMPATIBILITY, CRATEDB if parameters else self._compatibility)
+        try:
+            compiled = await self.compile(text)
+            await self.refresh_tables(sorted({uuid for _, uuid in find_scanned_tables(compiled.plan)}))
+            return await self.execute(compiled, parameters)
+        finally:
+            settings.set(COMPATIBILITY, self._compatibility)
 
     async def fetch(self, text: str, parameters: Sequence[Any] = ()) -> list[tuple[Any, ...]]:
         """Run a query with few rows like :meth:`run`, and return them as SQL values."""
