@@ -34,6 +34,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.commands import CreateTable, SetClusterSettings
 from cratepy.types.data_types import INTEGER
+from harness.installs import InstalledCluster
 from harness.processes import Cluster, Node, SqlError
 from tests.simulation.cluster import SimulatedCluster
 
@@ -75,7 +76,7 @@ def failover() -> None:
     statements.
     """
     times = []
-    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3) as cluster:
+    with tempfile.TemporaryDirectory() as directory, InstalledCluster(Path(directory), 3) as cluster:
         traffic = Traffic(cluster)
         with traffic:
             for number in range(ROUNDS):
@@ -96,7 +97,7 @@ def failover() -> None:
 
 def leaving() -> None:
     """Stop or kill each node in turn and restart it under read and write load, and report the failed statements."""
-    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3) as cluster:
+    with tempfile.TemporaryDirectory() as directory, InstalledCluster(Path(directory), 3) as cluster:
         traffic = Traffic(cluster)
         with traffic:
             for number in range(ROUNDS):
@@ -115,7 +116,7 @@ def leaving() -> None:
 def silent() -> None:
     """Time the failover from a master paused with SIGSTOP. As with dropped packets, no connection breaks."""
     times = []
-    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3) as cluster:
+    with tempfile.TemporaryDirectory() as directory, InstalledCluster(Path(directory), 3) as cluster:
         for number in range(max(1, ROUNDS // 2)):
             master = cluster.master()
             assert master.process is not None
@@ -148,7 +149,7 @@ def _has_primaries(node: Node) -> bool:
 
 def changes() -> None:
     """Time CREATE TABLE, ADD COLUMN, a dynamic column and DROP TABLE at each shard count, then a full restart."""
-    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3) as cluster:
+    with tempfile.TemporaryDirectory() as directory, InstalledCluster(Path(directory), 3) as cluster:
         node = cluster.nodes[0]
         node.sql("SET GLOBAL PERSISTENT cluster.max_shards_per_node = 100000")
         node.sql("CREATE TABLE grows (a INTEGER) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
@@ -201,8 +202,9 @@ def sizes() -> None:
 
 def _benchmark_size(nodes: int, sizes: Sequence[int]) -> None:
     with tempfile.TemporaryDirectory() as directory:
+        cluster = InstalledCluster(Path(directory), nodes)
         started = time.monotonic()
-        with Cluster(Path(directory), nodes) as cluster:
+        with cluster:
             _print(f"{nodes} empty nodes, until they know each other", f"{time.monotonic() - started:.1f} s", "-", "-")
             master = cluster.master()
             master.sql("SET GLOBAL PERSISTENT cluster.max_shards_per_node = 100000")
@@ -277,12 +279,13 @@ def _state_load(cluster: Cluster, shards: int) -> None:
 def starts() -> None:
     """Time the concurrent start of three empty nodes, and then the join of a fourth."""
     with tempfile.TemporaryDirectory() as directory:
+        cluster = InstalledCluster(Path(directory), 3)
         started = time.monotonic()
-        with Cluster(Path(directory), 3) as cluster:
+        with cluster:
             took_s = time.monotonic() - started
             what = "three empty nodes, until they know each other"
             _print(what, f"{took_s:.2f} s", "1.5 s", "9.8 to 11.5 s", is_met=took_s <= 1.5)
-            more = Cluster(Path(directory) / "more", 1)
+            more = InstalledCluster(Path(directory) / "more", 1)
             seeds = ",".join(f"127.0.0.1:{node.transport_port}" for node in cluster.nodes)
             settings = [s for s in more.nodes[0].settings if not s.startswith(("cluster.", "discovery.", "node.name"))]
             name = next(s for s in cluster.nodes[0].settings if s.startswith("cluster.name"))
@@ -301,7 +304,7 @@ def starts() -> None:
 
 def idle() -> None:
     """Measure the memory and CPU use of idle nodes."""
-    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), 3) as cluster:
+    with tempfile.TemporaryDirectory() as directory, InstalledCluster(Path(directory), 3) as cluster:
         processes = [psutil.Process(node.process.pid) for node in cluster.nodes if node.process is not None]
         time.sleep(3)
         for process in processes:

@@ -14,7 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from harness.processes import Cluster, Node
+from harness.installs import InstalledCluster
+from harness.processes import Node
 
 PGBENCH_SECONDS: Final = int(os.environ.get("BENCH_SECONDS", "6"))
 
@@ -62,7 +63,7 @@ def cratepy_node() -> Iterator[Node]:
     """
     with (
         tempfile.TemporaryDirectory(prefix="bench-") as directory,
-        Cluster(Path(directory), size=1, settings=(f"path.repo={directory}/repos",)) as cluster,
+        InstalledCluster(Path(directory), size=1, settings=(f"path.repo={directory}/repos",)) as cluster,
     ):
         yield cluster.nodes[0]
 

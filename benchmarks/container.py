@@ -17,7 +17,8 @@ from pathlib import Path
 
 from benchmarks import clicks, engines
 from benchmarks.common import Claim
-from harness.processes import Cluster, peak_memory_mib
+from harness.installs import InstalledCluster
+from harness.processes import peak_memory_mib
 
 ROWS = int(os.environ.get("BENCH_ROWS", "30000000"))
 LIMIT_MIB = 2048
@@ -30,7 +31,7 @@ def run() -> list[Claim]:
         except OSError as error:
             print(f"left out: no control group can be made here ({error})")
             return []
-        cluster = Cluster(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-"))), size=1)
+        cluster = InstalledCluster(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-"))), size=1)
         (node,) = cluster.nodes
         node.prefix = ("sh", "-c", 'echo $$ > "$0" && exec "$@"', str(group / "cgroup.procs"))
         stack.enter_context(cluster)

@@ -12,7 +12,7 @@ import psutil
 
 from benchmarks import clicks, engines, hits
 from benchmarks.common import Claim
-from harness.processes import Cluster
+from harness.installs import InstalledCluster
 
 RUNS = 5
 QUERIES = {
@@ -32,7 +32,10 @@ def run() -> list[Claim]:
 
 
 def _measure_cpu(size: int) -> dict[str, float]:
-    with tempfile.TemporaryDirectory(prefix="bench-") as directory, Cluster(Path(directory), size=size) as cluster:
+    with (
+        tempfile.TemporaryDirectory(prefix="bench-") as directory,
+        InstalledCluster(Path(directory), size=size) as cluster,
+    ):
         first, found = cluster.nodes[0], {}
         first.sql(hits.create_table(options="CLUSTERED INTO 6 SHARDS WITH (number_of_replicas = 0)").lower())
         first.sql(f"COPY hits FROM '{clicks.file_of(clicks.ROWS)}'", timeout_s=3600)

@@ -15,7 +15,8 @@ from pathlib import Path
 
 from benchmarks import engines
 from benchmarks.common import Claim
-from harness.processes import Cluster, Node, peak_memory_mib
+from harness.installs import InstalledCluster
+from harness.processes import Node, peak_memory_mib
 
 ROWS = (1_000_000, int(os.environ.get("BENCH_ROWS", "30000000")))
 LIMIT_MIB = 2048
@@ -38,7 +39,7 @@ WARMING = {"equality": 50}
 def limited_node() -> Iterator[Node]:
     with (
         tempfile.TemporaryDirectory(prefix="bench-") as directory,
-        Cluster(Path(directory), size=1, settings=(f"memory.limit={LIMIT_MIB}mb",)) as cluster,
+        InstalledCluster(Path(directory), size=1, settings=(f"memory.limit={LIMIT_MIB}mb",)) as cluster,
     ):
         yield cluster.nodes[0]
 

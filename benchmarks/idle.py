@@ -9,12 +9,13 @@ from pathlib import Path
 import psutil
 
 from benchmarks.common import Claim
-from harness.processes import Cluster, polls
+from harness.installs import InstalledCluster
+from harness.processes import polls
 
 
 def run() -> list[Claim]:
     with tempfile.TemporaryDirectory(prefix="bench-idle-") as directory:
-        cluster = Cluster(Path(directory), size=1)
+        cluster = InstalledCluster(Path(directory), size=1)
         node = cluster.nodes[0]
         started = time.perf_counter()
         node.start()

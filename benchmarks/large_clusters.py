@@ -14,7 +14,8 @@ from typing import Final
 import psutil
 
 from cratepy import limits, machine
-from harness.processes import Cluster, Node, SqlError, polls
+from harness.installs import InstalledCluster
+from harness.processes import Node, SqlError, polls
 
 _SHARDS_PER_DAY: Final = 4
 _DAYS_PER_INSERT: Final = 25
@@ -29,9 +30,9 @@ def start_at_once(nodes: int = 30) -> str:
     The floor is the time that the processors need to start as many single nodes, which is mostly Python's imports.
     """
     with tempfile.TemporaryDirectory(prefix="bench-start-") as directory:
-        with Cluster(Path(directory) / "alone", size=1) as alone:
+        with InstalledCluster(Path(directory) / "alone", size=1) as alone:
             floor_s = nodes * _processor_seconds(alone.nodes[0]) / machine.processors()
-        cluster = Cluster(Path(directory), size=nodes)
+        cluster = InstalledCluster(Path(directory), size=nodes)
         started = time.perf_counter()
         try:
             for node in cluster.nodes:
@@ -55,7 +56,10 @@ def start_at_once(nodes: int = 30) -> str:
 def many_shards(shards: int = 10_000) -> str:
     """Fill a node with daily partitions and restart it. Report what its shards cost while idle, and to read again."""
     days = shards // _SHARDS_PER_DAY
-    with tempfile.TemporaryDirectory(prefix="bench-shards-") as directory, Cluster(Path(directory), size=1) as cluster:
+    with (
+        tempfile.TemporaryDirectory(prefix="bench-shards-") as directory,
+        InstalledCluster(Path(directory), size=1) as cluster,
+    ):
         (node,) = cluster.nodes
         node.sql(f"SET GLOBAL PERSISTENT cluster.max_partitions_per_table = {days}")
         node.sql(

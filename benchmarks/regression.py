@@ -1,6 +1,7 @@
 """Compares TPC-H, the click queries and the loading of files with an earlier commit. The two versions take turns.
 
-``BENCH_COMMIT`` names the earlier commit; the default is the latest release. It needs the git history.
+``BENCH_COMMIT`` names the earlier commit; the default is the latest release. It needs the git history. Each
+version is installed with the dependencies that it declares.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ import duckdb
 
 from benchmarks import clicks, copy_csv, engines, tpch
 from benchmarks.common import Claim
-from harness.processes import Cluster, Node, checked_out
+from harness.installs import InstalledCluster
+from harness.processes import Cluster, Node
 
 LATEST_RELEASE = "d204bc2"
 COMMIT = os.environ.get("BENCH_COMMIT", LATEST_RELEASE)
@@ -79,13 +81,9 @@ def _load(node: Node, statements: list[str]) -> float:
 
 def _clusters(directory: Path) -> tuple[Cluster, Cluster]:
     """Return a node of the earlier version and one of the current version, not yet started."""
-    earlier, current = Cluster(directory / "earlier", size=1), Cluster(directory / "current", size=1)
-    earlier.nodes[0].prefix = checked_out(COMMIT, directory / "source")
+    earlier = InstalledCluster(directory / "earlier", size=1, commit=COMMIT)
     # A node opens only a data directory of its own cluster.
-    (name,) = (setting for setting in earlier.nodes[0].settings if setting.startswith("cluster.name="))
-    node = current.nodes[0]
-    node.settings = (*(setting for setting in node.settings if not setting.startswith("cluster.name=")), name)
-    return earlier, current
+    return earlier, InstalledCluster(directory / "current", size=1, name=earlier.name)
 
 
 def _compare(name: str, load: Callable[[Node], None], queries: Mapping[str, str]) -> list[Claim]:

@@ -28,6 +28,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.commands import CreateTable
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.types.data_types import INTEGER
+from harness.installs import InstalledCluster
 from harness.processes import Cluster, Node, SqlError, polls
 
 KILLS = 5
@@ -42,7 +43,7 @@ _WRITER_TIMEOUT_S = 30
 
 @contextmanager
 def _cluster(size: int = 3) -> Iterator[Cluster]:
-    with tempfile.TemporaryDirectory(prefix="bench-") as directory, Cluster(Path(directory), size) as cluster:
+    with tempfile.TemporaryDirectory(prefix="bench-") as directory, InstalledCluster(Path(directory), size) as cluster:
         yield cluster
 
 

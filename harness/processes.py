@@ -50,7 +50,7 @@ class SqlError(Exception):
 class Node(launcher.Node):
     """A node that can also be forked, run under another command, queried and killed."""
 
-    #: The tests set this to start nodes faster. The demo and the benchmarks start them as users do.
+    #: The tests set this to start nodes faster. The demo starts them as users do.
     fork_servers: ClassVar[ForkServers | None] = None
 
     #: A command prefix that runs the node somewhere else, such as ``ip netns exec …``.

@@ -16,7 +16,8 @@ from benchmarks.machine_data import dashboards, ingest, soak
 from benchmarks.machine_data.servers import Cost, running
 from benchmarks.machine_data.workload import OF_ONE_HOST, QUERIES, ROWS_PER_HOUR
 from benchmarks.regression import COMMIT
-from harness.processes import Cluster, Node
+from harness.installs import InstalledCluster
+from harness.processes import Node
 
 _Run = TypeVar("_Run")
 
@@ -87,7 +88,10 @@ def _compare_ingest(nodes: list[Node], options: Options) -> Iterator[Claim]:
 
 def _compare_cluster(nodes: list[Node], options: Options) -> Iterator[Claim]:
     """Compare the processor time of a row on three nodes with one replica, all nodes together, with one node's."""
-    with tempfile.TemporaryDirectory(prefix="bench-") as directory, Cluster(Path(directory), size=3) as cluster:
+    with (
+        tempfile.TemporaryDirectory(prefix="bench-") as directory,
+        InstalledCluster(Path(directory), size=3) as cluster,
+    ):
         for load in ingest.LOADS:
             if options.only in load.name:
                 three, one = _take_turns([cluster.nodes, nodes[:1]], load, options)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import http.client
-import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -15,21 +14,16 @@ from typing import Any
 import orjson
 import psutil
 
-from harness.processes import START_TIMEOUT_S, Cluster, Node, SqlError, checked_out, polls
+from harness.installs import InstalledCluster
+from harness.processes import START_TIMEOUT_S, Node, SqlError, polls
 
 
 @contextlib.contextmanager
 def running(directory: Path, *, commit: str | None) -> Iterator[Node]:
     """Run one node of a commit, or of the working tree, on the data that ``directory`` may already hold."""
-    cluster = Cluster(directory, size=1)
-    (node,) = cluster.nodes
     # A node opens only a data directory of its own cluster, so the name must not depend on the ports.
-    node.settings = ("cluster.name=machine-data", *(one for one in node.settings if "cluster.name=" not in one))
-    if commit is not None:
-        directory.mkdir(parents=True, exist_ok=True)
-        shutil.rmtree(directory / "source", ignore_errors=True)
-        node.prefix = checked_out(commit, directory / "source")
-    with cluster:
+    with InstalledCluster(directory, size=1, name="machine-data", commit=commit) as cluster:
+        (node,) = cluster.nodes
         for _ in polls(START_TIMEOUT_S, interval_s=0.1):
             with contextlib.suppress(SqlError):
                 for (table,) in node.sql("SELECT DISTINCT table_name FROM sys.health")["rows"]:

@@ -17,7 +17,8 @@ from benchmarks.machine_data.workload import MIXED
 from benchmarks.scale import metrics
 from benchmarks.scale.meters import Usage, measure_usage
 from benchmarks.scale.options import Options
-from harness.processes import Cluster, Node
+from harness.installs import InstalledCluster
+from harness.processes import Node
 
 LOADS: Final = Options().loads
 _SHARDS_PER_NODE: Final = 2
@@ -28,7 +29,10 @@ def compare_cluster_sizes(options: Options) -> list[Claim]:
     """Run the loads on a cluster of each size, and compare its busiest node with that of the first size."""
     busiest: dict[str, dict[int, float]] = {}
     for size in options.nodes:
-        with tempfile.TemporaryDirectory(prefix="bench-") as directory, Cluster(Path(directory), size=size) as cluster:
+        with (
+            tempfile.TemporaryDirectory(prefix="bench-") as directory,
+            InstalledCluster(Path(directory), size=size) as cluster,
+        ):
             for load, usage in _run_loads(cluster.nodes, options):
                 print(f"  {load:<10} on {size:>2} nodes: {usage}", flush=True)
                 busiest.setdefault(load, {})[size] = max(usage.cpu_s)

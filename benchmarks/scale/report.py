@@ -18,7 +18,7 @@ from benchmarks.scale.growing import compare_cluster_sizes
 from benchmarks.scale.meters import measure_usage
 from benchmarks.scale.options import Options
 from cratepy import machine
-from harness.processes import Cluster
+from harness.installs import InstalledCluster
 
 #: Enough connections that the kernel is unlikely to give one process nearly all of them.
 _INGEST_CONNECTIONS: Final = 16
@@ -40,7 +40,7 @@ def _measure_cores(options: Options) -> list[Claim]:
     for processes in (1, 2):
         with (
             tempfile.TemporaryDirectory(prefix="bench-") as directory,
-            Cluster(Path(directory), size=1, processes=processes) as cluster,
+            InstalledCluster(Path(directory), size=1, processes=processes) as cluster,
         ):
             (node,) = cluster.nodes
             write = metrics.prepare_ingest([node], options.ingest_rows, shards=4, connections=_INGEST_CONNECTIONS)
@@ -65,7 +65,10 @@ def _measure_dashboard(options: Options) -> list[Claim]:
     """Compare the total processor time of a query about one host on three nodes and on one, over the same rows."""
     query, rows, total_ms = QUERIES[0], 3 * options.rows, {}
     for size in (1, 3):
-        with tempfile.TemporaryDirectory(prefix="bench-") as directory, Cluster(Path(directory), size=size) as cluster:
+        with (
+            tempfile.TemporaryDirectory(prefix="bench-") as directory,
+            InstalledCluster(Path(directory), size=size) as cluster,
+        ):
             metrics.prepare_ingest(cluster.nodes, rows, shards=6, connections=6)()
             cluster.nodes[0].sql("OPTIMIZE TABLE cpu", timeout_s=600)
             ask = metrics.prepare_dashboards(cluster.nodes, [query], rows=rows, count=options.queries)
