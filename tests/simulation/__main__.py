@@ -1,7 +1,7 @@
 """``python -m tests.simulation`` runs the simulations at any scale, and replays single seeds with their event log.
 
     python -m tests.simulation                      everything, SCALE times what `make test-long` does (default 100)
-    python -m tests.simulation kernel|cluster|trio|replication|nodes|mutants|nodes-mutants|determinism
+    python -m tests.simulation kernel|cluster|trio|replication|nodes|mutants|nodes-mutants|determinism …
     python -m tests.simulation replay SEED [MUTANT] one history of the cluster simulation, with all events
     python -m tests.simulation kernel-replay SEED [MUTANT]
     python -m tests.simulation nodes-replay SEED SECONDS [RULE]
@@ -13,10 +13,14 @@ It uses all cores. It ends with a line of statistics and ``N passed, N failed``,
 
 from __future__ import annotations
 
+import argparse
+import itertools
 import os
 import sys
 import time
 from collections.abc import Sequence
+from functools import partial
+from typing import Final
 
 from tests.simulation.history import nodes_of
 from tests.simulation.kernel import KernelExplorer
@@ -38,6 +42,20 @@ from tests.simulation.runs import (
     run_digests,
 )
 
+#: Each explorer, and its number of seeds at the scale 1.
+_EXPLORERS: Final = {
+    "kernel": (explore_kernel, 1_000),
+    "cluster": (explore_cluster, 200),
+    "trio": (explore_trio, 4),
+    "replication": (explore_replication, 10_000),
+    "nodes": (explore_nodes, 6),
+}
+_CHECKS: Final = {
+    "mutants": find_mutants,
+    "nodes-mutants": find_nodes_mutants,
+    "determinism": partial(replay_elsewhere, 50),
+}
+
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command in the arguments and return the exit status."""
@@ -52,45 +70,33 @@ def main(arguments: Sequence[str]) -> int:
         case "digests":
             print("\n".join(run_digests(int(arguments[1]), int(arguments[2]))))
             return 0
-        case (
-            "all"
-            | "kernel"
-            | "cluster"
-            | "trio"
-            | "replication"
-            | "nodes"
-            | "mutants"
-            | "nodes-mutants"
-            | "determinism"
-        ):
-            return _run_simulations(command)
         case _:
-            print(__doc__)
-            return 2
+            return _run_simulations(arguments)
 
 
-def _run_simulations(command: str) -> int:
-    scale = float(os.environ.get("SCALE", "100"))
+def _run_simulations(arguments: Sequence[str]) -> int:
+    parser = argparse.ArgumentParser(usage=__doc__)
+    parser.add_argument("names", nargs="*")
+    parser.add_argument("--scale", type=float, default=os.environ.get("SCALE", "100"), help="0 runs one seed")
+    parser.add_argument("--seed", type=int, default=0, help="the first seed of each explorer")
+    parser.add_argument("--seconds", type=float, default=0, help="explore further seeds until this time has passed")
+    options = parser.parse_args(arguments)
+    names = [*_EXPLORERS, *_CHECKS] if options.names in ([], ["all"]) else options.names
+    if unknown := set(names) - {*_EXPLORERS, *_CHECKS}:
+        parser.error(f"there is no simulation {min(unknown)}")
     started = time.perf_counter()
+    explorers = [_EXPLORERS[name] for name in names if name in _EXPLORERS]
     tallies: list[Summary] = []
-    if command in ("all", "kernel"):
-        tallies.append(_print_summary(explore_kernel(round(1_000 * scale), is_verbose=True)))
-    if command in ("all", "cluster"):
-        tallies.append(_print_summary(explore_cluster(round(200 * scale), is_verbose=True)))
-    if command in ("all", "trio"):
-        tallies.append(_print_summary(explore_trio(max(1, round(4 * scale)), is_verbose=True)))
-    if command in ("all", "replication"):
-        tallies.append(_print_summary(explore_replication(round(10_000 * scale), is_verbose=True)))
-    if command in ("all", "nodes"):
-        tallies.append(_print_summary(explore_nodes(max(1, round(6 * scale)), is_verbose=True)))
-    if command in ("all", "mutants"):
-        tallies.append(_print_summary(find_mutants()))
-    if command in ("all", "nodes-mutants"):
-        tallies.append(_print_summary(find_nodes_mutants()))
-    if command in ("all", "determinism"):
-        tallies.append(_print_summary(replay_elsewhere(50)))
+    for turn in itertools.count():
+        for explore, seeds in explorers:
+            count = max(1, round(seeds * options.scale))
+            tallies.append(_print_summary(explore(count, first=options.seed + turn * count, is_verbose=True)))
+        if not explorers or time.perf_counter() - started >= options.seconds:
+            break
+    tallies += [_print_summary(_CHECKS[name]()) for name in names if name in _CHECKS]
     passed, failed = sum(t.passed for t in tallies), sum(t.failed for t in tallies)
-    print(f"coordination: {'; '.join(t.figures for t in tallies)}; {time.perf_counter() - started:.0f} s")
+    figures = "; ".join(t.figures for t in tallies) if turn == 0 else f"{turn + 1} turns of {', '.join(names)}"
+    print(f"coordination: {figures}; {time.perf_counter() - started:.0f} s")
     print(f"{passed} passed, {failed} failed")
     return 1 if failed else 0
 

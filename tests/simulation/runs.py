@@ -35,6 +35,7 @@ TRIO_S: Final = 120.0
 NODES_S: Final = 30.0
 #: The number of seeds within which each explorer must find a mutant.
 MUTANT_SEEDS_MAX: Final = {"kernel": 3_000, "cluster": 60, "nodes": 300}
+_REPLAY: Final = "python -m tests.simulation"
 _ROOT: Final = Path(__file__).parents[2]
 
 
@@ -69,11 +70,12 @@ def _kernel_seed(seed: int) -> tuple[int, str]:
     try:
         return KernelExplorer(seed).run(KERNEL_STEPS), ""
     except AssertionError as error:
-        return 0, f"kernel seed {seed}: {error or 'the check of the kernel itself'}"
+        return 0, f"kernel seed {seed}: {error or 'the check of the kernel itself'} ({_REPLAY} kernel-replay {seed})"
 
 
 def _replication_seed(seed: int) -> str:
-    return replication.explore(range(seed, seed + 1), REPLICATION_STEPS)[1] or ""
+    failure = replication.explore(range(seed, seed + 1), REPLICATION_STEPS)[1]
+    return f"{failure} ({_REPLAY} replication --seed {seed} --scale 0)" if failure else ""
 
 
 def _cluster_seed(seed: int) -> tuple[History | None, str]:
@@ -82,14 +84,14 @@ def _cluster_seed(seed: int) -> tuple[History | None, str]:
         return explore(seed, seconds=CLUSTER_S, cluster=cluster), ""
     except AssertionError as error:
         story = "\n    ".join(cluster.checker.event_log)
-        return None, f"cluster seed {seed}: {error} (python -m tests.simulation replay {seed})\n    {story}"
+        return None, f"cluster seed {seed}: {error} ({_REPLAY} replay {seed})\n    {story}"
 
 
 def _trio_seed(seed: int) -> tuple[History | None, str]:
     try:
         return explore_on_trio(seed, seconds=TRIO_S, nodes=3 if seed % 2 else 5), ""
     except (AssertionError, ExceptionGroup) as error:
-        return None, f"trio seed {seed}: {error!r}"
+        return None, f"trio seed {seed}: {error!r} ({_REPLAY} trio --seed {seed} --scale 0)"
 
 
 def _nodes_seed(seed: int, seconds: float) -> tuple[nodes_history.History | None, str]:
@@ -101,10 +103,7 @@ def _nodes_seed(seed: int, seconds: float) -> tuple[nodes_history.History | None
         story = "\n    ".join(list(world.event_log)[-40:])
         return (
             None,
-            (
-                f"nodes seed {seed}: {cause_of(error)!r} (python -m tests.simulation nodes-replay {seed} {seconds:g})\n"
-                f"    {story}"
-            ),
+            (f"nodes seed {seed}: {cause_of(error)!r} ({_REPLAY} nodes-replay {seed} {seconds:g})\n    {story}"),
         )
 
 
@@ -161,18 +160,22 @@ def _on_all_cores(
             yield result
 
 
-def explore_kernel(seeds: int, *, is_verbose: bool = False) -> Summary:
+def explore_kernel(seeds: int, *, first: int = 0, is_verbose: bool = False) -> Summary:
     tally, commits = Summary(), 0
-    for committed, failure in _on_all_cores(_kernel_seed, range(seeds), is_verbose=is_verbose, what="kernel seeds"):
+    for committed, failure in _on_all_cores(
+        _kernel_seed, range(first, first + seeds), is_verbose=is_verbose, what="kernel seeds"
+    ):
         commits += committed
         _count(tally, failure, is_verbose=is_verbose)
     tally.figures = f"kernel {seeds * KERNEL_STEPS:,} steps in {seeds:,} seeds, {commits:,} commits"
     return tally
 
 
-def explore_cluster(seeds: int, *, is_verbose: bool = False) -> Summary:
+def explore_cluster(seeds: int, *, first: int = 0, is_verbose: bool = False) -> Summary:
     tally, histories = Summary(), []
-    for history, failure in _on_all_cores(_cluster_seed, range(seeds), is_verbose=is_verbose, what="cluster seeds"):
+    for history, failure in _on_all_cores(
+        _cluster_seed, range(first, first + seeds), is_verbose=is_verbose, what="cluster seeds"
+    ):
         _count(tally, failure, is_verbose=is_verbose)
         if history is not None:
             histories.append(history)
@@ -185,17 +188,21 @@ def explore_cluster(seeds: int, *, is_verbose: bool = False) -> Summary:
     return tally
 
 
-def explore_replication(seeds: int, *, is_verbose: bool = False) -> Summary:
+def explore_replication(seeds: int, *, first: int = 0, is_verbose: bool = False) -> Summary:
     tally = Summary()
-    for failure in _on_all_cores(_replication_seed, range(seeds), is_verbose=is_verbose, what="replication seeds"):
+    for failure in _on_all_cores(
+        _replication_seed, range(first, first + seeds), is_verbose=is_verbose, what="replication seeds"
+    ):
         _count(tally, failure, is_verbose=is_verbose)
     tally.figures = f"replication {seeds * REPLICATION_STEPS:,} steps in {seeds:,} seeds"
     return tally
 
 
-def explore_trio(seeds: int, *, is_verbose: bool = False) -> Summary:
+def explore_trio(seeds: int, *, first: int = 0, is_verbose: bool = False) -> Summary:
     tally, histories = Summary(), []
-    for history, failure in _on_all_cores(_trio_seed, range(seeds), is_verbose=is_verbose, what="trio seeds"):
+    for history, failure in _on_all_cores(
+        _trio_seed, range(first, first + seeds), is_verbose=is_verbose, what="trio seeds"
+    ):
         _count(tally, failure, is_verbose=is_verbose)
         if history is not None:
             histories.append(history)
@@ -204,10 +211,10 @@ def explore_trio(seeds: int, *, is_verbose: bool = False) -> Summary:
     return tally
 
 
-def explore_nodes(seeds: int, *, seconds: float = NODES_S, is_verbose: bool = False) -> Summary:
+def explore_nodes(seeds: int, *, first: int = 0, seconds: float = NODES_S, is_verbose: bool = False) -> Summary:
     """Simulate whole nodes, which include all of the product except its client ports."""
     tally, histories = Summary(), []
-    every = range(seeds), [seconds] * seeds
+    every = range(first, first + seeds), [seconds] * seeds
     for history, failure in _on_all_cores(_nodes_seed, *every, is_verbose=is_verbose, what="nodes seeds"):
         _count(tally, failure, is_verbose=is_verbose)
         if history is not None:
