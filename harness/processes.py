@@ -127,6 +127,10 @@ class Cluster(launcher.Cluster):
     #: Forked nodes stay in the process group of the test run, where a guardian could not reach them.
     is_guarded: bool = field(default_factory=lambda: Node.fork_servers is None)
 
+    def node(self, number: int) -> Node:
+        """Return the node with this index, counting around in a cluster that has fewer."""
+        return self.nodes[number % len(self.nodes)]
+
     def master(self) -> Node:
         """Return the current master."""
         for node in self.nodes:

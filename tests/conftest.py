@@ -5,25 +5,30 @@ After updating golden files, read the diff, and commit it only if every change i
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import gc
+import itertools
 import os
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator
+import zlib
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from cratepy import limits
 from harness.fork_server import ForkServers
 from harness.processes import Node
 from tests import effort
 
-# Use the same examples in every run, so that a failure means a change. HYPOTHESIS_PROFILE=default searches for new
-# ones. There is no deadline, because tests never assert on time.
+# Use the same examples in every run, so that a failure means a change. --seed and HYPOTHESIS_PROFILE=default search for
+# new ones. There is no deadline, because tests never assert on time.
 settings.register_profile("seeded", derandomize=True, deadline=None)
+settings.register_profile("fresh", derandomize=False, deadline=None, database=None, suppress_health_check=HealthCheck)
 if "HYPOTHESIS_PROFILE" not in os.environ:
     settings.load_profile("seeded")
 
@@ -35,10 +40,16 @@ FOLDER_MARKERS = {
 #: Temporary files go here if there is this much room, because the tests would otherwise mostly wait for fsync.
 MEMORY_FILE_SYSTEM = "/dev/shm"
 MEMORY_FILE_SYSTEM_BYTES_MIN = 8 << 30
+#: So many consecutive records of the corpus go to the same share, because neighbours often have the same setup.
+RECORDS_PER_SHARE = 50
 
 
+@pytest.hookimpl(tryfirst=True)  # before Hypothesis reads its option
 def pytest_configure(config: pytest.Config) -> None:
     effort.is_long = config.getoption("--long")
+    if (seed := config.getoption("--seed")) is not None:
+        effort.first_seed = config.option.hypothesis_seed = seed
+        settings.load_profile("fresh")
     if config.getoption("--quick"):
         config.option.markexpr = "not processes and not slow"
     _keep_temporary_files_in_memory()
@@ -72,25 +83,71 @@ def pytest_collection() -> Iterator[None]:
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by marker
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if not effort.is_long:
+        # A test that is named on the command line always runs.
+        named = {argument.partition("::")[2] for argument in config.args}
+        cases = defaultdict(itertools.count)
+        _select(
+            config, items, lambda item: _is_in_gate(item, cases) or item.name in named or item.originalname in named
+        )
+    if share := config.getoption("--share"):
+        number, count = share
+        _select(config, items, lambda item: _hash_for_share(item) % count == number - 1)
+    _mark_and_order(items)
+
+
+def _select(config: pytest.Config, items: list[pytest.Item], is_kept: Callable[[pytest.Item], bool]) -> None:
+    kept, dropped = [], []
+    for item in items:
+        (kept if is_kept(item) else dropped).append(item)
+    config.hook.pytest_deselected(items=dropped)
+    items[:] = kept
+
+
+def _is_in_gate(item: pytest.Item, cases: Mapping[str, Iterator[int]]) -> bool:
+    """Return True if the next test belongs to the short form. ``cases`` numbers the cases of each test function."""
+    if sampled := item.get_closest_marker("sampled"):
+        return next(cases[item.nodeid.partition("[")[0]]) % sampled.args[0] == 0
+    return item.get_closest_marker("long") is None
+
+
+def _hash_for_share(item: pytest.Item) -> int:
+    """Return a number that all tests of a file have in common. Only the records of the corpus are divided further."""
+    if item.path.name == "test_corpus.py" and hasattr(item, "callspec"):
+        return item.callspec.indices.get("record", 0) // RECORDS_PER_SHARE
+    return zlib.crc32(item.nodeid.partition("::")[0].encode())
+
+
+def _mark_and_order(items: list[pytest.Item]) -> None:
     """Mark the tests of the slow folders and run them first, so that the workers end together on short files.
 
     A folder's shared cluster uses the processors from its first test to the end of the folder, even when it is idle. So
-    the files that need it come last.
+    the files that need it come last, and last of all those that need three nodes.
     """
     root, slow, quick = Path(__file__).parent, [], []
     for item in items:
         if marker := FOLDER_MARKERS.get(item.path.relative_to(root).parts[0]):
             item.add_marker(marker)
         (slow if marker else quick).append(item)
-    sharing = {item.path for item in slow if "cluster" in item.fixturenames}
-    items[:] = sorted(slow, key=lambda item: (item.path.parent, item.path in sharing)) + quick
+    sharing = (item for item in slow if {"cluster", "flights"}.intersection(item.fixturenames))
+    nodes = {item.path: 1 if item.get_closest_marker("one_node") else 3 for item in sharing}
+    items[:] = sorted(slow, key=lambda item: (item.path.parent, nodes.get(item.path, 0))) + quick
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--update-goldens", action="store_true", help="write what the code gives into the golden files")
     parser.addoption("--long", action="store_true", help="run the long form of each test: more seeds, larger inputs")
     parser.addoption("--quick", action="store_true", help="leave out the tests that are marked processes or slow")
+    parser.addoption("--seed", type=int, help="draw other random inputs in the seeded tests and the property tests")
+    parser.addoption("--share", type=_parse_share, metavar="K/N", help="run only the K-th of N shares of the tests")
+
+
+def _parse_share(text: str) -> tuple[int, int]:
+    number, _, count = text.partition("/")
+    if not (number.isdecimal() and count.isdecimal() and 1 <= int(number) <= int(count)):
+        raise argparse.ArgumentTypeError(f"{text} is not a share like 2/3")
+    return int(number), int(count)
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -1,13 +1,28 @@
-"""Chooses between the short form of a test, which ``make test`` runs, and the long form of ``make test-long``."""
+"""Chooses between the short form of a test, which ``make test`` runs, and its long form, and provides its seeds."""
 
 from typing import TypeVar
 
 T = TypeVar("T")
+Seed = TypeVar("Seed", int, str)
 
 #: True under ``pytest --long``. It is set before the tests are imported.
 is_long = False
+#: The value of ``pytest --seed``. The nightly run passes a new one every time.
+first_seed = 0
 
 
 def choose(*, short: T, long: T) -> T:
     """Return the number of seeds, examples or steps for the form that is being run."""
     return long if is_long else short
+
+
+def seeds(*, short: int, long: int) -> range:
+    """Return so many seeds, for a test that has to pass with any."""
+    return range(first_seed, first_seed + choose(short=short, long=long))
+
+
+def seed(usual: Seed) -> Seed:
+    """Return the seed of a single generator, which is the usual one unless ``--seed`` is given."""
+    if isinstance(usual, str):
+        return f"{usual}/{first_seed}" if first_seed else usual
+    return first_seed + usual

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests import effort
 from tests.chaos import linearizability
 from tests.chaos.linearizability import (
     NEVER,
@@ -95,8 +96,9 @@ def linearizable(chance, length, *, clients=6):
     return calls
 
 
-def test_thousands_of_calls_are_accepted_and_a_single_stale_read_among_them_is_found():
-    calls = linearizable(random.Random(1), 3000)
+@pytest.mark.parametrize("seed", effort.choose(short=[1], long=[0, 1, 2]))
+def test_thousands_of_calls_are_accepted_and_a_single_stale_read_among_them_is_found(seed):
+    calls = linearizable(random.Random(seed), effort.choose(short=3000, long=4000))
     assert find_violation(calls) is None
     writes = [call for call in calls if isinstance(call.operation, Write) and call.ended != NEVER]
     first, second = writes[len(writes) // 2], writes[len(writes) // 2 + 20]
@@ -125,7 +127,7 @@ def is_linearizable_by_trial(calls):
 
 def test_verdicts_on_small_histories_agree_with_brute_force():
     verdicts = []
-    for seed in range(500):
+    for seed in effort.seeds(short=500, long=1500):
         chance = random.Random(seed)
         calls = linearizable(chance, 6, clients=3)
         if seed % 4:  # corrupt the history: change a call's times or a read's value
@@ -138,7 +140,8 @@ def test_verdicts_on_small_histories_agree_with_brute_force():
                 calls[number] = replace(call, begun=moment, ended=moment + 0.5)
         verdicts.append(find_violation(calls) is None)
         assert verdicts[-1] == is_linearizable_by_trial(calls), seed
-    assert 50 < verdicts.count(False) < 450, "both verdicts are tried"
+    fewest, most = effort.choose(short=(50, 450), long=(200, 1300))
+    assert fewest < verdicts.count(False) < most, "both verdicts are tried"
 
 
 def test_a_search_that_exceeds_its_limit_raises(monkeypatch):

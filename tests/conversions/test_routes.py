@@ -72,7 +72,7 @@ async def compare_routes(
 ) -> list[str]:
     """Send values to one type of column by all routes, and describe the outcomes that differ without a reason."""
     first = next(keys)
-    table, chance, sent = f"t{first}", Random(column), []
+    table, chance, sent = f"t{first}", Random(effort.seed(column)), []
     await create_table(session, table, column)
     for values in DECLARED.get(column) or GUESSED[column][1]:
         to = Sending(session, folder, table, values.source, [])
@@ -135,7 +135,7 @@ async def read_values(session: Session, table: str) -> dict[int, str]:
 
 async def compare_rewrites(session: Session, folder: Path, column: str, values: Values) -> list[str]:
     """Rewrite a column of values to a type, and describe the outcomes that differ from those of literals."""
-    chance = Random(column)
+    chance = Random(effort.seed(column))
     given = [*values.edges, *(values.draw(chance) for _ in range(effort.choose(short=20, long=200)))]
     to = Sending(session, folder, "inserted", values.source, list(enumerate(given)))
     await create_table(session, "inserted", column)

@@ -64,6 +64,7 @@ def engine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engine]:
 
 
 @pytest.mark.parametrize("name", CONSTRUCTS)
+@pytest.mark.sampled(2)
 def test_compile_costs_grow_in_proportion_to_the_statement(name: str, engine: Engine) -> None:
     size = _smaller_size(name)
     for nodes in effort.choose(short=(1,), long=(1, 3)):

@@ -93,7 +93,7 @@ def check_costs(expression: Call | Cast, values: tuple[Any, ...], *, counts_step
     ids=lambda one: one.name,
 )
 def test_a_function_stays_within_the_memory_of_the_node(declaration: Declaration) -> None:
-    chance, overloads = random.Random(declaration.name), list(calls_of(declaration))
+    chance, overloads = random.Random(effort.seed(declaration.name)), list(calls_of(declaration))
     for number in range(effort.choose(short=2, long=150)):
         types, result = chance.choice(overloads)
         values = tuple(chance.choice(values_of(data_type)) for data_type in types)

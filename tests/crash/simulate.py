@@ -30,6 +30,7 @@ def main() -> int:
     parser.add_argument("--histories", type=int, default=1_000_000)
     parser.add_argument("--processes", type=int, default=len(os.sched_getaffinity(0)))
     parser.add_argument("--mutant-histories", type=int, default=HISTORIES_MAX)
+    parser.add_argument("--without-mutants", action="store_true", help="end after the histories")
     parser.add_argument("--seed", type=int, default=0, help="of the first workload")
     parser.add_argument("--workloads", type=int, default=1 << 60, help="end after so many seeds")
     parser.add_argument("--seconds", type=float, default=float("inf"), help="end earlier, for a machine that is busy")
@@ -57,7 +58,8 @@ def main() -> int:
     duration = time.monotonic() - started
     caught = 0
     slowest = 0
-    for name, histories in hunt_all(arguments.processes, arguments.mutant_histories):
+    hunts = () if arguments.without_mutants else hunt_all(arguments.processes, arguments.mutant_histories)
+    for name, histories in hunts:
         print(f"mutant: {name}: {f'caught after {histories:,} histories' if histories else 'NOT CAUGHT'}", flush=True)
         caught += histories > 0
         slowest = max(slowest, histories)

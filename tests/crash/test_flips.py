@@ -17,7 +17,7 @@ def test_corruption_is_either_harmless_or_refused_with_the_file_name() -> None:
             "-m",
             "tests.crash.flips",
             "--every",
-            effort.choose(short="101", long="25"),
+            effort.choose(short="251", long="25"),
             "--processes",
             "2",
         ],

@@ -13,7 +13,7 @@ def test_a_killed_process_loses_no_acknowledged_write(is_traced: bool) -> None:
     refusal = strace_refusal() if is_traced else None
     if refusal is not None:
         pytest.skip(refusal)
-    chain = Chain(seed=7, is_traced=is_traced)
+    chain = Chain(seed=effort.seed(7), is_traced=is_traced)
     chain.run(effort.choose(short=4, long=8))
     assert chain.failures == []
     assert not is_traced or chain.points.total() > 0

@@ -1,4 +1,4 @@
-"""The quick version of ``make crash-sim``: the histories of two seeds and every mutant, on two cores."""
+"""The quick version of ``make crash-sim``: the histories of two seeds, or in the long form 20,000 and every mutant."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from tests.crash.threads import ThreadedRun
 
 
 @pytest.mark.timeout(900)
-def test_no_history_loses_or_invents_a_row_and_every_mutant_is_caught() -> None:
-    count = effort.choose(short="2", long="5")
+def test_no_history_loses_or_invents_a_row() -> None:
+    count = effort.choose(short=("--workloads", "2", "--without-mutants"), long=("--histories", "20000"))
     done = subprocess.run(
-        [sys.executable, "-m", "tests.crash.simulate", "--workloads", count, "--processes", "2", "--seconds", "300"],
+        [sys.executable, "-m", "tests.crash.simulate", *count, "--processes", "2", "--seconds", "300"],
         cwd=Path(__file__).parents[2],
         capture_output=True,
         text=True,
@@ -50,6 +50,7 @@ def test_the_threaded_run_detects_lost_rows_when_the_translog_is_not_synced() ->
         "359:34.5/r10.99/r4.9",
     ],
 )
+@pytest.mark.sampled(3)
 def test_rows_are_not_appended_to_a_translog_whose_start_may_not_be_durable(history: str) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "tests.crash.simulate", "--replay", history],

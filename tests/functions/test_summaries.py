@@ -17,6 +17,7 @@ from cratepy.functions.time_series.summaries import (
     summarize_counters,
     summarize_time_weights,
 )
+from tests import effort
 
 WIDTH_MS = 10_000
 TIME = pa.timestamp("ms")
@@ -101,7 +102,7 @@ def test_what_cannot_be_merged_or_interpolated_is_refused():
             attempt()
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", effort.seeds(short=20, long=60))
 def test_the_parts_of_a_growing_counter_give_its_whole_growth_however_they_overlap(seed):
     chance = random.Random(seed)
     series = [sorted(chance.sample(range(50), chance.randrange(9))) for _ in range(6)]

@@ -2,12 +2,14 @@ import psycopg
 import pytest
 
 from harness.processes import Cluster
+from tests import effort
 
 
 @pytest.fixture(scope="package")
 def cluster(tmp_path_factory):
+    """One node, or three in the long form."""
     directory = tmp_path_factory.mktemp("postgres")
-    with Cluster(directory, settings=(f"path.repo={directory}",)) as running:
+    with Cluster(directory, size=effort.choose(short=1, long=3), settings=(f"path.repo={directory}",)) as running:
         yield running
 
 
@@ -17,7 +19,7 @@ def connect(cluster):
     opened = []
 
     def open_session(node=0, **options):
-        connection = psycopg.connect(cluster.nodes[node].dsn, autocommit=True, **options)
+        connection = psycopg.connect(cluster.node(node).dsn, autocommit=True, **options)
         connection.told = []
         connection.add_notice_handler(lambda notice: connection.told.append(notice.message_primary))
         opened.append(connection)

@@ -149,7 +149,7 @@ def find_view_definitions(dsn, schema):
     return sorted(re.findall(r"^CREATE (?:MATERIALIZED )?VIEW .*?\n\n\nALTER ", script, re.DOTALL | re.MULTILINE))
 
 
-@pytest.mark.parametrize("seed", range(effort.choose(short=2, long=60)))
+@pytest.mark.parametrize("seed", effort.seeds(short=1, long=60))
 def test_generated_schema_is_restored_with_its_definitions_owners_and_rows(cluster, seed):
     node, generator = cluster.nodes[0], Generator(seed)
     schema, pattern = quoted_name(generator.schema), f"awkward{seed}_*"
@@ -172,6 +172,7 @@ def test_generated_schema_is_restored_with_its_definitions_owners_and_rows(clust
 
 
 @pytest.mark.parametrize("form", ["--format=plain", "--inserts"])
+@pytest.mark.sampled(2)
 def test_large_result_keeps_nul_and_text_that_looks_like_its_escape(cluster, connect, form):
     session = connect(dbname="nuls")
     session.execute("CREATE TABLE t (s text) CLUSTERED INTO 1 SHARDS")
@@ -188,6 +189,7 @@ def test_large_result_keeps_nul_and_text_that_looks_like_its_escape(cluster, con
 
 
 @pytest.mark.parametrize("form", ["--format=plain", "--inserts"])
+@pytest.mark.sampled(2)
 def test_nul_survives_in_keys_partitions_records_and_functions(cluster, form):
     node = cluster.nodes[0]
     for statement in (

@@ -18,6 +18,7 @@ WORDS = [
 
 @pytest.mark.parametrize(("encoding", "word"), WORDS)
 @pytest.mark.parametrize("binary", [False, True])
+@pytest.mark.sampled(2)
 def test_statements_parameters_and_results_are_converted(connect, encoding, word, binary):
     session, plain, mark = connect(client_encoding=encoding), connect(), "%b" if binary else "%t"
     table = f"words_{encoding.replace('-', '')}_{binary}"

@@ -77,7 +77,7 @@ def test_schema_comes_back_from_cratepy_without_a_loss_that_was_not_announced(po
         expected, count = re.subn(pattern, replacement, expected)
         assert count == 1
         assert re.search(rf"WARNING: .*{re.escape(warning)}", messages)
-    assert statements_of(reprint(postgres, dump(cluster.nodes[1].dsn, "shop", back))) == statements_of(expected)
+    assert statements_of(reprint(postgres, dump(cluster.node(1).dsn, "shop", back))) == statements_of(expected)
 
     with pytest.raises(psycopg.errors.UniqueViolation):
         session.execute("INSERT INTO shop.customers (id, name) VALUES (1, 'Again')")
@@ -109,12 +109,12 @@ def test_dump_of_own_features_restores_them_with_every_acknowledged_row(cluster,
     session = connect(dbname="own")
     session.execute("DROP SCHEMA IF EXISTS own CASCADE")
     session.execute((DUMPS / "own.sql").read_text())
-    cluster.nodes[2].sql("INSERT INTO own.events (id, ts, body) VALUES (3, '2024-02-06', {})")  # It is not refreshed.
-    dumped = dump(cluster.nodes[1].dsn, "own", form)
+    cluster.node(2).sql("INSERT INTO own.events (id, ts, body) VALUES (3, '2024-02-06', {})")  # It is not refreshed.
+    dumped = dump(cluster.node(1).dsn, "own", form)
     session.execute("REFRESH TABLE events; REFRESH MATERIALIZED VIEW b_stored; REFRESH MATERIALIZED VIEW a_stored")
     before = describe(session)
     session.execute("DROP SCHEMA own CASCADE")
-    restore(cluster.nodes[1].dsn, dumped)
+    restore(cluster.node(1).dsn, dumped)
     session = connect(1, dbname="own")
     assert describe(session) == before
 

@@ -13,9 +13,10 @@ from cratepy.errors import UnsupportedFeature
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.types.data_types import CONSTRUCTED_KINDS, JSON_TEXT_KINDS, DataType, TypeKind
+from tests import effort
 from tests.processes.web import request
 
-SEED = 28
+SEED = effort.seed(28)
 MIXED_ROWS = 12
 TEXTS = [
     "", " ", " a ", "NULL", "null", "\\N", "\\.", "\\", '"', '""', "'", "a,b", "a\tb", "a\nb", "a\r\nb", "a\rb",

@@ -6,4 +6,4 @@ from tests.postgres.transcripts import SCRIPTS, transcript
 @pytest.mark.parametrize("binary", [False, True], ids=["text", "binary"])
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: path.stem)
 def test_answers_are_those_of_postgresql(cluster, script, binary):
-    assert transcript(cluster.nodes[binary].dsn, script, binary=binary) == script.read_text().splitlines()
+    assert transcript(cluster.node(binary).dsn, script, binary=binary) == script.read_text().splitlines()

@@ -55,6 +55,7 @@ def test_users_without_a_privilege_change_nothing_and_see_nothing() -> None:
     assert trio.run(run) == []
 
 
+@pytest.mark.long
 def test_the_checks_notice_what_the_superuser_does() -> None:
     async def run() -> tuple[list[str], list[str], list[str]]:
         async with start_node() as node:

@@ -1,4 +1,4 @@
-"""Provides real processes for the end-to-end tests: one three-node shared cluster, loaded with the flights data."""
+"""Provides real processes for the end-to-end tests: a shared node, and a shared cluster with the flights data."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import pytest
 
 from harness.flights import DATASETS, load, open_oracle, prepare
 from harness.processes import Cluster
+from tests import effort
 
 #: The number of shards of the tables in each schema. Query results must not depend on it.
 SHARD_COUNTS = {"one": 1, "three": 3, "seven": 7}
@@ -28,17 +29,32 @@ def oracle(flights_files: dict[str, Path]) -> duckdb.DuckDBPyConnection:
 
 
 @pytest.fixture(scope="package")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """An empty three-node cluster. Tests create their own tables under unique names."""
+def _three_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("cluster")) as running:
         yield running
 
 
 @pytest.fixture(scope="package")
-def flights(cluster: Cluster, flights_files: dict[str, Path]) -> Cluster:
-    """The same cluster with the flights data in the schemas of SHARD_COUNTS."""
+def _one_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(tmp_path_factory.mktemp("node"), size=1) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def cluster(request: pytest.FixtureRequest) -> Cluster:
+    """A shared cluster of three nodes, or of one in the short form of a module that is marked ``one_node``.
+
+    Tests create their own tables under unique names.
+    """
+    is_single = not effort.is_long and request.node.get_closest_marker("one_node") is not None
+    return request.getfixturevalue("_one_node" if is_single else "_three_nodes")
+
+
+@pytest.fixture(scope="package")
+def flights(_three_nodes: Cluster, flights_files: dict[str, Path]) -> Cluster:
+    """The shared cluster of three nodes with the flights data in the schemas of SHARD_COUNTS."""
     for number, (schema, shards) in enumerate(SHARD_COUNTS.items()):
         for dataset in DATASETS:
             file = flights_files[dataset.name]
-            load(cluster.nodes[number % 3], dataset, file, shards=shards, schema=schema)
-    return cluster
+            load(_three_nodes.nodes[number % 3], dataset, file, shards=shards, schema=schema)
+    return _three_nodes

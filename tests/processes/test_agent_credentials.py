@@ -230,6 +230,7 @@ def test_a_user_cannot_lift_their_ceilings(nodes):
                 session.execute(text)
 
 
+@pytest.mark.long
 def test_credentials_survive_a_restart_and_a_snapshot(nodes):
     node = nodes.nodes[0]
     run(node, "CREATE USER kept WITH (max_statement_time = '1m') CONNECTION LIMIT 9; CREATE USER shut NOLOGIN")

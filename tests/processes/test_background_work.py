@@ -115,6 +115,7 @@ def test_retention_shows_what_it_has_removed_and_what_it_waits_for(node):
     assert sum(one.value for one in samples(node, "retention_dropped_partitions_total")) == 2
 
 
+@pytest.mark.long
 def test_a_subscription_lags_while_its_publisher_is_away(node, tmp_path):
     with Cluster(tmp_path, 1) as cluster:
         publisher = cluster.nodes[0]

@@ -80,6 +80,7 @@ def test_deep_nesting_is_refused_and_the_node_survives(node: Node, depth: int) -
     assert node.sql("SELECT 1")["rows"] == [[1]]
 
 
+@pytest.mark.long
 def test_an_array_of_300000_elements_is_compared_without_harm(node: Node) -> None:
     """Comparing every row with every element would need gigabytes."""
     node.sql("CREATE TABLE many (id INTEGER) CLUSTERED INTO 3 SHARDS")

@@ -18,6 +18,8 @@ import pytest
 from harness.processes import Cluster, Node
 from tests.processes.connections import with_asyncpg
 
+pytestmark = pytest.mark.one_node
+
 needs_psql = pytest.mark.skipif(
     shutil.which("psql") is None, reason="psql is not installed (Debian: postgresql-client)"
 )
@@ -65,8 +67,8 @@ def test_psql_lists_and_describes_tables(cluster: Cluster) -> None:
             "CLUSTERED INTO 2 SHARDS"
         ),
     )
-    assert "psql_t" in psql(cluster.nodes[1], "\\dt")
-    described = psql(cluster.nodes[2], "\\d psql_t")
+    assert "psql_t" in psql(cluster.node(1), "\\dt")
+    described = psql(cluster.node(2), "\\d psql_t")
     assert "id|integer" in described
     assert "name|character varying" in described
     assert "not null" in described
@@ -85,7 +87,7 @@ def test_psql_describes_everything_without_an_error(command: str, cluster: Clust
 
 
 def test_catalog_functions_give_names_and_definitions(cluster: Cluster) -> None:
-    node = cluster.nodes[2]
+    node = cluster.node(2)
     node.sql("CREATE TABLE defined (a INTEGER, b TEXT, PRIMARY KEY (a, b), CONSTRAINT few CHECK (a < 9))")
     found = node.sql(
         "SELECT pg_get_constraintdef(k.oid), conrelid::regclass::text, pg_get_indexdef(conindid, 2, true) "
@@ -113,15 +115,15 @@ def test_the_fields_of_a_record_can_be_selected_by_name(cluster: Cluster) -> Non
 
 def test_a_parameter_in_a_simple_query_has_no_value(cluster: Cluster) -> None:
     """pgjdbc's simple mode sends such queries when it is asked for parameter types."""
-    cluster.nodes[1].sql("CREATE TABLE unbound (id INTEGER PRIMARY KEY)")
-    with with_psycopg(cluster.nodes[1]) as connection:
+    cluster.node(1).sql("CREATE TABLE unbound (id INTEGER PRIMARY KEY)")
+    with with_psycopg(cluster.node(1)) as connection:
         for statement in ("SELECT id FROM unbound WHERE id = $1", "INSERT INTO unbound (id) VALUES ($1)", "SELECT $1"):
             with pytest.raises(psycopg.errors.SyntaxError, match=r"placeholder \$1, but there are only 0"):
                 connection.execute(statement)
 
 
 def test_a_recursive_query_in_a_subquery_may_name_outer_columns(cluster: Cluster) -> None:
-    rows = cluster.nodes[1].sql(
+    rows = cluster.node(1).sql(
         "SELECT t.oid, (WITH RECURSIVE b (oid, depth) AS ("
         "SELECT t2.typelem, 0 FROM pg_type t2 WHERE t2.oid = t.oid UNION ALL "
         "SELECT t2.typelem, b.depth + 1 FROM pg_type t2, b WHERE b.oid = t2.oid AND t2.typelem <> 0"
@@ -143,7 +145,7 @@ def test_psql_runs_several_statements_with_their_own_tags(cluster: Cluster) -> N
 @needs_pgbench
 @pytest.mark.parametrize("mode", ["simple", "extended", "prepared"])
 def test_pgbench_reads_and_writes_in_every_mode(mode: str, cluster: Cluster, tmp_path: Path) -> None:
-    node = cluster.nodes[1]
+    node = cluster.node(1)
     node.sql(f"CREATE TABLE bench_{mode} (id INTEGER PRIMARY KEY, v TEXT) CLUSTERED INTO 3 SHARDS")
     script = tmp_path / "script.sql"
     script.write_text(
@@ -203,7 +205,7 @@ def test_psycopg_round_trips_a_value_of_every_type(
     type_name: str, value: Any, is_binary: bool, cluster: Cluster
 ) -> None:
     name = "psycopg_" + uuid.uuid4().hex[:8]
-    with with_psycopg(cluster.nodes[1]) as connection:
+    with with_psycopg(cluster.node(1)) as connection:
         connection.execute(f"CREATE TABLE {name} (id INTEGER PRIMARY KEY, v {type_name}) CLUSTERED INTO 2 SHARDS")
         placeholder = "%b" if is_binary and not isinstance(value, list) else "%s"
         connection.execute(f"INSERT INTO {name} (id, v) VALUES (1, {placeholder}), (2, %s)", [value, None])
@@ -231,7 +233,7 @@ def test_asyncpg_runs_many_and_fetches_through_cursors(cluster: Cluster) -> None
         assert [await statement.fetchval(i) for i in (0, 77, 2499)] == ["v0", "v77", "v2499"]
         assert [attribute.type.name for attribute in statement.get_attributes()] == ["varchar"]
 
-    with_asyncpg(cluster.nodes[2], work)
+    with_asyncpg(cluster.node(2), work)
 
 
 def test_asyncpg_updates_and_deletes_many_rows_of_which_some_are_missing(cluster: Cluster) -> None:
@@ -292,7 +294,7 @@ def test_psycopg_pipelines_prepares_and_uses_server_side_cursors(cluster: Cluste
 
 
 def test_an_error_inside_a_pipeline_does_not_hang_it(cluster: Cluster) -> None:
-    with with_psycopg(cluster.nodes[1]) as connection:
+    with with_psycopg(cluster.node(1)) as connection:
         with pytest.raises(psycopg.errors.DivisionByZero), connection.pipeline():
             connection.execute("SELECT 1 / 0")
             connection.execute("SELECT 2")

@@ -69,6 +69,7 @@ def test_an_empty_node_with_the_same_name_and_address_replaces_a_dead_one(tmp_pa
         assert dead.sql("SELECT count(*) FROM t")["rows"] == [[101]]
 
 
+@pytest.mark.long
 def test_copies_are_moved_and_a_node_is_removed(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     for node, zone in zip(cluster.nodes, "abc", strict=True):

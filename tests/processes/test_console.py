@@ -161,6 +161,7 @@ def test_times_are_shown_with_their_microseconds(page, node):
     sees(page, f'["{times[1]}","{times[2]}"]')
 
 
+@pytest.mark.long
 def test_the_console_shows_a_million_rows_a_chart_and_a_plan(page, node):
     page.goto(f"{node.url}/#sql")
     press(page, "Switch theme")
@@ -311,6 +312,7 @@ def test_a_user_sees_only_permitted_views_and_tables(page, node):
     assert "sésame" not in page.evaluate("JSON.stringify([localStorage, sessionStorage, document.cookie])")
 
 
+@pytest.mark.long
 def test_a_thousand_tables_and_a_long_name_fit_on_a_phone(page, node):
     long = "a_long_name_" * 15
     for name in (long, *(f"t{number}" for number in range(1000))):
@@ -329,6 +331,7 @@ def test_a_thousand_tables_and_a_long_name_fit_on_a_phone(page, node):
     sees(page, "1 row in")
 
 
+@pytest.mark.long
 def test_the_console_reports_a_killed_node(page, tmp_path):
     with Cluster(tmp_path) as cluster:
         first, _, last = cluster.nodes

@@ -6,6 +6,8 @@ import threading
 from itertools import chain
 from pathlib import Path
 
+import pytest
+
 from harness.processes import Cluster, SqlError
 from tests.processes.guides import sql_blocks
 
@@ -35,6 +37,7 @@ def test_the_guide_does_what_it_says(cluster: Cluster, tmp_path: Path) -> None:
         node.sql("RESET GLOBAL cluster.retention.interval")
 
 
+@pytest.mark.long
 def test_rows_are_written_while_partitions_are_dropped(cluster: Cluster) -> None:
     node, other = cluster.nodes[:2]
     node.sql("CREATE TABLE passing (day INT, id INT) CLUSTERED INTO 1 SHARDS PARTITIONED BY (day)")

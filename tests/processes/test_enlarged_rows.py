@@ -25,6 +25,7 @@ def repeat(template: str, count: int = 100) -> str:
     return ", ".join(template.format(number) for number in range(count))
 
 
+@pytest.mark.long
 def test_a_long_gap_is_filled_in_many_columns(node: Node) -> None:
     bucket = "time_bucket_gapfill('1 second', ts, '2026-01-01', '2026-01-11')"
     filled = f"SELECT {bucket}, {repeat('locf(avg(v + {0})) AS a{0}')} FROM t GROUP BY 1"
@@ -35,6 +36,7 @@ def test_a_long_gap_is_filled_in_many_columns(node: Node) -> None:
 
 
 @pytest.mark.parametrize("function", ["percentile_cont", "percentile_disc"])
+@pytest.mark.sampled(2)
 def test_many_fractions_are_computed_for_a_few_groups_at_a_time(node: Node, function: str) -> None:
     found = f"SELECT {function}(?::DOUBLE PRECISION[]) WITHIN GROUP (ORDER BY n) AS p"
     query = f"SELECT sum(p[5000]) FROM ({found} FROM generate_series(1, 5000) AS s(n) GROUP BY n) AS q"

@@ -17,6 +17,8 @@ from moto.server import ThreadedMotoServer
 from harness.processes import Cluster, SqlError, polls
 from tests.processes.web import request
 
+pytestmark = pytest.mark.one_node
+
 EXPORT = (
     "\ufeffMeter readings\r\n\r\nDay;Site Name;ZIP;Power (kWh)\r\n"
     '30.01.2024;Köln;01067;1.200,5\r\n31.01.2024;Köln;01067;n/a\r\n01.02.2024;"Bonn; Süd";53111;3,25\r\n'

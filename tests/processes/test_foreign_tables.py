@@ -9,6 +9,8 @@ import pytest
 from harness.postgres import postgres_server
 from harness.processes import SqlError
 
+pytestmark = pytest.mark.one_node
+
 TABLE = """CREATE TABLE far.orders AS
 SELECT g AS id, 'k' || g % 4 AS kind, (g / 4.0)::numeric(10, 2) AS price, nullif(g % 5, 0)::float8 AS weight,
        '2024-01-01T00:00:00Z'::timestamptz + g * INTERVAL '1 hour' AS at, ARRAY[g, 1] AS pair, g % 2 = 0 AS even,
@@ -56,7 +58,7 @@ def link(node):
 
 @pytest.mark.parametrize("user", ["postgres", "crate"])
 def test_results_match_a_local_table_and_the_work_is_pushed_down(request, cluster, node, link, user):
-    link(cluster.nodes[1].psql_port if user == "crate" else request.getfixturevalue("postgres").info.port, user)
+    link(cluster.node(1).psql_port if user == "crate" else request.getfixturevalue("postgres").info.port, user)
     for query, pushed in QUERIES.items():
         assert node.sql(query.format("near.orders"))["rows"] == node.sql(query.format("far.orders"))["rows"], query
         assert pushed in str(node.sql("EXPLAIN " + query.format("near.orders"))["rows"]), query
@@ -111,7 +113,7 @@ def test_pushed_down_work_agrees_with_the_declared_values(request, cluster, node
     else:
         node.sql(ODD)
         node.sql("REFRESH TABLE odd.finer")
-    link(postgres.info.port if user == "postgres" else cluster.nodes[1].psql_port, user)
+    link(postgres.info.port if user == "postgres" else cluster.node(1).psql_port, user)
     node.sql(f"CREATE FOREIGN TABLE near.finer ({DECLARED}) SERVER next OPTIONS (schema_name 'odd')")
     node.sql("CREATE TABLE odd.copied AS SELECT * FROM near.finer")
     node.sql("REFRESH TABLE odd.copied")

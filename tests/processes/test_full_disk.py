@@ -76,6 +76,7 @@ def free_bytes(path: Path) -> int:
     return found.f_bavail * found.f_frsize
 
 
+@pytest.mark.long
 def test_on_a_full_disk_settings_change_and_tables_can_be_dropped_to_free_it(small: Cluster) -> None:
     (node,) = small.nodes
     node.sql("CREATE TABLE other (id INTEGER PRIMARY KEY)")
@@ -148,6 +149,7 @@ def test_a_full_disk_refuses_writes_and_recovers(small: Cluster) -> None:
     assert node.sql("SELECT t FROM filled WHERE id = ?", [end])["rows"] == [["again"]]
 
 
+@pytest.mark.long
 def test_snapshots_and_restores_that_do_not_fit_fail_with_the_reason_and_leave_nothing(small: Cluster) -> None:
     node = small.nodes[0]
     waits = "WITH (wait_for_completion = true)"

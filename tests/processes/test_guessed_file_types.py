@@ -12,6 +12,8 @@ import pytest
 
 from tests.processes.web import request
 
+pytestmark = pytest.mark.one_node
+
 _NUMBERS = itertools.count()
 LONG = "0.12345678901234567890123"
 

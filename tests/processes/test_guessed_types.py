@@ -19,6 +19,7 @@ from psycopg import pq
 
 from cratepy.model.catalog.sql_text import quote_literal
 from harness.processes import Cluster, Node, SqlError
+from tests import effort
 from tests.processes.waiting import wait_until_green
 from tests.processes.web import request
 
@@ -225,7 +226,7 @@ def connection(cluster: Cluster) -> Iterator[psycopg.Connection[Any]]:
         yield opened
 
 
-@pytest.mark.parametrize("seed", [1])
+@pytest.mark.parametrize("seed", [effort.seed(1)])
 def test_each_value_comes_back_equal_or_is_refused(
     cluster: Cluster, connection: psycopg.Connection[Any], tmp_path: Path, seed: int
 ) -> None:

@@ -42,6 +42,7 @@ def test_the_errors_of_many_wrong_lines_take_little_memory(node):
         assert peak() - before < 120
 
 
+@pytest.mark.long
 def test_a_full_batch_of_the_collector_is_written_after_a_request_that_can_never_fit(node):
     status, reply = post_logs(node, export(encode_fields((6, b"")) * 1_000_000))
     assert (status, b"memory.limit" in reply) == (413, True)

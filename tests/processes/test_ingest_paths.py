@@ -136,7 +136,7 @@ def _make_value(chance: random.Random, shape: Any, hostility: float) -> Any:
     return dict(items)
 
 
-@pytest.mark.parametrize("seed", range(effort.choose(short=4, long=12)))
+@pytest.mark.parametrize("seed", effort.seeds(short=2, long=12))
 def test_objects_are_stored_and_refused_as_on_the_general_path(node: Node, seed: int) -> None:
     chance = random.Random(seed)
     shape = _make_shape(chance)
@@ -197,6 +197,7 @@ def test_generated_columns_have_the_values_of_the_general_path(node: Node, expre
 
 
 @pytest.mark.parametrize("count", [3, 40])
+@pytest.mark.sampled(2)
 def test_unnested_arrays_are_cast_as_by_the_engine(node: Node, count: int) -> None:
     types = "TIMESTAMP WITH TIME ZONE", "SMALLINT", "BIGINT", "REAL", "DOUBLE PRECISION", "VARCHAR(3)", "NUMERIC(6, 2)"
     values = 7, 2.5, -3.5, 2**15, 2**53 + 1, 1e39, 1_772_323_200_000, True, "7", "abcd", "2020-01-01T10:00:00+02:00"

@@ -259,6 +259,7 @@ def test_statistics_need_no_analyze(session):
         ),
     ],
 )
+@pytest.mark.sampled(4)
 def test_a_query_spills_under_a_small_memory_limit(session, duck, sql):
     session.execute(f'SET "memory.operation_limit" = {12 * 2**20}')
     assert session.execute(sql).fetchall() == duck.execute(sql).fetchall()
@@ -282,6 +283,7 @@ def test_an_aggregation_cancelled_while_spilling_leaves_no_files_and_blocks_no_l
     assert session.execute(MANY_GROUPS).fetchall() == [(ROWS - ROWS // 97, 1)]
 
 
+@pytest.mark.long
 def test_the_memory_of_a_query_is_returned_to_the_system(tmp_path):
     """Uses a node with much memory, whose allocators retain freed memory."""
     with Cluster(tmp_path, size=1, settings=("memory.limit=8gb",)) as cluster:
@@ -328,6 +330,7 @@ def test_a_window_holds_no_more_rows_than_fit(session):
         session.execute(sql.format(2))
 
 
+@pytest.mark.long
 def test_ten_concurrent_large_statements_finish(node):
     with ThreadPoolExecutor(10) as threads:
         answers = [answer["rows"] for answer in threads.map(node.sql, [MANY_GROUPS] * 10)]
@@ -391,6 +394,7 @@ def lines(node, duck):
         "SELECT * FROM lines WHERE {} ORDER BY line, n LIMIT 5",
     ],
 )
+@pytest.mark.sampled(3)
 def test_match_gives_the_same_answers_with_counting_and_late_materialization(session, duck, word, sql):
     wanted = duck.execute(sql.format(f"list_contains(string_split(line, ' '), '{word}')")).fetchall()
     for closed in ("", "short_fragments", "late_reading"):

@@ -65,7 +65,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield running
 
 
-@pytest.mark.parametrize("seed", [1])
+@pytest.mark.parametrize("seed", [effort.seed(1)])
 def test_random_queries_agree_with_duckdb_as_rows_change(cluster: Cluster, seed: int) -> None:
     chance, duck, rows = random.Random(seed), duckdb.connect(), 0
     duck.execute("SET integer_division = true")

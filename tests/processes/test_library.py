@@ -208,6 +208,7 @@ def test_a_result_is_shown_short_and_escaped(db):
     assert "Warning: statement_timeot is not" in repr(db.sql("SET statement_timeot = 1"))
 
 
+@pytest.mark.long
 def test_a_killed_program_leaves_no_process_and_no_temporary_data(tmp_path, monkeypatch):
     """The node also must not import pandas, or a module in the program's working directory."""
     (tmp_path / "yaml.py").write_text("raise SystemExit(9)")

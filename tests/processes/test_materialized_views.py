@@ -1,4 +1,4 @@
-"""Tests materialized views with arbitrary queries on three nodes: refreshes, schedules, dependencies and privileges."""
+"""Tests materialized views with arbitrary queries: refreshes, schedules, dependencies and privileges."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ from tests.processes.jobs import Running, wait_running
 from tests.processes.waiting import wait_for
 from tests.processes.web import request
 
+pytestmark = pytest.mark.one_node
+
 _NUMBERS = itertools.count()
 ONE_SHARD = "CLUSTERED INTO 1 SHARDS"
 TOTALS = "SELECT k, sum(v) AS total FROM t GROUP BY k"
@@ -32,7 +34,7 @@ def connect(cluster, schema):
     opened = []
 
     def open_session(number=0):
-        opened.append(psycopg.connect(cluster.nodes[number].dsn, autocommit=True))
+        opened.append(psycopg.connect(cluster.node(number).dsn, autocommit=True))
         opened[-1].execute(f"SET search_path = {schema}")
         return opened[-1]
 

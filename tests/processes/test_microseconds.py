@@ -1,4 +1,4 @@
-"""Tests timestamps with microseconds and columns of intervals on three nodes, through both protocols and files.
+"""Tests timestamps with microseconds and columns of intervals, through both protocols and files.
 
 What SQL alone can show is in the corpus, in ``records/microseconds.jsonl``.
 """
@@ -20,6 +20,8 @@ import pytest
 
 from harness.processes import Cluster, Node
 from tests.processes.web import request
+
+pytestmark = pytest.mark.one_node
 
 START = dt.datetime(2026, 1, 1, tzinfo=dt.UTC)
 START_MS = 1_767_225_600_000
@@ -80,7 +82,7 @@ def test_binary_parameters_and_results_keep_microseconds(cluster: Cluster) -> No
 
 
 def test_declared_and_text_parameters_keep_microseconds(cluster: Cluster) -> None:
-    with psycopg.connect(cluster.nodes[1].dsn, autocommit=True) as db:
+    with psycopg.connect(cluster.node(1).dsn, autocommit=True) as db:
         db.execute("CREATE TABLE us_text (ts timestamp(6), four timestamptz(4))")
         db.execute("INSERT INTO us_text VALUES (%b, %b)", (at(0), at(0)))
         db.cursor().executemany("INSERT INTO us_text VALUES (%t, %t)", [(at(n), at(n)) for n in range(1, 300)])
@@ -89,7 +91,7 @@ def test_declared_and_text_parameters_keep_microseconds(cluster: Cluster) -> Non
 
 
 def test_http_exchanges_milliseconds_with_a_fraction_or_iso_8601(cluster: Cluster) -> None:
-    node = cluster.nodes[2]
+    node = cluster.node(2)
     node.sql("CREATE TABLE us_http (id int, ts timestamptz(6), o object AS (ts timestamp(6)), day date DEFAULT 0)")
     insert = "INSERT INTO us_http (id, ts, o) VALUES (?, ?, ?)"
     forms = [

@@ -153,6 +153,7 @@ def test_at_a_terminal_the_shell_goes_on_after_an_error(node):
     assert re.search(r"4444.*doc +t", done.stdout, re.DOTALL), done
 
 
+@pytest.mark.long
 def test_wait_reports_its_progress_and_why_it_gave_up(node):
     node.sql("CREATE TABLE short (a int) WITH (number_of_replicas = 2)")
     done = command("wait", "--url", node.url, "--timeout", "4")

@@ -297,6 +297,7 @@ def test_a_request_that_is_refused_before_its_body_has_arrived_is_counted(node):
     assert query(node, text) == [["deferred", "connection limit", 1], ["refused", "too large", 1]]
 
 
+@pytest.mark.long
 def test_agents_that_connect_in_the_same_second_are_all_answered(node):
     assert write(node, "crowd v=1")[0] == 204
     with contextlib.ExitStack() as stack:

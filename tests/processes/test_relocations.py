@@ -40,6 +40,7 @@ def _clients(nodes: list[Node], replicas: int, shards: int) -> Clients:
 
 
 @pytest.mark.parametrize("replicas", [0, 1])
+@pytest.mark.sampled(2)
 def test_shards_are_relocated_by_reroute_under_writes(tmp_path: Path, replicas: int) -> None:
     with Cluster(tmp_path) as cluster:
         first = cluster.nodes[0]

@@ -453,7 +453,7 @@ def test_no_row_is_lost_or_doubled_beside_writers_and_a_dying_master(tmp_path):
         with ThreadPoolExecutor(1) as pool:
             writing = pool.submit(write)
             try:
-                for _ in range(effort.choose(short=0, long=5)):
+                for _ in range(effort.choose(short=0, long=6)):
                     wait_for_rounds(2)
                     busy = "SELECT count(*) FROM sys.materialized_views WHERE refreshing_since IS NOT NULL"
                     any(db.run(busy) == [(1,)] for _ in polls(5, interval_s=0.01))
@@ -475,7 +475,7 @@ def test_no_row_is_lost_or_doubled_beside_writers_and_a_dying_master(tmp_path):
         db.connection.close()
 
 
-@pytest.mark.skipif(not effort.is_long, reason="runs with --long")
+@pytest.mark.long
 def test_the_rollups_of_the_release_without_boundaries_keep_their_history(tmp_path):
     cluster = Cluster(tmp_path / "data", size=1)
     (node,) = cluster.nodes
@@ -516,7 +516,7 @@ def test_the_rollups_of_the_release_without_boundaries_keep_their_history(tmp_pa
         db.connection.close()
 
 
-@pytest.mark.skipif(not effort.is_long, reason="runs with --long")
+@pytest.mark.long
 def test_a_backfill_passes_a_rollup_whose_retention_began_in_the_release_without_boundaries(tmp_path):
     cluster = Cluster(tmp_path / "data", size=1)
     (node,) = cluster.nodes
@@ -556,7 +556,7 @@ def test_a_backfill_passes_a_rollup_whose_retention_began_in_the_release_without
         db.connection.close()
 
 
-@pytest.mark.skipif(not effort.is_long, reason="runs with --long")
+@pytest.mark.long
 def test_single_rows_wait_for_the_end_of_an_upgrade_and_partitions_do_not(tmp_path):
     cluster = Cluster(tmp_path / "data")
     new, other, old = cluster.nodes

@@ -1,4 +1,4 @@
-"""Tests rollups of dates, integers and local times, of summaries, and with joins, on three nodes.
+"""Tests rollups of dates, integers and local times, of summaries, and with joins.
 
 The expected rows are those of the same query over the raw rows.
 """
@@ -15,6 +15,8 @@ from tests import effort
 from tests.processes.test_rollups import NEVER, START_MS, Client, retention  # noqa: F401 (a fixture)
 from tests.processes.waiting import wait_for
 
+pytestmark = pytest.mark.one_node
+
 OPTIONS = f"CLUSTERED INTO 1 SHARDS WITH ({NEVER})"
 BERLIN = "AT TIME ZONE 'Europe/Berlin'"
 _SCHEMAS = itertools.count()
@@ -22,7 +24,7 @@ _SCHEMAS = itertools.count()
 
 @pytest.fixture
 def client(cluster):
-    client = Client(cluster.nodes[1], f"rollup_kinds_{next(_SCHEMAS)}")
+    client = Client(cluster.node(1), f"rollup_kinds_{next(_SCHEMAS)}")
     client.run(
         "CREATE TABLE readings (id INT, ts TIMESTAMPTZ, fine TIMESTAMPTZ(6), local TIMESTAMP, day DATE, ms BIGINT, "
         "n SMALLINT, device INT, v INT) CLUSTERED INTO 3 SHARDS",
@@ -93,6 +95,7 @@ BUCKETS = (
 
 
 @pytest.mark.parametrize(("zone", "bucket", "longer"), BUCKETS if effort.is_long else BUCKETS[:6])
+@pytest.mark.sampled(2)
 def test_views_of_dates_integers_and_local_times_are_incremental_and_can_be_stacked(
     client, cluster, zone, bucket, longer
 ):
@@ -185,7 +188,7 @@ def test_the_owner_of_a_view_must_still_read_the_joined_table(client, cluster):
         "CREATE USER joiner WITH (password = 'pw')",
         f"GRANT DQL, DDL ON SCHEMA {client.schema} TO joiner",
     )
-    owner = Client(cluster.nodes[2], client.schema, "joiner")
+    owner = Client(cluster.node(2), client.schema, "joiner")
     try:
         check_views(owner, create_views(owner, JOINS[:1]))
         client.run("DENY DQL ON TABLE devices TO joiner")

@@ -251,6 +251,7 @@ def retention(cluster):
     cluster.nodes[0].sql("RESET GLOBAL cluster.retention.interval")
 
 
+@pytest.mark.long
 def test_buckets_outlive_raw_partitions_and_the_views_below(client, retention):
     """The raw partitions end within the days of the top view, whose first day therefore expires in parts."""
     start_ms = int(time.time()) * 1000 // DAY_MS * DAY_MS - 40 * DAY_MS

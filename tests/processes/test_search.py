@@ -18,6 +18,8 @@ import pytest
 from harness.processes import Cluster, Node, SqlError
 from tests import effort
 
+pytestmark = pytest.mark.one_node
+
 WORDS = [a + b for a in ("ba", "de", "fi", "go", "ku") for b in ("lan", "mer", "nop", "rist", "sut", "tav")]
 ROWS = 600
 TABLES = ("search_one", "search_five")
@@ -162,6 +164,7 @@ QUESTIONS: list[tuple[str, Callable[[Text], bool]]] = [
 
 @pytest.mark.parametrize("table", TABLES)
 @pytest.mark.parametrize(("condition", "holds"), QUESTIONS, ids=[condition for condition, _ in QUESTIONS])
+@pytest.mark.sampled(3)
 def test_the_rows_that_match_are_those_that_hold_the_words(
     searched: Cluster, table: str, condition: str, holds: Callable[[Text], bool]
 ) -> None:
@@ -169,7 +172,7 @@ def test_the_rows_that_match_are_those_that_hold_the_words(
     for node in searched.nodes:
         rows = node.sql(f"SELECT id FROM {table} WHERE {condition} ORDER BY id")["rows"]
         assert [number for (number,) in rows] == expected
-    node = searched.nodes[1]
+    node = searched.node(1)
     assert node.sql(f"SELECT count(*) FROM {table} WHERE {condition}")["rows"] == [[len(expected)]]
     assert node.sql(f"SELECT count(*), max(n) FROM {table} t WHERE {condition}")["rows"][0][0] == len(expected)
 
@@ -185,7 +188,7 @@ def test_top_k_by_score_equals_a_prefix_of_all_rows_sorted_by_score(
     searched: Cluster, table: str, condition: str
 ) -> None:
     # Some handler nodes hold all shards of a table, and some hold none.
-    node = searched.nodes[len(condition) % 3]
+    node = searched.node(len(condition))
     everything = f"SELECT id, _score FROM {table} WHERE {condition}"
     # A background merge drops deleted rows, which changes the scores. In that case, run all queries again.
     scores: dict[int, float] = {}
@@ -251,7 +254,7 @@ def test_parameters_give_the_same_results_over_postgres_and_http(searched: Clust
 
 
 def test_joins_subqueries_views_and_with_search_their_tables(searched: Cluster) -> None:
-    node = searched.nodes[1]
+    node = searched.node(1)
     node.sql("CREATE VIEW search_view AS SELECT id, body AS b, n FROM search_five WHERE n > 4")
     searches: list[tuple[str, Callable[[Text], Any]]] = [
         (
@@ -317,7 +320,7 @@ def test_update_and_delete_find_their_rows_by_match(cluster: Cluster) -> None:
 
 
 def test_analyzers_are_created_used_kept_by_tables_and_dropped(cluster: Cluster) -> None:
-    node, other = cluster.nodes[0], cluster.nodes[2]
+    node, other = cluster.nodes[0], cluster.node(2)
     node.sql(
         "CREATE ANALYZER search_cut (TOKENIZER c WITH (type = 'pattern', pattern = '-'), TOKEN_FILTERS (lowercase))"
     )
@@ -343,7 +346,7 @@ def test_analyzers_are_created_used_kept_by_tables_and_dropped(cluster: Cluster)
 
 
 def test_a_text_that_an_analyzer_cannot_split_is_refused_when_it_is_written(cluster: Cluster) -> None:
-    node, other = cluster.nodes[0], cluster.nodes[2]
+    node, other = cluster.nodes[0], cluster.node(2)
     bad = "a" * 60 + "!"
     refused = "A text cannot be indexed by analyzer 'search_slow'.* takes more than"
     node.sql("CREATE ANALYZER search_slow (TOKENIZER c WITH (type = 'pattern', pattern = '(a|aa)+$|,'))")

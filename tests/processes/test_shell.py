@@ -164,6 +164,7 @@ def test_a_mistyped_setting_gets_a_suggestion(shell, statement, suggested):
         ("transport.port={port}", "port {port} is taken (transport.port)"),
     ],
 )
+@pytest.mark.sampled(3)
 def test_a_node_that_cannot_start_names_the_setting_or_port(tmp_path, setting, message):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]

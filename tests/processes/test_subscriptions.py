@@ -158,6 +158,7 @@ def test_a_subscriber_gets_what_its_user_may_read(nodes):
     wait_same(publisher, subscriber, "shown")
 
 
+@pytest.mark.long
 def test_a_subscription_that_cannot_work_is_refused_and_leaves_nothing(nodes):
     publisher, subscriber = nodes
     for statement in ("CREATE TABLE a (x INT)", "CREATE TABLE b (x INT)", "CREATE PUBLICATION p FOR ALL TABLES"):
@@ -185,6 +186,7 @@ def test_a_subscription_that_cannot_work_is_refused_and_leaves_nothing(nodes):
         publisher.sql("READ PUBLICATION 'x'")
 
 
+@pytest.mark.long
 def test_replication_resumes_when_nodes_of_either_cluster_die(nodes, tmp_path):
     """The three-node cluster in the middle both subscribes and republishes."""
     origin, last = nodes
@@ -239,6 +241,7 @@ def test_a_rewritten_table_is_copied_again_and_keeps_its_oid(nodes):
 
 
 @pytest.mark.parametrize("change", ["ALTER n TYPE BIGINT USING n * 10", "PARTITION (d = 1) SET (number_of_shards = 2)"])
+@pytest.mark.sampled(2)
 def test_a_standby_keeps_its_rows_until_it_has_the_new_ones_also_across_a_restart(nodes, change):
     publisher, subscriber = nodes
     rows = "SELECT d, n FROM t ORDER BY d"

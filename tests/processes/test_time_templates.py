@@ -18,10 +18,10 @@ from cratepy.functions.scalar.time.templates import _NOT_OF_INTERVALS, _SPELLING
 from cratepy.types import intervals
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
 from cratepy.types.data_types import BIGINT, DATE, DOUBLE, INTERVAL, REAL, TEXT, TIMESTAMPTZ_MICROS, numeric
-from tests.effort import choose
+from tests import effort
 from tests.fuzz.servers import postgres_dsn
 
-ROUNDS = choose(short=1, long=5)
+ROUNDS = effort.choose(short=1, long=20)
 ZONES = ("UTC", "Europe/Berlin", "America/St_Johns", "Asia/Kathmandu")
 SEPARATORS = ("-", " ", ":", "/", ".", ", ", '"T"', "")
 
@@ -79,7 +79,7 @@ AS_MOMENT = "('epoch'::timestamptz + (m / 1000000 || ' s ' || m %% 1000000 || ' 
 
 
 def test_timestamps_are_written_as_in_postgres(postgres):
-    chance = random.Random(1)
+    chance = random.Random(effort.seed(1))
     for _ in range(60 * ROUNDS):
         template, zone = random_template(chance, chance.sample(_SPELLINGS, 8)), chance.choice(ZONES)
         values = [random_micros(chance) for _ in range(10)]
@@ -90,7 +90,7 @@ def test_timestamps_are_written_as_in_postgres(postgres):
 
 
 def test_intervals_are_written_as_in_postgres(postgres):
-    chance = random.Random(2)
+    chance = random.Random(effort.seed(2))
     words = [word for word in _SPELLINGS if word.upper() not in (*_NOT_OF_INTERVALS, "Q")]
     for _ in range(60 * ROUNDS):
         template, sign = " ".join(chance.sample(words, 6)), chance.choice((1, -1))
@@ -120,7 +120,7 @@ def random_number_template(chance):
     ("data_type", "name"), [(BIGINT, "int8"), (DOUBLE, "float8"), (REAL, "float4"), (numeric(18, 4), "numeric")]
 )
 def test_numbers_are_written_as_in_postgres(postgres, data_type, name):
-    chance = random.Random(3)
+    chance = random.Random(effort.seed(3))
     for _ in range(100 * ROUNDS):
         template = random_number_template(chance)
         assert is_number_template(template)
@@ -169,7 +169,7 @@ def damage(chance, text):
 
 
 def test_strings_are_read_as_in_postgres(postgres):
-    chance = random.Random(4)
+    chance = random.Random(effort.seed(4))
     for _ in range(60 * ROUNDS):
         words, zone = f"{chance.choice(DATES)} {chance.choice(TIMES)}".split(), chance.choice(ZONES)
         template = words[0] + "".join(chance.choice(SEPARATORS) + word for word in words[1:])

@@ -1,4 +1,4 @@
-"""Sessions in ten time zones agree with PostgreSQL around the zones' clock changes, on three nodes.
+"""Sessions in ten time zones agree with PostgreSQL around the zones' clock changes.
 
 The long form runs every expression in every zone and in both precisions.
 """
@@ -16,6 +16,8 @@ import pytest
 from tests.effort import choose
 from tests.fuzz.servers import postgres_dsn
 from tests.processes.examples import text_rows
+
+pytestmark = pytest.mark.one_node
 
 IS_THOROUGH = choose(short=False, long=True)
 #: Each zone with years in which its clocks change.
@@ -73,7 +75,7 @@ def postgres():
 
 @pytest.fixture
 def db(cluster):
-    with psycopg.connect(cluster.nodes[1].dsn, autocommit=True, options="-c search_path=zones") as connection:
+    with psycopg.connect(cluster.node(1).dsn, autocommit=True, options="-c search_path=zones") as connection:
         yield connection
         for (name,) in connection.execute("SHOW TABLES IN zones").fetchall():
             connection.execute(f"DROP TABLE {name}")
@@ -238,7 +240,7 @@ def test_every_way_to_write_reads_local_times_in_the_zone(db, cluster, tmp_path)
     (tmp_path / "w.csv").write_text(f'id,z,zs,o\n9,{local},{{{local}}},"{document.replace(chr(34), 2 * chr(34))}"\n')
     for name in ("w.json", "w.csv"):
         db.execute(f"COPY w FROM '{tmp_path / name}' WITH (shared = true)")
-    connection = http.client.HTTPConnection(cluster.nodes[2].host, cluster.nodes[2].http_port)
+    connection = http.client.HTTPConnection(cluster.node(2).host, cluster.node(2).http_port)
 
     def post(headers, **body):
         connection.request(

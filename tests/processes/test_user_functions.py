@@ -1,4 +1,4 @@
-"""Tests user-defined functions on three nodes: their results, and that a misbehaving one fails only its statement."""
+"""Tests user-defined functions: their results, and that a misbehaving one fails only its statement."""
 
 import socket
 
@@ -6,6 +6,8 @@ import psycopg
 import pytest
 
 from harness.processes import SqlError
+
+pytestmark = pytest.mark.one_node
 
 
 @pytest.fixture(scope="module")
@@ -83,7 +85,7 @@ def test_objects_and_arrays_work_as_arguments_and_results(node):
         ("def bad(x):\n return 1 / 0", "ZeroDivisionError.*line 2"),
         ("def bad(x): return []", "0 values for"),
         ("function bad(x) { return 'many' }", "many"),
-        ("def bad(x):\n while True: pass", "limit of 10 s"),
+        pytest.param("def bad(x):\n while True: pass", "limit of 10 s", marks=pytest.mark.long),
     ],
 )
 def test_a_misbehaving_function_fails_only_its_statement(node, source, said):

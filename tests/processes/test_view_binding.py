@@ -10,6 +10,8 @@ import pytest
 from tests.processes.test_rollups import NEVER, Client
 from tests.processes.waiting import wait_for
 
+pytestmark = pytest.mark.one_node
+
 _SCHEMAS = itertools.count()
 ONE_SHARD = "CLUSTERED INTO 1 SHARDS"
 STORED = f"{ONE_SHARD} WITH ({NEVER})"
@@ -17,7 +19,7 @@ STORED = f"{ONE_SHARD} WITH ({NEVER})"
 
 @pytest.fixture
 def client(cluster):
-    client = Client(cluster.nodes[1], f"bound_{next(_SCHEMAS)}")
+    client = Client(cluster.node(1), f"bound_{next(_SCHEMAS)}")
     yield client
     client.run(f"DROP SCHEMA IF EXISTS {client.schema} CASCADE")
     client.connection.close()
@@ -127,7 +129,7 @@ def test_a_rollup_widens_at_once_with_its_expired_buckets(client, cluster, compa
         "SET GLOBAL cluster.retention.interval = '1s'",
         """ALTER TABLE t SET ("retention.column" = 'ts', "retention.period" = '30 days')""",
     )
-    wait_for(cluster.nodes[1], f"SELECT count(*) FROM {client.schema}.t", [[1]])
+    wait_for(cluster.node(1), f"SELECT count(*) FROM {client.schema}.t", [[1]])
     client.run("RESET GLOBAL cluster.retention.interval")
     insert("('2200-01-01 01:00', 0.5::float8, 7.5::float8)")
     for _ in range(2):

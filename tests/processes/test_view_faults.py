@@ -13,11 +13,10 @@ import psycopg
 import pytest
 
 from harness.processes import Cluster, Node, SqlError, polls
-from tests import effort
 from tests.processes.jobs import Running, wait_running
 from tests.processes.waiting import wait_for, wait_until_green
 
-pytestmark = pytest.mark.skipif(not effort.is_long, reason="runs with --long")
+pytestmark = pytest.mark.long
 
 HOUR_MS = 3_600_000
 START_MS = 1_767_225_600_000

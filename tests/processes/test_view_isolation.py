@@ -13,6 +13,8 @@ from tests.processes.test_rollups import NEVER, Client
 from tests.processes.waiting import wait_for
 from tests.processes.web import request
 
+pytestmark = pytest.mark.one_node
+
 _NUMBERS = itertools.count()
 ONE_SHARD = "CLUSTERED INTO 1 SHARDS"
 EVERY_SECOND = f"""{ONE_SHARD} WITH ("refresh.every" = '1 second')"""
@@ -23,7 +25,7 @@ RETENTION = """ALTER TABLE t SET ("retention.column" = 'ts', "retention.period" 
 def users(cluster):
     """Return the sessions of the superuser, of the owner of the table ``t``, and of a user who may read it."""
     number = next(_NUMBERS)
-    admin, owner, reader = (Client(cluster.nodes[1], f"{name}_{number}") for name in ("admin", "owner", "reader"))
+    admin, owner, reader = (Client(cluster.node(1), f"{name}_{number}") for name in ("admin", "owner", "reader"))
     for user in owner, reader:
         admin.run(f"CREATE USER {user.schema}", f"GRANT DQL, DML, DDL ON SCHEMA {user.schema} TO {user.schema}")
         admin.run(f"GRANT DQL ON SCHEMA sys, {owner.schema} TO {user.schema}")
@@ -50,7 +52,7 @@ def describe(user, name, column):
 
 def test_only_a_privilege_on_the_table_lets_a_view_hold_back_retention(users, cluster):
     admin, owner, reader = users
-    table, node = f"{owner.schema}.t", cluster.nodes[1]
+    table, node = f"{owner.schema}.t", cluster.node(1)
     create_rollup(reader, "sound", table, "sum(v)")
     create_rollup(reader, "failing", table, "sum(10 / v)")
     owner.run("INSERT INTO t (ts, v) VALUES ('2020-01-01', 0)", "REFRESH TABLE t")
@@ -76,7 +78,7 @@ def test_a_rollup_keeps_expiring_rows_while_its_owner_may_not_read_a_joined_tabl
     create_rollup(reader, "joined", f"{names} JOIN {table} USING (v)", "max(name)")
     admin.run(f"DENY DQL ON TABLE {names} TO {reader.schema}", "SET GLOBAL cluster.retention.interval = '200ms'")
     owner.run(RETENTION)
-    wait_for(cluster.nodes[1], f"SELECT count(*) FROM {table}", [[1]])
+    wait_for(cluster.node(1), f"SELECT count(*) FROM {table}", [[1]])
     with pytest.raises(errors.UndefinedTable, match="names"):
         reader.run("SELECT x FROM joined")
     admin.run(f"GRANT DQL ON TABLE {names} TO {reader.schema}")
@@ -115,9 +117,10 @@ def make_slow_views(user, names, options):
     user.run("CREATE OR REPLACE VIEW pause AS SELECT pg_sleep(600)::text AS x")
 
 
+@pytest.mark.long
 def test_slow_views_leave_turns_to_others_and_end_with_their_views(users, cluster):
     _, owner, reader = users
-    node = cluster.nodes[1]
+    node = cluster.node(1)
     make_slow_views(reader, "abc", EVERY_SECOND)
     wait_for(node, f"SELECT count(*) >= 2 FROM sys.jobs WHERE stmt LIKE 'INSERT%refresh of {reader.schema}%'", [[True]])
     owner.run(f"CREATE MATERIALIZED VIEW m {EVERY_SECOND} AS SELECT sum(v) FROM t", "INSERT INTO t (v) VALUES (4)")
@@ -130,7 +133,7 @@ def test_a_refresh_statement_ends_when_its_view_is_dropped(users, cluster):
     admin, _, reader = users
     make_slow_views(reader, "a", ONE_SHARD)
     refresh = Running(lambda: reader.run("REFRESH MATERIALIZED VIEW a"))
-    wait_running(cluster.nodes[1], f"INSERT%refresh of {reader.schema}.a")
+    wait_running(cluster.node(1), f"INSERT%refresh of {reader.schema}.a")
     admin.run(f"DROP MATERIALIZED VIEW {reader.schema}.a")
     assert "dropped" in str(refresh.result())
 
@@ -139,10 +142,11 @@ def test_a_refresh_statement_ends_when_its_view_is_dropped(users, cluster):
     "limit",
     ["SET GLOBAL cluster.materialized_views.refresh_timeout = '1s'", "ALTER USER {} SET (statement_timeout = '1s')"],
 )
+@pytest.mark.sampled(2)
 def test_a_scheduled_refresh_stops_at_its_time_limit(users, cluster, limit):
     admin, _, reader = users
     admin.run(limit.format(reader.schema))
     make_slow_views(reader, "a", EVERY_SECOND)
     wait_for(
-        cluster.nodes[1], describe(reader, "a", "last_error"), [["The refresh was stopped at its time limit of 1 s"]]
+        cluster.node(1), describe(reader, "a", "last_error"), [["The refresh was stopped at its time limit of 1 s"]]
     )

@@ -56,6 +56,7 @@ def _is_rejected(node: Node, statement: str, value: Any, *, in_bulk: bool) -> bo
 
 
 @pytest.mark.parametrize("data_type", TYPES)
+@pytest.mark.sampled(2)
 def test_a_value_means_the_same_on_every_write_path(node: Node, data_type: str) -> None:
     table = f"t{TYPES.index(data_type)}"
     node.sql(f"CREATE TABLE {table} (id INTEGER PRIMARY KEY, v {data_type}) CLUSTERED INTO 1 SHARDS")

@@ -48,7 +48,7 @@ def test_the_coordination_state_stays_safe_under_random_steps() -> None:
 
 
 def test_clusters_stay_safe_under_every_fault_and_make_progress_when_healed() -> None:
-    tally = explore_cluster(effort.choose(short=8, long=80))
+    tally = explore_cluster(effort.choose(short=8, long=200))
     assert tally.failures == []
 
 

@@ -317,7 +317,7 @@ def _work(shard: Shard, now: dict[str, int], chance: random.Random, steps: int) 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(effort.choose(short=8, long=15)))
+@pytest.mark.parametrize("seed", effort.seeds(short=8, long=15))
 def test_random_work_on_a_repeatedly_full_disk_loses_no_accepted_write(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

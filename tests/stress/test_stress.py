@@ -21,7 +21,7 @@ pytestmark = pytest.mark.processes
 @pytest.mark.parametrize("nodes", effort.choose(short=[1], long=[1, 3]))
 def test_concurrent_senders_and_dashboards_find_nothing(tmp_path: Path, nodes: int) -> None:
     """The other tests compete for the processors, so this one starts no busy process."""
-    findings = run_stress(tmp_path, nodes=nodes, seconds=effort.choose(short=5, long=60), seed=1, load=0)
+    findings = run_stress(tmp_path, nodes=nodes, seconds=effort.choose(short=5, long=60), seed=effort.seed(1), load=0)
     assert not findings, "\n\n".join(findings)
 
 

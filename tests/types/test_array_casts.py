@@ -36,6 +36,7 @@ from tests.types.samples import LOOK_ALIKES, WRITTEN
 @example(text="2026-01-01 10Z")
 @example(text="2026-01-01T10:00:00+18:01")
 @example(text="2026-01-19")
+@pytest.mark.sampled(3)
 def test_a_timestamp_that_arrow_parses_equals_the_result_of_the_cast(
     text: str, other: str, data_type: DataType
 ) -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from cratepy.errors import NumericOverflow
 from cratepy.types.sortable_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX, decode_sortable, encode_sortable
+from tests import effort
 
 EDGES = [
     *(
@@ -40,7 +41,7 @@ EDGES = [
 
 
 def texts() -> list[str]:
-    chance = random.Random(7)
+    chance = random.Random(effort.seed(7))
     made = {f"{chance.randrange(10 ** chance.randrange(1, 30))}.{chance.randrange(1, 10**6)}1" for _ in range(300)}
     numbers = [*EDGES, *made]
     return [*numbers, *(f"-{number}" for number in numbers if number != "0")]

@@ -7,6 +7,7 @@ import numpy as np
 from cratepy import limits
 from cratepy.types import time_spans
 from cratepy.types.time_spans import NULL_TIME
+from tests import effort
 
 TIMES = [NULL_TIME, *range(-5, 60)]
 
@@ -17,7 +18,7 @@ def members(spans):
 
 def test_the_operations_agree_with_those_of_sets(monkeypatch):
     monkeypatch.setattr(limits, "TIME_SPANS_MAX", 3)
-    chance = random.Random(1)
+    chance = random.Random(effort.seed(1))
     for _ in range(200):
         sets = [set(chance.sample(TIMES, chance.randrange(30))) for _ in range(2)]
         one, other = (time_spans.unite((time, time + 1) for time in times) for times in sets)

@@ -19,6 +19,7 @@ from cratepy.model.cluster.commands import (
     ShardFailed,
 )
 from cratepy.model.cluster.state import ClusterState, ShardRouting
+from tests import effort
 from tests.cluster.allocation.routings import (
     UUID,
     complete_recovery,
@@ -172,7 +173,7 @@ def _check(before: ShardRouting, after: ShardRouting) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("replicas", ["0", "1", "2", "0-all"])
 def test_only_in_sync_copies_become_primary_in_random_histories(replicas: str) -> None:
-    for seed in range(60):
+    for seed in effort.seeds(short=60, long=180):
         chance = random.Random(f"{replicas}/{seed}")
         state = table(with_nodes(THREE, *(node(n) for n in "abcd")), replicas)
         for _ in range(80):
@@ -187,7 +188,7 @@ def test_copies_created_within_one_state_version_have_unique_allocation_ids() ->
     If two copies shared an id, an empty one would count as in sync.
     """
     start = complete_recovery("1", with_nodes(THREE, *(node(n) for n in "abcde")))
-    for seed in range(200):
+    for seed in effort.seeds(short=200, long=600):
         chance, state = random.Random(seed), start
         for _ in range(8):
             before = routing_of(state)

@@ -16,6 +16,7 @@ from cratepy.cluster.coordination.coordination_state import (
     replace,
 )
 from cratepy.model.cluster.state import ClusterState, Coordination
+from tests import effort
 
 ABC = ("a", "b", "c")
 
@@ -179,7 +180,7 @@ def test_random_histories_have_one_publisher_per_term_and_linear_commits() -> No
 
     Nodes restart, and configurations change arbitrarily.
     """
-    for seed in range(40):
+    for seed in effort.seeds(short=40, long=120):
         _explore(seed, steps=1200)
 
 

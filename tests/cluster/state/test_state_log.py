@@ -17,6 +17,7 @@ from cratepy.model.catalog.passwords import parse_verifier, verify_password
 from cratepy.model.catalog.roles import Access, JwtIdentity
 from cratepy.model.cluster.partitions import full_definition, partitions_of
 from cratepy.model.cluster.state import AppliedChange, ClusterState, Coordination
+from tests import effort
 from tests.archives import unpack
 from tests.cluster.states import THREE, created, next_version, started
 from tests.storage.simulated_disk import PowerCut, SimulatedDisk
@@ -276,7 +277,7 @@ def _histories(quota_after: int | None) -> Iterator[tuple[int, SimulatedDisk, in
     Yield (seed, disk, last saved term, states, was cut).
     """
     states = _states(12)
-    for seed in range(400):
+    for seed in effort.seeds(short=400, long=1200):
         disk, saved = _disk(), 0
         log = _log(disk)
         disk.sync_directory(HOME.parent)

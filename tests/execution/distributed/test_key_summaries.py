@@ -12,6 +12,7 @@ from cratepy import limits
 from cratepy.execution.distributed import key_summaries
 from cratepy.execution.distributed.key_summaries import KeyCollector, SkewSpreader
 from cratepy.execution.engine.partitioning import Partitioning, Route
+from tests import effort
 
 
 def _send(keys: list[int | None], route: Route, count: int, kind: pa.DataType | None = None) -> list[list[int | None]]:
@@ -67,7 +68,7 @@ def test_frequent_key_is_spread_and_each_row_meets_its_partner_once(frequent: in
     assert max(map(len, spread)) < 0.4 * len(keys)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", effort.seeds(short=20, long=60))
 def test_every_group_that_reaches_the_top_is_nominated(seed: int) -> None:
     random = np.random.default_rng(seed)
     wanted, groups = int(random.integers(1, 12)), int(random.integers(1, 300))

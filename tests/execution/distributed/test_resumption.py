@@ -27,6 +27,7 @@ from cratepy.model.plan.relations import ExchangeInput, OutputColumn, Project, R
 from cratepy.model.plan.walk import identity_items, reference
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.data_types import BIGINT, TEXT
+from tests import effort
 from tests.execution.fakes import statement
 
 Row = tuple[int, str | None]
@@ -105,7 +106,7 @@ def test_a_query_succeeds_exactly_if_its_rows_can_begin_the_new_result(
     """Small values make for many duplicates and ties. Half of the second results have lost or gained a row."""
     monkeypatch.setattr(limits, "RESULT_HELD_BYTES", 200)
     outcomes = Counter[bool]()
-    for seed in range(100):
+    for seed in effort.seeds(short=100, long=300):
         chance = random.Random(seed)
         table: list[Row] = [(chance.randrange(4), chance.choice(("a", "b", None))) for _ in range(13)]
         old, new = chance.sample(table[:12], 12), table[seed % 2 : 12 + seed % 4 // 2]

@@ -144,7 +144,7 @@ def test_a_function_is_the_same_in_the_engine_and_in_python(
     engine: Engine, name: str, types: tuple[DataType, ...], result: DataType
 ) -> None:
     if not has_engine_implementation(name, types, result):
-        pytest.skip("computed by the row function in both")
+        pytest.skip("not applicable: computed by the row function in both")
     arguments = tuple(Column(number, f"x{number}", kind) for number, kind in enumerate(types, 1))
     compare(engine, Call(name, arguments, result), types)
 
@@ -160,7 +160,7 @@ CASTS = [
 @pytest.mark.parametrize(("source", "target"), CASTS)
 def test_a_cast_is_the_same_in_the_engine_and_in_python(engine: Engine, source: DataType, target: DataType) -> None:
     if native_cast("x", source, target) is None and not (target.is_integer and source.is_numeric):
-        pytest.skip("computed by the row function in both")
+        pytest.skip("not applicable: computed by the row function in both")
     compare(engine, Cast(Column(1, "x1", source), target), (source,))
 
 
@@ -178,7 +178,7 @@ def test_numerics_of_known_size_are_computed_exactly(
     engine: Engine, symbol: str, left: DataType, right: DataType
 ) -> None:
     if left == right == INTEGER:
-        pytest.skip("no numerics")
+        pytest.skip("not applicable: no numerics")
     chosen = resolve(f"op_{symbol}", [left, right])
     columns = (OutputColumn(1, "a", left), OutputColumn(2, "b", right))
     rows = [row for row in itertools.product(AMOUNTS[left], AMOUNTS[right]) if symbol != "%" or row[1] in ("7", "1.50")]

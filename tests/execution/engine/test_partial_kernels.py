@@ -244,7 +244,7 @@ PATTERN_CALLS = [
 @pytest.mark.parametrize("call", PATTERN_CALLS, ids=" ".join)
 def test_regex_kernels_agree_with_the_row_functions_on_random_patterns(engine, call):
     r, shares = random.Random(" ".join(call)), []
-    for seed in range(PATTERNS):
+    for seed in map(effort.seed, range(PATTERNS)):
         arguments = [(TEXT, WORDS), *((TEXT, one) for one in (pattern_of(r), *call[1:]))]
         shares.append(check(engine, call_of(call[0], arguments), arguments, seed))
     assert sum(share < 0.4 for share in shares) > PATTERNS / 5

@@ -66,7 +66,7 @@ class Grammar:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(effort.choose(short=6, long=12)))
+@pytest.mark.parametrize("seed", effort.seeds(short=6, long=12))
 def test_a_condition_is_the_same_in_the_engine_and_in_python(engine: Engine, seed: int) -> None:
     grammar = Grammar(seed)
     items = tuple(Item(100 + i, f"i{i}", grammar.condition(grammar.chance.choice([1, 2, 3, 4]))) for i in range(60))

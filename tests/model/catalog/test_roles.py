@@ -7,6 +7,7 @@ import random
 import pytest
 
 from cratepy.model.catalog.roles import PERMISSIONS, Access, GrantedRole, Permission, Privilege, Role, Securable
+from tests import effort
 
 SCHEMAS, RELATIONS = ("a", "b"), ("t", "u")
 
@@ -48,7 +49,7 @@ def _random_roles(chance: random.Random) -> dict[str, Role]:
     return roles
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", effort.seeds(short=40, long=120))
 def test_the_most_specific_privilege_decides_and_an_inherited_denial_overrides_grants(seed: int) -> None:
     roles = _random_roles(random.Random(seed))
     for name in roles:

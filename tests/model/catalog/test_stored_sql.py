@@ -83,7 +83,7 @@ def test_printing_keeps_the_syntax_tree_of_any_accepted_text() -> None:
     )
     operators = ("-", "- -", "*", "/", "||", "<@", "@>", " like", ",", "::text,", "[1:", "]", "(", ")", "as", "")
     gaps = ("", "", " ", "\u2003", "\x1c", "/**/", "/* /* ' */", "--'\r", "-- $$\n", "/*/ */")
-    generator, accepted = random.Random(0), 0
+    generator, accepted = random.Random(effort.seed(0)), 0
     for _ in range(effort.choose(short=3000, long=200_000)):
         kinds = (gaps, operands, gaps, operators) * generator.randint(1, 3)
         text = "SELECT " + "".join(map(generator.choice, kinds[:-1]))

@@ -9,6 +9,7 @@ import pyarrow as pa
 import pytest
 
 from cratepy.model.cluster.bulk_routing import hash_routing_values
+from tests import effort
 
 
 def scalar_hashes(texts: list[str]) -> list[int]:
@@ -16,7 +17,7 @@ def scalar_hashes(texts: list[str]) -> list[int]:
 
 
 def test_strings_of_mixed_lengths_match_the_scalar_hash() -> None:
-    chance = random.Random(1)
+    chance = random.Random(effort.seed(1))
     for _ in range(60):
         longest = chance.choice([0, 1, 2, 3, 8, 20])
         texts = ["".join(chance.choices("aZ09-~\x00\x7f", k=chance.randint(0, longest))) for _ in range(700)]

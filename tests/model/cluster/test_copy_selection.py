@@ -7,6 +7,7 @@ import pytest
 from cratepy.errors import ShardUnavailable
 from cratepy.model.cluster.copy_selection import choose_copies_to_read
 from cratepy.model.cluster.state import ShardCopy, ShardRouting, TableState
+from tests import effort
 from tests.execution.fakes import table_definition
 
 
@@ -64,7 +65,7 @@ def test_an_initializing_primary_is_chosen_and_an_unavailable_shard_is_named_in_
         choose_copies_to_read(table("a b", "b"), "a", near="a", is_large=False)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", effort.seeds(short=20, long=60))
 def test_every_shard_is_read_once_and_the_work_is_even(seed: int) -> None:
     chance = random.Random(seed)
     shards = [" ".join(chance.sample("abcde", 3)) for _ in range(chance.randrange(1, 40))]

@@ -14,7 +14,7 @@ from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
 from cratepy.protocols.ingest.arrow_streams import read_stream
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.row_sizes import measure_rows
-from tests.effort import choose
+from tests import effort
 
 TABLE = pa.table(
     {
@@ -39,7 +39,7 @@ def test_a_damaged_stream_is_refused_or_gives_valid_rows(compression: str | None
     twice = pa.concat_tables([TABLE, TABLE])
     body = to_stream(twice, compression)
     assert read_stream(body, bytes_max=10**6).to_pylist() == twice.to_pylist()
-    for seed in range(choose(short=500, long=50_000)):
+    for seed in effort.seeds(short=500, long=50_000):
         chance, damaged = random.Random(seed), bytearray(body)
         for _ in range(chance.choice([1, 1, 4])):
             damaged[chance.randrange(len(body))] = chance.choice([0, 1, 0x7F, 0xFF, chance.randrange(256)])

@@ -15,10 +15,10 @@ import pytest
 from cratepy import limits
 from cratepy.errors import BodyTooLarge
 from cratepy.protocols.ingest.line_batches import decode_lines
-from tests.effort import choose
+from tests import effort
 
 NOW_NS = 42
-BODIES = choose(short=400, long=40_000)
+BODIES = effort.choose(short=400, long=40_000)
 BLANKS = b" \t\r"
 STRING = re.compile(rb'"((?:[^"\\]|\\.)*)"(?=[, \t\r\n])', re.DOTALL)
 
@@ -172,7 +172,7 @@ def random_body(chance: random.Random) -> bytes:
 
 def test_random_bodies_give_the_points_and_bad_lines_of_the_reference() -> None:
     good = bad = 0
-    for seed in range(BODIES):
+    for seed in map(effort.seed, range(BODIES)):
         body = random_body(random.Random(seed))
         (points, errors), (expected, malformed) = decode(body), reference(body)
         assert (points, list(errors)) == (expected, malformed[: limits.INGEST_ERRORS_MAX]), (seed, body)

@@ -70,6 +70,7 @@ SMALL_BODIES = {
 
 
 @pytest.mark.parametrize("shape", SMALL_BODIES)
+@pytest.mark.sampled(2)
 def test_a_small_body_is_refused_before_it_takes_more_than_the_pool(shape):
     decode, build = SMALL_BODIES[shape]
     body = build()

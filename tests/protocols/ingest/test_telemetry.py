@@ -20,6 +20,7 @@ from cratepy.protocols.ingest.prometheus_messages import ReadRequest, ReadRespon
 from cratepy.protocols.ingest.prometheus_read import ResponseBuilder, decode_read_request
 from cratepy.protocols.ingest.prometheus_write import decode_write_request
 from harness.prometheus import STALE, encode_fields, encode_query, encode_series
+from tests import effort
 
 SIGNALS = {
     "logs": ExportLogsServiceRequest,
@@ -83,7 +84,7 @@ def check(decode, body):
     ],
 )
 def test_random_and_damaged_messages_are_decoded_or_refused(message_class, decode):
-    chance = random.Random(1)
+    chance = random.Random(effort.seed(1))
     for _ in range(20):
         body = bytearray(fill(message_class(), chance).SerializeToString() or b"\0")
         for _ in range(4):
@@ -100,7 +101,7 @@ def walk(value):
 
 @pytest.mark.parametrize("signal", SIGNALS)
 def test_json_with_a_value_of_the_wrong_type_is_decoded_or_refused(signal):
-    chance, decode = random.Random(2), partial(decode_otlp, signal=signal, is_json=True)
+    chance, decode = random.Random(effort.seed(2)), partial(decode_otlp, signal=signal, is_json=True)
     wrong = [None, True, -1, 10**400, 1e999, 0.5, "", "é", "\ud800", [], [None], [[]], {}, {"\ud800": 1}, {"[a]": 1}]
     for _ in range(30):
         document = json_format.MessageToDict(fill(SIGNALS[signal](), chance, depth=4), use_integers_for_enums=True)

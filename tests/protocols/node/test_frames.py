@@ -9,6 +9,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.protocols.node.frames import HEADER_BYTES, Frame, FrameDecoder, FrameError, Kind, encode_frame
+from tests import effort
 
 FRAMES = [
     Frame(Kind.HELLO, 0, b""),
@@ -31,7 +32,7 @@ def test_one_byte_at_a_time_gives_the_same_frames() -> None:
 
 
 def test_any_cut_gives_the_same_frames() -> None:
-    for seed in range(50):
+    for seed in effort.seeds(short=50, long=150):
         chance = random.Random(seed)
         decoder, found, rest = _decoder(), [], BYTES
         while rest:
@@ -81,7 +82,7 @@ def test_an_unknown_kind_is_refused() -> None:
 
 
 def test_random_bytes_never_give_a_frame() -> None:
-    for seed in range(300):
+    for seed in effort.seeds(short=300, long=900):
         decoder = _decoder()
         try:
             assert decoder.feed(random.Random(seed).randbytes(200)) == []

@@ -11,6 +11,7 @@ from cratepy.errors import CrateError
 from cratepy.protocols.postgres import parameters
 from cratepy.types.data_types import DataType, array_of
 from cratepy.types.registry import type_oid
+from tests import effort
 
 WIDTHS = {"smallint": 2, "bigint": 8, "real": 4, "double precision": 8, "boolean": 1, "timestamp with time zone": 8}
 ITEMS = (
@@ -43,7 +44,7 @@ def outcomes(kind, inputs, *, is_binary):
 
 @pytest.mark.parametrize("kind", [*WIDTHS, "text"])
 def test_the_text_fast_path_matches_the_general_path(kind, monkeypatch):
-    chance, inputs = random.Random(1), []
+    chance, inputs = random.Random(effort.seed(1)), []
     for _ in range(500):
         items = chance.choices(chance.sample(ITEMS, chance.choice((1, 2))), k=chance.choice((1, 3, 40)))
         quote = chance.choice(("", '"'))
@@ -55,7 +56,7 @@ def test_the_text_fast_path_matches_the_general_path(kind, monkeypatch):
 
 @pytest.mark.parametrize("kind", WIDTHS)
 def test_the_binary_fast_path_matches_the_general_path(kind, monkeypatch):
-    chance, width, inputs = random.Random(1), WIDTHS[kind], []
+    chance, width, inputs = random.Random(effort.seed(1)), WIDTHS[kind], []
     for _ in range(300):
         data = struct.pack(">iiIii", 1, 0, type_oid(DataType(kind)), 3, 1)
         for size in chance.choices((width, -1, width - 1, width + 1), (20, 1, 1, 1), k=3):

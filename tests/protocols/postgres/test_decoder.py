@@ -27,6 +27,7 @@ from cratepy.protocols.postgres.messages import (
     Sync,
     Terminate,
 )
+from tests import effort
 from tests.protocols.postgres.frames import EXECUTE, STARTUP, bind, frame
 
 STREAM = b"".join(
@@ -229,7 +230,7 @@ def test_a_repeated_bind_with_a_wrong_length_is_left_to_the_general_decoder() ->
         decoder.next_message()
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", effort.seeds(short=30, long=90))
 def test_the_repeated_bind_fast_path_agrees_with_the_general_decoder_on_corrupted_data(seed: int) -> None:
     chance = random.Random(seed)
     pairs = [

@@ -6,6 +6,7 @@ import random
 import struct
 
 from cratepy.protocols.postgres.repeated_binds import RepeatedBinds, concat_binds, locate_parameters
+from tests import effort
 
 Rows = list[list[bytes | None]]
 
@@ -22,7 +23,7 @@ def _locate(rows: Rows) -> RepeatedBinds:
 
 
 def test_joined_groups_have_the_rows_of_all_groups() -> None:
-    chance, values = random.Random(1), [None, b"", b"a", b"\xff" * 9]
+    chance, values = random.Random(effort.seed(1)), [None, b"", b"a", b"\xff" * 9]
     for _ in range(200):
         width = chance.randrange(1, 4)
         groups: list[Rows] = [

@@ -10,6 +10,7 @@ import pytest
 
 from cratepy.shards.replication.group import ReplicationGroup
 from cratepy.storage.core.global_checkpoint import NO_REPLICAS
+from tests import effort
 from tests.storage.shards import insert, open_shard
 
 
@@ -87,7 +88,7 @@ def test_waiters_fail_when_the_primary_is_demoted(tmp_path: Path) -> None:
     assert _add_waiter(group, 0) == [gone]
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", effort.seeds(short=20, long=60))
 def test_the_global_checkpoint_never_passes_an_in_sync_copy(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     group = _group(tmp_path)

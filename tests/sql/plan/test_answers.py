@@ -13,6 +13,7 @@ from cratepy.model.plan.plans import direct_leaf
 from cratepy.model.plan.relations import Relation, Scan, SystemScan
 from cratepy.model.plan.walk import operators
 from cratepy.sql.plan.direct_reads import as_key_read, as_row_count
+from tests import effort
 from tests.sql.plan.building import Builder, state
 from tests.sql.plan.planning import CASES, planned
 from tests.sql.plan.random_relations import random_relation
@@ -61,12 +62,12 @@ def _check(relation: Relation) -> None:
 def test_case_gives_the_same_rows_however_it_is_distributed(name: str) -> None:
     relation = CASES[name](Builder())
     if any(isinstance(node, SystemScan) for node in operators(relation)) or name in UNDETERMINED:
-        pytest.skip("no system tables here, and a limit over ties may give any of them")
+        pytest.skip("not applicable: no system tables here, and a limit over ties may give any of them")
     _check(relation)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", effort.seeds(short=SEEDS, long=4 * SEEDS))
 def test_random_relation_gives_the_same_rows_however_it_is_distributed(seed: int) -> None:
     _check(random_relation(random.Random(seed)))
 

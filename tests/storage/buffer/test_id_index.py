@@ -7,10 +7,11 @@ import random
 import numpy as np
 
 from cratepy.storage.buffer.id_index import IdIndex
+from tests import effort
 
 
 def test_every_row_is_found_by_its_hash_and_no_other() -> None:
-    chance = random.Random(3)
+    chance = random.Random(effort.seed(3))
     # Few upper bits, so that slots collide; some hashes repeat within a batch and between batches.
     pool = [chance.randrange(1 << 6) << 58 | chance.randrange(1 << 20) for _ in range(9_000)]
     index, hashes, first = IdIndex(), {}, 0

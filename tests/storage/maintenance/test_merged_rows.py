@@ -30,7 +30,7 @@ def encodings(shard: Shard, source: str) -> set[Encoding]:
     return {chunk.encoding for block in shard.blocks() if (chunk := block.stored.chunk_metadata(source))}
 
 
-@pytest.mark.parametrize("seed", range(effort.choose(short=6, long=12)))
+@pytest.mark.parametrize("seed", effort.seeds(short=6, long=12))
 def test_merges_keep_the_values_and_exact_bounds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 1_000)
     chance = random.Random(seed)

@@ -19,7 +19,7 @@ ALL = HashRange(4, 0, 4)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(effort.choose(short=4, long=8)))
+@pytest.mark.parametrize("seed", effort.seeds(short=4, long=8))
 def test_applying_all_pages_reproduces_the_rows_of_a_hash_range(tmp_path, monkeypatch, seed):
     chance = random.Random(seed)
     monkeypatch.setattr(limits, "CHANGE_PAGE_ROWS", chance.choice((2, 50)))

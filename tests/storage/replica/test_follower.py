@@ -70,7 +70,7 @@ def test_a_demoted_primary_refuses_to_create_a_log_reader(tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", effort.seeds(short=12, long=36))
 def test_a_replica_has_the_rows_of_its_primary(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     primary, replica = _primary(tmp_path / "1"), _replica(tmp_path / "2")
@@ -163,7 +163,7 @@ class _Copies:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(effort.choose(short=10, long=25)))
+@pytest.mark.parametrize("seed", effort.seeds(short=10, long=25))
 def test_no_replicated_operation_is_lost_in_a_failover(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     copies = _Copies(tmp_path, chance)

@@ -20,6 +20,7 @@ from cratepy.storage.repository.cleaning import clean
 from cratepy.storage.repository.directories import DirectoryStore
 from cratepy.storage.repository.layout import SnapshotContents, SnapshotHead, SnapshotLibrary, data_names
 from cratepy.storage.repository.transfer import missing_files, send_file
+from tests import effort
 from tests.storage.repository.interleaved import TurnStore, World
 from tests.storage.repository.manifests import head, id_of, manifest, pieces
 
@@ -104,7 +105,7 @@ def _fails() -> int | None:
 @pytest.mark.slow
 def test_a_completed_snapshot_never_loses_a_file() -> None:
     made = 0
-    for seed in range(_HISTORIES):
+    for seed in effort.seeds(short=_HISTORIES, long=3 * _HISTORIES):
         history = _History(seed)
         history.run()
         made += history.made

@@ -116,7 +116,7 @@ def test_edge_values_survive_refresh_merge_and_reopening(tmp_path: Path, codec: 
     assert {row_id: repr(row) for row_id, row in read(again, COLUMNS).items()} == text
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", effort.seeds(short=30, long=90))
 @pytest.mark.usefixtures("small_blocks")
 def test_a_merge_preserves_the_rows_of_both_copied_and_rebuilt_blocks(tmp_path: Path, seed: int) -> None:
     """Segments of any size with some deletes are merged twice. All blocks but the last stay at least half full."""

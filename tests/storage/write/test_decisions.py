@@ -11,6 +11,7 @@ import pytest
 
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.shard import Shard
+from tests import effort
 from tests.storage.shards import open_shard, rows, scanned
 
 KINDS: tuple[Literal["insert", "index", "delete"], ...] = ("insert", "index", "delete")
@@ -31,7 +32,7 @@ def write(
     return list(result.failures), list(result.versions)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", effort.seeds(short=6, long=18))
 def test_large_and_small_batches_give_the_same_results(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     whole, parts = open_shard(tmp_path / "whole"), open_shard(tmp_path / "parts")

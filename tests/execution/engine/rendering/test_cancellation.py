@@ -249,6 +249,7 @@ async def becomes_idle() -> bool:
 @pytest.mark.parametrize(
     ("name", "rows"), [(name, ROWS) for name in FRAGMENTS] + [(name, SMALL_ROWS) for name in LONG_EVEN_IF_SMALL]
 )
+@pytest.mark.sampled(3)
 def test_leaving_the_scope_frees_the_cpu(name: str, rows: int, tmp_path: Path) -> None:
     engine = Engine(memory_bytes=256 * 1024 * 1024, spill_path=tmp_path, partitions=2)
     relation = FRAGMENTS[name]

@@ -14,6 +14,7 @@ import pytest
 from cratepy import limits
 from cratepy.execution.external.files import chunks
 from cratepy.execution.external.files.formats import csv_header
+from tests import effort
 from tests.execution.external.files.reading import rows_of
 
 WORDS = ("a", "Zoë", 'say "hi"', "x,y", "back\\slash", "end\\", "two\n# lines", "}\n{", "[", "#1")
@@ -31,7 +32,7 @@ def spread(value: Any, chance: random.Random) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", effort.seeds(short=40, long=120))
 def test_json_gives_the_same_rows_and_correct_lines_wherever_its_lines_break(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     rows = [{"id": n, "name": chance.choice([*WORDS, [{"k": 1}, {"k": [{}]}]])} for n in range(8)]

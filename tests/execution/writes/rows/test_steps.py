@@ -36,6 +36,7 @@ from cratepy.types.data_types import (
     varchar,
 )
 from cratepy.types.input_casts import convert_parameter
+from tests import effort
 from tests.execution.writes.fakes import column, table
 
 #: Each type, with the minimum number of the edge values below that the single-row path must accept. A step that
@@ -119,7 +120,7 @@ def _in_column(value: Any, data_type: DataType) -> Any:
 def test_a_value_is_converted_identically_on_the_single_row_and_columnar_paths(
     data_type: DataType, taken_min: int
 ) -> None:
-    chance = random.Random(7)
+    chance = random.Random(effort.seed(7))
     taken = 0
     for value in [*EDGES, *(_random_value(chance) for _ in range(2_000))]:
         found = _by_row(value, data_type)

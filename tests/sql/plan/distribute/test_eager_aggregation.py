@@ -13,6 +13,7 @@ from cratepy.model.plan.walk import operators
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.eager_aggregation import apply_eager_aggregation
 from cratepy.types.data_types import BIGINT, DOUBLE
+from tests import effort
 from tests.sql.plan.building import Builder, aggregate, both, call, count_all, eq, gt, state
 from tests.sql.plan.planning import planned
 from tests.sql.plan.random_relations import random_relation
@@ -127,7 +128,7 @@ def test_a_star_join_gives_the_same_result() -> None:
     _check(_star(Builder()), STAR)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", effort.seeds(short=12, long=36))
 def test_random_relations_give_the_same_results_when_eager_aggregation_is_forced(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

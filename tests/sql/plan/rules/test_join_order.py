@@ -152,7 +152,7 @@ def _key(chance: random.Random, relation: Relation) -> Column:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(effort.choose(short=8, long=16)))
+@pytest.mark.parametrize("seed", effort.seeds(short=4, long=16))
 def test_joins_in_any_order_give_the_same_rows(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Every tree is reordered, whatever the estimated gain."""
     monkeypatch.setattr(limits, "JOIN_ORDER_GAIN_MIN", 0)
