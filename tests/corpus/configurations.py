@@ -1,9 +1,9 @@
 """Defines the configurations of the corpus: node and shard counts, write form, protocol and closed access paths.
 
-``make test-long`` creates each setup in two deployments and runs each query twice in each. ``make test`` runs it only
-once on three nodes. The choices rotate with the record's number, so that the records together cover every pair of
-choices (``test_configurations.py``). ``make corpus`` runs every record in all combinations of nodes, shards and closed
-paths.
+``make test-long`` creates each setup in two deployments and runs each query twice in each. ``make test`` runs each
+query three times on one node, and only a sample on three nodes. The choices rotate with the record's number, so that
+the records together cover every pair of choices (``test_configurations.py``). ``make corpus`` runs every record in all
+combinations of nodes, shards and closed paths.
 """
 
 from __future__ import annotations
@@ -117,13 +117,19 @@ class PairwiseConfigurations:
 
 
 class ShortConfigurations(PairwiseConfigurations):
-    """The same with three steps per query. Only one of them runs on three nodes, where a query costs most."""
+    """The same with three steps per query on one node. Three nodes cost most, so they run one step of some groups."""
+
+    #: It has no factor in common with the numbers of choices, so that the sample meets them all.
+    GROUPS_PER_SAMPLE: Final = 5
+
+    def places(self, number: int) -> Iterator[Deployment]:
+        return (place for place in super().places(number) if place.nodes == 1 or number % self.GROUPS_PER_SAMPLE == 0)
 
     def reads(self, number: int, place: Deployment) -> Iterator[SessionOptions]:
         inner = READ_STEPS[1:-1]
         steps = (READ_STEPS[0], READ_STEPS[-1], inner[number % len(inner)])
         for turn, closed in enumerate(steps):
-            if (turn == number % len(steps)) == (place.nodes > 1):
+            if place.nodes == 1 or turn == number % len(steps):
                 yield SessionOptions(PROTOCOLS[(number // len(inner) + turn) % len(PROTOCOLS)], closed)
 
 

@@ -54,8 +54,8 @@ def test_queries_cover_every_pair_of_choices(ways: PairwiseConfigurations) -> No
     assert met == _pairs(READ_STEPS)
 
 
-def test_writes_cover_every_pair_of_choices() -> None:
-    ways = PairwiseConfigurations()
+@pytest.mark.parametrize("ways", [ShortConfigurations(), PairwiseConfigurations()], ids=["short", "long"])
+def test_writes_cover_every_pair_of_choices(ways: PairwiseConfigurations) -> None:
     met = {pair for choices in _choices(ways, of_changes=True) for pair in combinations(choices, 2)}
     assert met == _pairs(WRITE_STEPS)
 
