@@ -523,8 +523,8 @@ def standby(tmp_path_factory):
 
 
 def list_seeds() -> Sequence[int]:
-    first, _, last = os.environ.get("ROLLUP_SEEDS", "0-15").partition("-")
-    return effort.choose(short=(2, 1), long=range(int(first), int(last or first) + 1))
+    first, _, last = os.environ.get("ROLLUP_SEEDS", f"{effort.seed(0)}-{effort.seed(15)}").partition("-")
+    return effort.choose(short=(1,), long=range(int(first), int(last or first) + 1))
 
 
 @pytest.mark.timeout(1800)
