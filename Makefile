@@ -14,7 +14,7 @@ PYTEST := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test test-long test-quick chaos stress check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: nightly coverage client-tools docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test test-long test-quick chaos stress check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -40,10 +40,24 @@ demo: $(COMPILED)  ## three nodes, real data, a tour of queries; stays up until 
 demo-check: $(COMPILED)  ## the same, every answer compared with DuckDB's; prints N passed, N failed
 	@$(BIN)/python -m demo --check
 
-test: $(COMPILED)  ## the whole test suite, in three processes because many tests wait (WORKERS=0: in one)
+test: $(COMPILED)  ## the gate for every change, in three processes because many tests wait (WORKERS=0: in one)
 	@$(PYTEST) -n $(or $(WORKERS),3) $(ARGS)
 
-test-long: $(COMPILED)  ## the same with more seeds, examples and combinations, and with screenshots of the console
+# exec lets the runner receive the signal that ends make, so that it stops its parts.
+nightly: $(COMPILED)  ## every long suite with fresh seeds, for up to five hours; resumes (PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)
+	@exec $(BIN)/python -m tests.nightly $(PARTS) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
+
+# Measuring slows everything down, so a test that fails here does not prevent the report.
+coverage: $(COMPILED)  ## the lines that the tests and their nodes run, as a report in build/coverage (ARGS=tests/storage)
+	@rm -rf build/coverage
+	-@$(BIN)/coverage run -m pytest --dist loadfile --no-loadscope-reorder -n $(or $(WORKERS),3) --timeout 1200 $(ARGS)
+	@$(BIN)/coverage combine --quiet
+	@$(BIN)/coverage html --quiet
+	@$(BIN)/coverage report --show-missing > build/coverage/report.txt
+	@cut -c 1-120 build/coverage/report.txt | tail -n 40
+	@echo "open build/coverage/html/index.html"
+
+test-long: $(COMPILED)  ## the gate with more seeds, examples and combinations, the tests marked long, and screenshots of the console
 	@$(PYTEST) -n $(or $(WORKERS),2) --long $(ARGS)
 
 test-quick: $(COMPILED)  ## the tests without real processes, long simulations or large data
@@ -109,8 +123,10 @@ drivers: .drivers/postgresql.jar .drivers/node_modules/pg .drivers/pgx  ## pgjdb
 .drivers/pgx: $(wildcard tests/processes/drivers/pgx/*)
 	@cd tests/processes/drivers/pgx && go build -o $(CURDIR)/.drivers/pgx .
 
-clients: $(COMPILED) .drivers/postgresql.jar .drivers/go-drivers .drivers/prometheus .drivers/telegraf .drivers/collector .drivers/seaweedfs/bin/weed .drivers/clients/.installed  ## drivers, ORMs, data frames, dbt and agents against three nodes, and a real S3 server (needs mvn, npm, go and micromamba)
-	@$(BIN)/python -m pytest tests/clients $(ARGS)
+client-tools: .drivers/postgresql.jar .drivers/go-drivers .drivers/prometheus .drivers/telegraf .drivers/collector .drivers/seaweedfs/bin/weed .drivers/clients/.installed  ## install what make clients runs (needs mvn, npm, go and micromamba)
+
+clients: $(COMPILED) client-tools  ## drivers, ORMs, data frames, dbt and agents against three nodes, and a real S3 server
+	@$(BIN)/python -m pytest tests/clients --long $(ARGS)
 
 # Debian's package is unpacked instead of installed, because installing it would start a service.
 .drivers/prometheus:
