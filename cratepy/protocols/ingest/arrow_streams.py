@@ -103,7 +103,31 @@ def _expand_views(array: pa.Array, allowance: Allowance) -> pa.Array:
     if (kind := _without_views(array.type)) == array.type:
         return array
     allowance.take(_count_view_bytes(array))
-    return array.cast(kind)
+    return _clear_null_views(array).cast(kind)
+
+
+def _clear_null_views(array: pa.Array) -> pa.Array:
+    """Return the array with empty views for its NULLs. Validation skips them, but the cast adds their lengths."""
+    kind = array.type
+    if _without_views(kind) == kind or not len(array):
+        return array
+    if kind in _PLAIN_TYPES:
+        is_valid = array.is_valid()
+        views = np.frombuffer(array.buffers()[1], np.uint32, 4 * len(array), 16 * array.offset).reshape(-1, 4)
+        is_kept = is_valid.to_numpy(zero_copy_only=False)
+        if not views[:, 0].any(where=~is_kept):
+            return array
+        buffers = [is_valid.buffers()[1], pa.py_buffer(views * is_kept[:, None]), *array.buffers()[2:]]
+        return pa.Array.from_buffers(kind, len(array), buffers)
+    if isinstance(kind, pa.BaseExtensionType):
+        return pa.ExtensionArray.from_storage(kind, _clear_null_views(array.storage))
+    if pa.types.is_dictionary(kind):
+        return pa.DictionaryArray.from_arrays(array.indices, _clear_null_views(array.dictionary), safe=False)
+    if pa.types.is_struct(kind):
+        fields = [_clear_null_views(array.field(index)) for index in range(kind.num_fields)]
+        return pa.StructArray.from_arrays(fields, fields=list(kind), mask=array.is_null() if array.null_count else None)
+    own, children = array.buffers()[: kind.num_buffers], [_clear_null_views(array.values)]
+    return pa.Array.from_buffers(kind, len(array), own, offset=array.offset, children=children)
 
 
 def _count_view_bytes(array: pa.Array) -> int:

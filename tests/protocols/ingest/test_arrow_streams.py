@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import gzip
 import random
+import struct
 
 import pyarrow as pa
 import pytest
@@ -47,6 +48,30 @@ def test_a_damaged_stream_is_refused_or_gives_valid_rows(compression: str | None
             rows = read_stream(bytes(damaged[: chance.choice([len(body), seed % len(body)])]), bytes_max=10**6)
             rows.validate(full=True)
             assert len(measure_rows(rows)) == rows.num_rows
+
+
+@pytest.mark.parametrize("length", [-(2**24), 2**31 - 1])
+def test_the_view_of_a_null_may_hold_anything(length: int) -> None:
+    """The format leaves the bytes of a NULL undefined."""
+    valid, views, *data = pa.array(["1" * 20, None, "2"], pa.string_view()).buffers()
+    damaged = bytearray(views)
+    struct.pack_into("<i", damaged, 16, length)
+    texts = pa.Array.from_buffers(pa.string_view(), 3, [valid, pa.py_buffer(damaged), *data])
+    is_null, offsets = pa.array([False, False, True]), pa.array([0, 2, 3, 3], pa.int32())
+    table = pa.table(
+        {
+            "text": texts,
+            "bytes": texts.view(pa.binary_view()),
+            "coded": pa.DictionaryArray.from_arrays(pa.array([2, None, 0]), texts),
+            "struct": pa.StructArray.from_arrays([texts], ["k"], mask=is_null),
+            "list": pa.ListArray.from_arrays(offsets, texts, mask=is_null),
+            "single": pa.FixedSizeListArray.from_arrays(texts, 1),
+            "map": pa.MapArray.from_arrays(offsets, pa.array(["a", "b", "c"]), texts),
+        }
+    )
+    rows = read_stream(to_stream(table), bytes_max=10**6)
+    assert rows.to_pylist() == table.to_pylist()
+    assert rows.get_total_buffer_size() < 10**4
 
 
 @pytest.mark.parametrize("column", [pa.repeat(0, 200_000), pa.nulls(2**27)], ids=["compressed", "nulls"])
