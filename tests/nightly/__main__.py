@@ -40,7 +40,7 @@ def main(arguments: Sequence[str], list_parts: PartLister = list_parts) -> int:
     chosen = [part for part in parts if not options.parts or any(_is_named(part, name) for name in options.parts)]
     if options.list:
         print(
-            *(f"{part.name:18}{part.minutes:3.0f} min  {format_command(part.arguments)}" for part in chosen), sep="\n"
+            *(f"{part.name:23}{part.minutes:3.0f} min  {format_command(part.arguments)}" for part in chosen), sep="\n"
         )
         return 0
     if options.names:

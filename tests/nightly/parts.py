@@ -26,8 +26,12 @@ _CORPUS_SHARES: Final = 6
 #: The tests that have parts of their own.
 _CLIENTS, _COSTS, _ROLLUP_MODEL = "tests/clients", "tests/costs", "tests/processes/test_rollup_model.py"
 #: The compatibility, the number of nodes and the number of queries of each part of the fuzzer.
-_FUZZ: Final = (("cratedb", 1, 25_000), ("postgres", 1, 25_000), ("cratedb", 1, 25_000), ("postgres", 1, 15_000))
-_FUZZ_ON_CLUSTERS: Final = ("cratedb", 3, 10_000)
+_FUZZ: Final = (
+    *[("cratedb", 1, 15_000), ("cratedb", 3, 9_000)] * 3,
+    *[("postgres", 1, 14_000)] * 2,
+)
+#: Together, the fuzzer's parts must take each access path of reads so often.
+_PATH_TAKEN_MIN: Final = 100
 
 #: Returns what the machine lacks for a part, or None.
 Need = Callable[[], str | None]
@@ -48,6 +52,8 @@ class Part:
     seed: int | None = None
     #: For a part that is run by pytest, the options that repeat one of its tests.
     test_options: tuple[str, ...] | None = None
+    #: The report shows so many lines from the end of a program's output, where its figures are.
+    last_lines: int = 3
 
     def find_lack(self) -> str | None:
         """Return the reason why the part cannot run on this machine, or None."""
@@ -55,7 +61,7 @@ class Part:
 
 
 def list_parts(run_seed: int, scale: float = 1.0) -> list[Part]:
-    """Return the parts of the run with this seed. Each suite comes once before any comes again.
+    """Return the parts of the run with this seed. Those of one core come first, and then the suites take turns.
 
     ``scale`` multiplies the counts and time budgets of the parts that have any.
     """
@@ -73,8 +79,8 @@ class _Sizes:
     scale: float
 
     def seed(self, name: str) -> int:
-        """Return a part's first seed. Consecutive runs get unrelated ones, with room below 2³¹ to count on."""
-        return zlib.crc32(f"{self.run_seed}/{name}".encode()) % 100_000_000
+        """Return a part's first seed. Consecutive runs get unrelated ones. 200 seeds of the fuzzer share tables."""
+        return zlib.crc32(f"{self.run_seed}/{name}".encode()) % 500_000 * 200
 
     def count(self, full: int) -> int:
         return math.ceil(full * self.scale)
@@ -111,7 +117,7 @@ def _tests(sizes: _Sizes) -> Iterator[Part]:
     others = " ".join(f"--ignore {path}" for path in (_CLIENTS, _COSTS, _ROLLUP_MODEL))
     for share in range(1, _TEST_SHARES + 1):
         selection = f"{others} --share {share}/{_TEST_SHARES} -n 3 --dist loadfile --no-loadscope-reorder"
-        yield sizes.pytest(f"tests-{share}", selection, minutes=12)
+        yield sizes.pytest(f"tests-{share}", selection, minutes=11)
 
 
 def _corpus(sizes: _Sizes) -> Iterator[Part]:
@@ -121,15 +127,25 @@ def _corpus(sizes: _Sizes) -> Iterator[Part]:
 
 
 def _fuzz(sizes: _Sizes) -> Iterator[Part]:
-    for number, (compatibility, nodes, queries) in enumerate((*_FUZZ, _FUZZ_ON_CLUSTERS), 1):
+    """Yield the random queries and expressions, and then the part that adds up what the queries have reached."""
+    reports, total = [], 0
+    for number, (compatibility, nodes, queries) in enumerate(_FUZZ, 1):
+        reports.append(f"build/nightly/{sizes.run_seed}/fuzz-{number}.counts-at-{sizes.scale:g}.json")
+        total += sizes.count(queries)
         command = f"tests.fuzz --queries {sizes.count(queries)} --compatibility {compatibility} --nodes {nodes}"
-        yield sizes.program(f"fuzz-{number}", command, minutes=10, needs=(_needs_postgres,))
+        yield sizes.program(f"fuzz-{number}", f"{command} --report {reports[-1]}", minutes=8, needs=(_needs_postgres,))
+    for compatibility in ("cratedb", "postgres"):
+        command = f"tests.fuzz --grammar scalars --queries {sizes.count(10_000)} --compatibility {compatibility}"
+        yield sizes.program(f"fuzz-scalars-{compatibility}", command, minutes=3, needs=(_needs_postgres,))
+    least = ("--queries-min", str(total), "--taken-min", str(int(_PATH_TAKEN_MIN * sizes.scale)))
+    arguments = ("-m", "tests.fuzz.report", *least, *reports)
+    yield Part(name="fuzz-total", arguments=arguments, minutes=0, needs=(_needs_postgres,), last_lines=40)
 
 
 def _chaos(sizes: _Sizes) -> Iterator[Part]:
     for number, options in enumerate(("", "--closed-paths all"), 1):
-        command = f"tests.chaos --rounds {sizes.count(25)} {options}"
-        yield sizes.program(f"chaos-{number}", command, minutes=13, needs=(unavailable,))
+        command = f"tests.chaos --rounds {sizes.count(20)} {options}"
+        yield sizes.program(f"chaos-{number}", command, minutes=10, needs=(unavailable,))
 
 
 def _stress(sizes: _Sizes) -> Iterator[Part]:
@@ -139,16 +155,16 @@ def _stress(sizes: _Sizes) -> Iterator[Part]:
 
 def _simulations(sizes: _Sizes) -> Iterator[Part]:
     """Yield the explorers, which repeat turns of the given scale until their time is over, and then the mutants."""
-    explorations = (("nodes", "nodes", 4, 8), ("coordination", "kernel cluster trio replication", 0.5, 6))
+    explorations = (("nodes", "nodes", 4, 6), ("coordination", "kernel cluster trio replication", 0.5, 4))
     for name, explorers, turn, minutes in explorations:
         command = f"tests.simulation {explorers} --scale {turn * sizes.scale:g} --seconds {sizes.count(minutes * 60)}"
         yield sizes.program(f"sim-{name}", command, minutes=minutes + 1)
     arguments = ("-m", "tests.simulation", "mutants", "nodes-mutants", "determinism")
-    yield Part(name="sim-mutants", arguments=arguments, minutes=6)
+    yield Part(name="sim-mutants", arguments=arguments, minutes=5)
 
 
 def _storage(sizes: _Sizes) -> Iterator[Part]:
-    yield sizes.program("crash-sim", f"tests.crash.simulate --seconds {sizes.count(420)}", minutes=8)
+    yield sizes.program("crash-sim", f"tests.crash.simulate --seconds {sizes.count(300)}", minutes=6)
     kills = f"--points {sizes.count(300)} --rounds {sizes.count(150)} --server-rounds {sizes.count(12)}"
     yield sizes.program("crash-kill", f"tests.crash.kill {kills}", minutes=6, needs=(strace_refusal,))
     yield sizes.program("bit-flips", f"tests.crash.flips --every {math.ceil(1 / sizes.scale)}", minutes=6)

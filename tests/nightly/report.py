@@ -17,13 +17,13 @@ _WAITING: Final = "waiting"
 
 def format_report(title: str, directory: Path, attempts: Mapping[Part, Sequence[Result]]) -> str:
     """Return a line for each part, then each part's figures and failures, and then the totals."""
-    lines = [title, f"Logs: {directory}", "", f"{'part':18}{'result':13}{'minutes':>7}  {'commit':11}seed"]
+    lines = [title, f"Logs: {directory}", "", f"{'part':23}{'result':13}{'minutes':>7}  {'commit':11}seed"]
     for part, results in attempts.items():
         if results:
             last, seed = results[-1], "" if part.seed is None else part.seed
-            lines.append(f"{part.name:18}{last.status.value:13}{last.seconds / 60:7.1f}  {last.commit:11}{seed}")
+            lines.append(f"{part.name:23}{last.status.value:13}{last.seconds / 60:7.1f}  {last.commit:11}{seed}")
         else:
-            lines.append(f"{part.name:18}{_WAITING}")
+            lines.append(f"{part.name:23}{_WAITING}")
     for part, results in attempts.items():
         if details := list(_describe(results)):
             lines += ["", f"{part.name}: {results[-1].status.value}", *(f"  {line}" for line in details)]

@@ -23,8 +23,6 @@ from tests.nightly.parts import Part
 NOT_APPLICABLE: Final = "not applicable"
 #: How the programs print the command that repeats one failure.
 _REPEAT: Final = re.compile(r"again: (.+)|\((python -m tests\.simulation [^)]+)\)")
-#: A program's last lines have its figures.
-_LAST_LINES: Final = 3
 
 
 class Status(enum.Enum):
@@ -71,7 +69,7 @@ def judge(part: Part, begun: Result, *, exit_status: int, log: Path) -> Result:
     """Return the result of a part that has ended by itself. Pytest's results are in the log's ``.xml`` file."""
     text = log.read_text(errors="replace")
     lines = [line for line in text.splitlines() if line.strip()]
-    status, notes = Status.PASSED, lines[-_LAST_LINES:]
+    status, notes = Status.PASSED, lines[-part.last_lines :]
     repeats = [first or second for first, second in _REPEAT.findall(text)]
     if part.test_options is not None:
         status, found, failed = _read_tests(log.with_suffix(".xml"))

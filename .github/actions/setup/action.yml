@@ -1,0 +1,19 @@
+name: Set up
+description: Installs Python, the programs that the tests drive, and the virtual environment.
+inputs:
+  python:
+    description: The version of Python.
+    default: "3.11"
+runs:
+  using: composite
+  steps:
+    - uses: actions/setup-python@v6
+      with:
+        python-version: ${{ inputs.python }}
+        cache: pip
+        cache-dependency-path: pyproject.toml
+    - shell: bash
+      run: |
+        sudo apt-get update -q
+        sudo apt-get install -qy postgresql postgresql-client strace iproute2 iptables
+        make setup PYTHON=python

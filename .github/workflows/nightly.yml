@@ -1,0 +1,95 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 1 * * *"
+  workflow_dispatch:
+    inputs:
+      seed:
+        description: The seed of an earlier run to repeat. Leave it empty for a fresh one.
+
+permissions:
+  contents: read
+
+env:
+  SEED: ${{ inputs.seed || github.run_id }}
+
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    outputs:
+      parts: ${{ steps.list.outputs.parts }}
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/setup
+      - id: list
+        shell: bash
+        run: |
+          parts=$(.venv/bin/python -m tests.nightly --names | jq -c '. - ["fuzz-total"]')
+          echo "parts=$parts" >> "$GITHUB_OUTPUT"
+
+  part:
+    name: ${{ matrix.part }}
+    needs: list
+    runs-on: ubuntu-24.04
+    timeout-minutes: 70
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.list.outputs.parts) }}
+    env:
+      PART: ${{ matrix.part }}
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # The upgrades start from earlier commits.
+      - uses: ./.github/actions/setup
+      - if: matrix.part == 'clients'
+        uses: mamba-org/setup-micromamba@v2
+      - if: matrix.part == 'clients'
+        run: make client-tools PYTHON=python
+      - if: startsWith(matrix.part, 'tests-')
+        run: make drivers
+      # Network namespaces and small file systems need root. Docker's rules would drop the packets between the nodes.
+      - run: |
+          sudo iptables -P FORWARD ACCEPT
+          sudo env "PATH=$PATH" .venv/bin/python -m tests.nightly "$PART" --seed "$SEED"
+      - if: always()
+        uses: actions/upload-artifact@v7
+        with:
+          name: part-${{ matrix.part }}
+          path: build/nightly/${{ env.SEED }}/${{ matrix.part }}.*
+          overwrite: true
+
+  report:
+    needs: part
+    if: ${{ !cancelled() }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/setup
+      - uses: actions/download-artifact@v8
+        with:
+          pattern: part-*
+          merge-multiple: true
+          path: build/nightly/${{ env.SEED }}
+      # This part adds up the results of others. The report shows whether it has failed.
+      - run: .venv/bin/python -m tests.nightly fuzz-total --seed "$SEED" || true
+      - shell: bash
+        run: .venv/bin/python -m tests.nightly --report --seed "$SEED" | sed 's/^/    /' | tee "$GITHUB_STEP_SUMMARY"
+
+  coverage:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/setup
+      - run: make coverage
+      - uses: actions/upload-artifact@v7
+        with:
+          name: coverage
+          path: |
+            build/coverage/html
+            build/coverage/report.txt
