@@ -12,7 +12,8 @@ import psutil
 
 from benchmarks import clicks, engines, hits
 from benchmarks.common import Claim
-from harness.processes import Cluster, Node
+from harness.installs import InstalledCluster
+from harness.processes import Node
 
 RUNS = 5
 QUERIES = {
@@ -39,7 +40,10 @@ def load(node: Node, rows: int) -> None:
 
 
 def _measure_cpu(size: int) -> dict[str, float]:
-    with tempfile.TemporaryDirectory(prefix="bench-") as directory, Cluster(Path(directory), size=size) as cluster:
+    with (
+        tempfile.TemporaryDirectory(prefix="bench-") as directory,
+        InstalledCluster(Path(directory), size=size) as cluster,
+    ):
         first, found = cluster.nodes[0], {}
         load(first, clicks.ROWS)
         ours, processes = (

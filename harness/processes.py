@@ -50,7 +50,7 @@ class SqlError(Exception):
 class Node(launcher.Node):
     """A node that can also be forked, run under another command, queried and killed."""
 
-    #: The tests set this to start nodes faster. The demo and the benchmarks start them as users do.
+    #: The tests set this to start nodes faster. The demo starts them as users do.
     fork_servers: ClassVar[ForkServers | None] = None
 
     #: A command prefix that runs the node somewhere else, such as ``ip netns exec …``.
@@ -126,6 +126,10 @@ class Cluster(launcher.Cluster):
     nodes: list[Node] = field(default_factory=list)
     #: Forked nodes stay in the process group of the test run, where a guardian could not reach them.
     is_guarded: bool = field(default_factory=lambda: Node.fork_servers is None)
+
+    def node(self, number: int) -> Node:
+        """Return the node with this index, counting around in a cluster that has fewer."""
+        return self.nodes[number % len(self.nodes)]
 
     def master(self) -> Node:
         """Return the current master."""
