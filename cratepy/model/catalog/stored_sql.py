@@ -2,7 +2,7 @@
 
 Stored SQL is the text that its author wrote, and psql would read some of it differently: it nests comments, takes
 ``:name`` for a variable, and knows other white space and other characters in names. So the text is never copied. It is
-parsed into a tree of tokens and brackets, and each token is printed in a form that has one reading (decision 0068). The
+parsed into a tree of tokens and brackets, and each token is printed in a form that has one reading (decision 0055). The
 author's spelling and line breaks are kept, because the names of output columns depend on the spelling.
 """
 
