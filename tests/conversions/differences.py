@@ -86,7 +86,7 @@ DIFFERENCES = (
     ),
     Difference(
         "CSV and text parameters",
-        "All values are text there, so a guessed number or boolean also takes `1.10`, `TRUE` and spaces around them.",
+        "All values are text there, so an inferred number or boolean also takes `1.10`, `TRUE` and spaces around them.",
         ("CSV", "text parameters"),
         "guessed (bigint|double precision|boolean)",
         _spelled(" 7 ", "1.10", "TRUE", "t"),

@@ -99,7 +99,7 @@ def test_exports_are_loaded_again(node, readings, tmp_path):
 
 
 def test_a_guessed_type_widens_or_refuses(node, tmp_path):
-    (*accepted, refused), copying = sql_blocks("guessed-types.md")
+    (*accepted, refused), copying = sql_blocks("inferred-types.md")
     run(node, accepted, tmp_path)
     with pytest.raises(SqlError, match="n/a"):
         node.sql(refused)
