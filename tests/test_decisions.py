@@ -31,7 +31,9 @@ def test_each_decision_has_a_number_of_its_own() -> None:
 
 
 def test_pages_and_sources_refer_only_to_decisions_that_exist() -> None:
-    sources = [path for folder in ("cratepy", "tests", "harness", "benchmarks") for path in (ROOT / folder).rglob("*.py")]
+    sources = [
+        path for folder in ("cratepy", "tests", "harness", "benchmarks") for path in (ROOT / folder).rglob("*.py")
+    ]
     assert [
         f"{path.relative_to(ROOT)}: {reference}"
         for path in (*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *sources)
