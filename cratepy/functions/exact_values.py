@@ -1,6 +1,6 @@
-"""Enforces the rule that a type which cratepy guessed never changes a value.
+"""Enforces the rule that an inferred type never changes a value.
 
-Every ingestion path calls :func:`keep_value` before it stores a value under a guessed type. Types that a user declared
+Every ingestion path calls :func:`keep_value` before it stores a value under an inferred type. Declared types
 use the casts of :mod:`cratepy.types.casts` instead. Decision 0037.
 
 A *raw value* is a decoded JSON value (None, bool, int, float, str, list, dict) or a ``Decimal``. Its Python type is
@@ -84,7 +84,7 @@ def keep_value(value: Any, data_type: DataType) -> Any:
 
     The value is a Python value as parsed from JSON or text, not yet cast to a SQL type. NeedsDouble means that the type
     is an integer but the value needs a double. The caller handles objects key by key, because it knows which of their
-    types are guessed.
+    types are inferred.
     """
     if value is None:
         return None
@@ -176,7 +176,7 @@ def respell(value: Any, data_type: DataType) -> Any:
 
 def respelling_warning(column: str, keys: tuple[str, ...], data_type: DataType) -> str:
     """Return the warning that `respell` has changed values of a column or key."""
-    return f"Values of another type were cast to {data_type.name}, the guessed type of {subcolumn_path(column, *keys)}"
+    return f"Values of another type were cast to {data_type.name}, the inferred type of {subcolumn_path(column, *keys)}"
 
 
 def has_raw_form(data_type: DataType) -> bool:
@@ -220,11 +220,11 @@ def holds_large_integers(array: pa.Array) -> bool:
 def changed_value_error(
     column: str, keys: tuple[str, ...], value: Any, data_type: DataType, reason: str
 ) -> ConversionError:
-    """Build the error for a value that a guessed type would change."""
+    """Build the error for a value that an inferred type would change."""
     what = f"object element `{keys[-1]}` with value" if keys else "value"
     return ConversionError(
         f"Cannot cast {what} `{format_for_message(value)}` to type `{data_type.name}`: "
-        f"the type of column {subcolumn_path(column, *keys)} was guessed, and {reason}"
+        f"the type of column {subcolumn_path(column, *keys)} was inferred, and {reason}"
     )
 
 

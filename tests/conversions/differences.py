@@ -22,7 +22,7 @@ class Difference(NamedTuple):
     where: str
     what: str
     routes: tuple[str, ...]
-    #: A pattern for the column's type, which starts with "guessed" if it was.
+    #: A pattern for the column's type, which starts with "inferred" if it was.
     column: str
     applies: Callable[[DataType, Any], bool]
 
@@ -88,7 +88,7 @@ DIFFERENCES = (
         "CSV and text parameters",
         "All values are text there, so an inferred number or boolean also takes `1.10`, `TRUE` and spaces around them.",
         ("CSV", "text parameters"),
-        "guessed (bigint|double precision|boolean)",
+        "inferred (bigint|double precision|boolean)",
         _spelled(" 7 ", "1.10", "TRUE", "t"),
     ),
     Difference(

@@ -143,15 +143,15 @@ USER_TYPES = ("CREATE TYPE mood AS ENUM ('sad', 'glad')", "CREATE TYPE pair AS (
 _SMALL_INTEGERS = INTEGERS._replace(edges=[0, -1, 2**31], draw=lambda chance: chance.randrange(-(2**53), 2**53))
 _WHOLE_DOUBLES = Values(DOUBLE, [2.0, -0.0], lambda chance: float(chance.randrange(1000)))
 
-_GUESSED_INTEGER_TEXTS = _texts(f"+5|007| 7 |0x1F|1_000|{2**63}|x", _SMALL_INTEGERS.draw)
-_GUESSED_FLOAT_TEXTS = _texts("1.10|007.5|1e400|9007199254740993|NaN|x", lambda chance: chance.random() + 1)
-_GUESSED_BOOLEAN_TEXTS = _texts("TRUE|t|1|x", lambda chance: chance.choice(("true", "false")))
+_INFERRED_INTEGER_TEXTS = _texts(f"+5|007| 7 |0x1F|1_000|{2**63}|x", _SMALL_INTEGERS.draw)
+_INFERRED_FLOAT_TEXTS = _texts("1.10|007.5|1e400|9007199254740993|NaN|x", lambda chance: chance.random() + 1)
+_INFERRED_BOOLEAN_TEXTS = _texts("TRUE|t|1|x", lambda chance: chance.choice(("true", "false")))
 
-#: For each guessed type, the literal that it is guessed from, and its values. None of them widens the type.
-GUESSED: dict[str, tuple[str, tuple[Values, ...]]] = {
-    "guessed bigint": ("1", (_GUESSED_INTEGER_TEXTS, _SMALL_INTEGERS, _WHOLE_DOUBLES, BOOLEANS)),
-    "guessed double precision": ("1.5", (_GUESSED_FLOAT_TEXTS, INTEGERS, DOUBLES)),
-    "guessed text": ("'a'", (WORDS, INTEGERS, DOUBLES, BOOLEANS, TIMESTAMPS, DATES)),
-    "guessed boolean": ("true", (_GUESSED_BOOLEAN_TEXTS, BOOLEANS, INTEGERS)),
-    "guessed array": ("[1]", (INTEGER_LISTS,)),
+#: For each inferred type, the literal that it is inferred from, and its values. None of them widens the type.
+INFERRED: dict[str, tuple[str, tuple[Values, ...]]] = {
+    "inferred bigint": ("1", (_INFERRED_INTEGER_TEXTS, _SMALL_INTEGERS, _WHOLE_DOUBLES, BOOLEANS)),
+    "inferred double precision": ("1.5", (_INFERRED_FLOAT_TEXTS, INTEGERS, DOUBLES)),
+    "inferred text": ("'a'", (WORDS, INTEGERS, DOUBLES, BOOLEANS, TIMESTAMPS, DATES)),
+    "inferred boolean": ("true", (_INFERRED_BOOLEAN_TEXTS, BOOLEANS, INTEGERS)),
+    "inferred array": ("[1]", (INTEGER_LISTS,)),
 }

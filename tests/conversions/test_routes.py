@@ -1,6 +1,6 @@
 """A value means the same on every route: it is stored as the same value, or refused, as when it is a literal.
 
-Edge values and random values of every type go into declared and guessed columns. Most fast paths give up a whole batch
+Edge values and random values of every type go into declared and inferred columns. Most fast paths give up a whole batch
 for one odd value, so the edge values are also sent alone. The long form sends more than a million values.
 """
 
@@ -23,7 +23,7 @@ from cratepy.types.registry import DEFINITIONS
 from tests import effort
 from tests.conversions.differences import DIFFERENCES, Difference
 from tests.conversions.routes import ROUTES, Sending, by_arrow, by_literals, by_rewrite, open_session, run
-from tests.conversions.samples import DECLARED, GUESSED, USER_TYPES, Values
+from tests.conversions.samples import DECLARED, INFERRED, USER_TYPES, Values
 
 REFUSED = "refused"
 PAGE_ROWS = 20_000
@@ -63,7 +63,7 @@ async def create_table(session: Session, table: str, column: str) -> None:
         return
     options = "CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')"
     await run(session, f"CREATE TABLE {table} (k BIGINT PRIMARY KEY, o OBJECT(DYNAMIC)) {options}")
-    literal = GUESSED[column][0]
+    literal = INFERRED[column][0]
     await run(session, f"INSERT INTO {table} (k, v, o) VALUES (-1, {literal}, {{v = {literal}}})")
 
 
@@ -74,7 +74,7 @@ async def compare_routes(
     first = next(keys)
     table, chance, sent = f"t{first}", Random(column), []
     await create_table(session, table, column)
-    for values in DECLARED.get(column) or GUESSED[column][1]:
+    for values in DECLARED.get(column) or INFERRED[column][1]:
         to = Sending(session, folder, table, values.source, [])
         for batch in await make_batches(to, column, values, chance):
             keys_by_route: list[dict[str, int]] = [{} for _ in batch]
@@ -119,7 +119,7 @@ def test_a_value_has_the_same_outcome_on_every_route(tmp_path: Path) -> None:
             # Literals are cast by the interpreter, so the query is left to the engine.
             for statement in (*USER_TYPES, "SET closed_access_paths = 'few_rows'"):
                 await run(session, statement)
-            for column in (*DECLARED, *GUESSED):
+            for column in (*DECLARED, *INFERRED):
                 faults.extend(await compare_routes(session, tmp_path, column, keys, used))
 
     trio.run(main)

@@ -99,16 +99,16 @@ async def test_a_declared_integer_counts_the_times_of_arrow(session: Session, fo
 
 
 @in_session
-async def test_a_guessed_time_of_day_refuses_a_date_or_an_offset(session: Session, folder: Path) -> None:
+async def test_an_inferred_time_of_day_refuses_a_date_or_an_offset(session: Session, folder: Path) -> None:
     await create(session)
     assert [await insert(session, key, value) for key, value in enumerate((MOMENT.time(), "10:00"))] == [[], []]
     for value in (MOMENT, str(MOMENT), "10:00:00+02"):
-        assert "was guessed" in (await insert(session, 2, value))[0]
+        assert "was inferred" in (await insert(session, 2, value))[0]
     assert await read(session) == ["03:04:05.123456", "10:00:00"]
 
 
 @in_session
-async def test_a_guessed_number_takes_the_last_bound_of_a_histogram(session: Session, folder: Path) -> None:
+async def test_an_inferred_number_takes_the_last_bound_of_a_histogram(session: Session, folder: Path) -> None:
     for first in ("1", "0.5"):
         await create(session)
         await run(session, f"INSERT INTO t (k, v) VALUES (0, {first})")
@@ -125,7 +125,7 @@ async def test_a_file_function_casts_an_exact_spelling_and_warns(session: Sessio
     query = f"SELECT n, o['b'] FROM read_json('{path}', sample_size => 1)"
     result = await session.execute(await session.compile(query))
     assert await collect_rows(result) == [(1, True), (503, False)]
-    assert "Values of another type were cast to bigint, the guessed type of n" in result.warnings
+    assert "Values of another type were cast to bigint, the inferred type of n" in result.warnings
 
 
 @in_session

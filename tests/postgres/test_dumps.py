@@ -118,7 +118,7 @@ def test_dump_of_own_features_restores_them_with_every_acknowledged_row(cluster,
     session = connect(1, dbname="own")
     assert describe(session) == before
 
-    # Guessed types still widen, the check still has CrateDB's meaning, and sequences go on.
+    # Inferred types still widen, the check still has CrateDB's meaning, and sequences go on.
     added = (
         "INSERT INTO events (id, ts, body, extra) VALUES (4, '2024-01-01', {n = 1.5}, 2.5) RETURNING body['n'], extra"
     )

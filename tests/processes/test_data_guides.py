@@ -1,4 +1,4 @@
-"""The examples on the pages about files, exports, guessed types and blobs do what the pages say."""
+"""The examples on the pages about files, exports, inferred types and blobs do what the pages say."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_exports_are_loaded_again(node, readings, tmp_path):
     assert node.sql("SELECT count(*) FROM readings WHERE sensor IS NULL AND value = 21")["rows"] == [[4]]
 
 
-def test_a_guessed_type_widens_or_refuses(node, tmp_path):
+def test_an_inferred_type_widens_or_refuses(node, tmp_path):
     (*accepted, refused), copying = sql_blocks("inferred-types.md")
     run(node, accepted, tmp_path)
     with pytest.raises(SqlError, match="n/a"):

@@ -167,7 +167,7 @@ def test_files_with_finer_times_get_microsecond_columns(cluster: Cluster, tmp_pa
         pq.write_table(pa.table({"ts": pa.array(times, pa.timestamp(unit, "UTC"))}), tmp_path / f"{unit}.parquet", 1)
     expected = [[1767225600000.001], [1767225600001.001]]
     for number, name in enumerate(("t.csv", "t.json", "us.parquet", "ns.parquet")):
-        read, table = f"read_{name.partition('.')[2]}('{tmp_path}/{name}')", f"us_guessed_{number}"
+        read, table = f"read_{name.partition('.')[2]}('{tmp_path}/{name}')", f"us_inferred_{number}"
         assert node.sql(f"SELECT ts FROM {read} WHERE ts > '2026-01-01' ORDER BY ts")["rows"] == expected
         assert node.sql(f"SELECT ts FROM {read} WHERE ts = '{texts[1]}'")["rows"] == expected[:1]
         node.sql(f"CREATE TABLE {table} AS SELECT * FROM {read}")

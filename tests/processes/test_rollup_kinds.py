@@ -199,8 +199,8 @@ def test_the_owner_of_a_view_must_still_read_the_joined_table(client, cluster):
 
 def test_create_says_why_a_join_or_a_bucket_is_not_incremental(client):
     create_views(client, JOINS[:1])
-    client.run("CREATE TABLE guessed (v INT) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
-    client.run("INSERT INTO guessed (v, t) VALUES (1, 1)")
+    client.run("CREATE TABLE inferred (v INT) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
+    client.run("INSERT INTO inferred (v, t) VALUES (1, 1)")
     joined = "FROM readings r JOIN devices d ON d.id = r.device"
     for number, (query, words) in enumerate(
         (
@@ -212,14 +212,14 @@ def test_create_says_why_a_join_or_a_bucket_is_not_incremental(client):
             (f"SELECT {DAY}, count(*) FROM readings r FULL JOIN devices d ON d.id = device GROUP BY 1", "FULL"),
             (f"SELECT {DAY}, count(*) {joined} GROUP BY 1 OFFSET 0", "LIMIT"),
             ("SELECT time_bucket('1 week', b) AS b, count(*) FROM v0 GROUP BY 1", "whose rows change"),
-            ("SELECT time_bucket(10, t) AS b, count(*) FROM guessed GROUP BY 1", "was guessed"),
+            ("SELECT time_bucket(10, t) AS b, count(*) FROM inferred GROUP BY 1", "was inferred"),
             ("SELECT time_bucket('7 hours', ts)::date AS b, count(*) FROM readings GROUP BY 1", "does not group by"),
             ("SELECT time_bucket('1 day', ts, 'Asia/Tokyo')::date AS b FROM readings GROUP BY 1", "does not group by"),
         )
     ):
         client.run(f"CREATE MATERIALIZED VIEW full{number} CLUSTERED INTO 1 SHARDS AS {query} WITH NO DATA")
         assert words in client.notices[-1], query
-    client.run("DROP TABLE guessed CASCADE")
+    client.run("DROP TABLE inferred CASCADE")
 
 
 def test_expired_buckets_are_kept_and_joined_to_the_current_devices(client, retention):  # noqa: F811

@@ -9,7 +9,7 @@ All fixtures were made by killing the nodes.
 - ``nodes_5``: a single node with a disabled subscription, and its repository.
 - ``nodes_6``: objects from CREATE TYPE, FUNCTION, SERVER and BLOB TABLE, and a vector index.
 - ``nodes_7``: sketches of distinct values.
-- ``nodes_8``: marked guessed types, integers of widened columns in a segment and in the translog, and kept conflicting
+- ``nodes_8``: marked inferred types, integers of widened columns in a segment and in the translog, and kept conflicting
   values.
 - ``nodes_9``: a translog of format 2, with compressed records and a tuple row that holds an object.
 - ``nodes_10``: timestamps with microseconds and intervals, beside a table that release 0.1 made with ``TIMESTAMP(6)``.
@@ -159,7 +159,7 @@ def test_stored_sketches_are_counted_together_with_new_ones(tmp_path: Path) -> N
         assert [count for (count,) in counts] == pytest.approx([1000, 1000], rel=0.2)
 
 
-def test_guessed_types_stay_guessed_and_widened_columns_keep_their_integers(tmp_path: Path) -> None:
+def test_inferred_types_stay_inferred_and_widened_columns_keep_their_integers(tmp_path: Path) -> None:
     cluster, _ = _cluster_of(FIXTURES / "nodes_8.tar.gz", tmp_path)
     del cluster.nodes[1:]
     (node,) = cluster.nodes
@@ -168,7 +168,7 @@ def test_guessed_types_stay_guessed_and_widened_columns_keep_their_integers(tmp_
         node.sql("INSERT INTO t (id, o) VALUES (4, {whole = 0.5, declared = 0.5})")
         node.sql('INSERT INTO logs VALUES (3, {"http.status" = false})')
         for column, value in (("large", "0.5"), ("s", "{a = 1}")):
-            with pytest.raises(SqlError, match=f"the type of column {column} was guessed"):
+            with pytest.raises(SqlError, match=f"the type of column {column} was inferred"):
                 node.sql(f"INSERT INTO t (id, {column}) VALUES (5, {value})")
         node.sql("REFRESH TABLE t, logs")
         assert node.sql("SELECT n, a, o['k'], o['whole'], o['declared'], large FROM t ORDER BY id")["rows"] == [

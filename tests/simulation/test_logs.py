@@ -20,7 +20,7 @@ from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 KEEP = '"mapping.keep_conflicts" = true'
 KEYS = ("http.method", "app.kubernetes.io/name", "@timestamp", "_id", "a b", "t[0]", "x']['y", ".hidden", "", "é\\")
 FIRST = {"n": 1, "d": 0.5, "s": "x", "b": True, "o": {"a": 1, "l": [1]}, "l": [1], "os": [{"a": 1}]}
-#: For each key of FIRST, values that its guessed type cannot hold.
+#: For each key of FIRST, values that its inferred type cannot hold.
 CONFLICTS: dict[str, list[Any]] = {
     "n": ["5", True, {"a": 1}, [1]],
     "d": ["0.5", 2**53 + 1],

@@ -349,17 +349,17 @@ def test_a_constraint_is_removed_if_its_node_dies_before_the_second_check(change
 def test_a_rewrite_ends_if_it_is_cancelled_or_its_column_changes(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         await create_table(node)
-        await run(node, "UPDATE t SET guessed = k")
+        await run(node, "UPDATE t SET inferred = k")
         async with rewriting(node, "ADD PRIMARY KEY (k)") as nursery:
             nursery.cancel_scope.cancel()
         for other, message in (
-            ("UPDATE t SET guessed = 0.5 WHERE k = 1", 'changed the definition of column "guessed"'),
+            ("UPDATE t SET inferred = 0.5 WHERE k = 1", 'changed the definition of column "inferred"'),
             ("ALTER TABLE t SET (number_of_shards = 2)", "cancelled it"),
             ("DROP TABLE t", "was dropped"),
         ):
             assert_no_mirror_is_left(node)
             with pytest.raises(ResizeFailed, match=message):
-                async with rewriting(node, "ALTER guessed TYPE TEXT"):
+                async with rewriting(node, "ALTER inferred TYPE TEXT"):
                     await node.sql(other)
         assert not node.cluster.state.tables
 

@@ -82,13 +82,13 @@ def test_stored_and_cached_integers_are_read_as_doubles_before_and_after_a_merge
 def test_declared_columns_and_keys_keep_their_casts(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         await create_table(node)
-        await node.sql("INSERT INTO t (id, o) VALUES (1, {guessed = {k = 1}})")
-        await node.sql("ALTER TABLE t ADD COLUMN o['guessed']['added'] BIGINT, ADD COLUMN added BIGINT")
+        await node.sql("INSERT INTO t (id, o) VALUES (1, {inferred = {k = 1}})")
+        await node.sql("ALTER TABLE t ADD COLUMN o['inferred']['added'] BIGINT, ADD COLUMN added BIGINT")
         await node.sql(
-            "INSERT INTO t (id, added, o) VALUES (2, '007', {declared = 1.5, guessed = {k = 1.5, added = 1.5}})"
+            "INSERT INTO t (id, added, o) VALUES (2, '007', {declared = 1.5, inferred = {k = 1.5, added = 1.5}})"
         )
         assert await fetch(node, "SELECT added, o FROM t WHERE id = 2") == [
-            (7, {"declared": 1, "guessed": {"k": 1.5, "added": 1}})
+            (7, {"declared": 1, "inferred": {"k": 1.5, "added": 1}})
         ]
 
     run_local_script(script, tmp_path)
@@ -124,7 +124,7 @@ def test_a_large_integer_racing_with_a_fraction_is_decided_by_which_reaches_the_
                 await node.sql(waiting.pop())
             return await submit(command)
 
-        with mock.patch.object(node.cluster, "submit", overtaken), pytest.raises(ConversionError, match="was guessed"):
+        with mock.patch.object(node.cluster, "submit", overtaken), pytest.raises(ConversionError, match="was inferred"):
             await node.sql(f"INSERT INTO t {ROW.format(3, slower)}")
         assert await fetch(node, f"SELECT {PLACES} FROM t WHERE id IN (2, 3)") == [places(faster)]
 

@@ -30,7 +30,7 @@ async def create_table(node: Process | LocalNode, clauses: str = "", settings: s
         "CREATE TABLE t (id INT, d INT, v INT, w INT, o OBJECT, PRIMARY KEY (id, d)) CLUSTERED INTO 1 SHARDS "
         f"{clauses} WITH (column_policy = 'dynamic', number_of_replicas = 0{settings})"
     )
-    await node.sql("INSERT INTO t (id, d, v, w, guessed) VALUES (1, 0, 1, 1, 1)")
+    await node.sql("INSERT INTO t (id, d, v, w, inferred) VALUES (1, 0, 1, 1, 1)")
     await node.sql("REFRESH TABLE t")
 
 
@@ -39,10 +39,10 @@ def test_values_of_new_columns_keys_and_types_survive_every_kind_of_update(claus
     async def script(node: LocalNode) -> None:
         for change, drops in product(CHANGES, ((), ("ALTER TABLE t DROP COLUMN w",))):
             await create_table(node, clauses)
-            fill = "UPDATE t SET added = 5, dynamic = 6, o['k'] = 7, guessed = 0.5 WHERE id = 1 AND d = 0"
+            fill = "UPDATE t SET added = 5, dynamic = 6, o['k'] = 7, inferred = 0.5 WHERE id = 1 AND d = 0"
             with before_first_read(node, "ALTER TABLE t ADD COLUMN added INT", *drops, fill):
                 await node.sql(change)
-            assert await fetch(node, f"SELECT v, added, dynamic, o['k'], guessed {ROW}") == [(2, 5, 6, 7, 0.5)], change
+            assert await fetch(node, f"SELECT v, added, dynamic, o['k'], inferred {ROW}") == [(2, 5, 6, 7, 0.5)], change
 
     run_local_script(script, tmp_path)
 
@@ -75,7 +75,7 @@ def test_a_handler_node_that_does_not_know_a_column_yet_keeps_its_value(clauses:
 
 def test_a_statement_fails_if_a_column_that_it_uses_is_dropped_or_renamed(tmp_path: Path) -> None:
     swap = [f"ALTER TABLE t RENAME COLUMN {old} TO {new}" for old, new in (("v", "x"), ("w", "v"), ("x", "w"))]
-    drop, touch = "ALTER TABLE t DROP COLUMN w", "UPDATE t SET guessed = 0.5 WHERE id = 1 AND d = 0"
+    drop, touch = "ALTER TABLE t DROP COLUMN w", "UPDATE t SET inferred = 0.5 WHERE id = 1 AND d = 0"
 
     async def script(node: LocalNode) -> None:
         for change, others, message in (

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import msgspec
 
 from cratepy.errors import RestoreIncompatible
-from cratepy.model.catalog.guessed_types import is_guessed_at, is_widening, may_reference
+from cratepy.model.catalog.guessed_types import is_inferred_at, is_widening, may_reference
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.routing import clustered_position, routing_column
@@ -155,7 +155,7 @@ def _can_read_as(current: DataType, saved: DataType, column: ColumnDefinition, k
     if current == saved or saved.kind == TypeKind.UNDEFINED:
         return True
     if is_widening(saved, current):
-        return is_guessed_at(column, keys) and keys not in column.large_integers
+        return is_inferred_at(column, keys) and keys not in column.large_integers
     if current.element is not None and saved.element is not None and current.kind == saved.kind == TypeKind.ARRAY:
         return _can_read_as(current.element, saved.element, column, keys)
     if current.kind == saved.kind == TypeKind.OBJECT and current.policy == saved.policy:

@@ -29,9 +29,9 @@ from cratepy.model.catalog.catalog_objects import ForeignTable
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.guessed_types import (
     find_widening_obstacle,
-    is_guessed_at,
+    is_inferred_at,
     is_widening,
-    mark_as_guessed,
+    mark_as_inferred,
     types_by_keys,
 )
 from cratepy.model.catalog.names import RelationName
@@ -159,7 +159,7 @@ def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
     """Merge the command's columns, sub-columns, indexes and constraints into the table's definition, and return the new
     state.
     """
-    if not command.is_guessed:
+    if not command.is_inferred:
         _check_not_rewritten(state, command.table_uuid)
     table = state.current(command.table_uuid)
     if table is None:
@@ -172,9 +172,9 @@ def add_columns(state: ClusterState, command: AddColumns) -> ClusterState:
         known = position.get(column.name)
         if known is None:
             position[column.name] = len(columns) + len(added)
-            added.append(_with_large_integers(mark_as_guessed(column), command) if command.is_guessed else column)
+            added.append(_with_large_integers(mark_as_inferred(column), command) if command.is_inferred else column)
         elif known < len(columns):
-            if not command.is_guessed and _describe_values(columns[known]) != _describe_values(column):
+            if not command.is_inferred and _describe_values(columns[known]) != _describe_values(column):
                 raise VersionConflict(f"Another statement has added column '{column.name}' at the same time")
             columns[known] = _extend_column(definition, columns[known], column.type, command)
     for column in command.object_fields:
@@ -232,16 +232,18 @@ def _extend_column(
     widened = {
         keys
         for name, keys in command.widened
-        if name == column.name and is_guessed_at(column, keys) and not find_widening_obstacle(definition, column, keys)
+        if name == column.name and is_inferred_at(column, keys) and not find_widening_obstacle(definition, column, keys)
     }
     grown = replace(column, type=_merge_types(column, (), column.type, new, widened))
-    if not command.is_guessed:
+    if not command.is_inferred:
         return grown
     known = {keys for keys, data_type in types_by_keys(column.type) if not is_undetermined(data_type)}
-    known.update(column.guessed_keys)
+    known.update(column.inferred_keys)
     added = tuple(keys for keys, _ in types_by_keys(grown.type) if keys and keys not in known)
     grown = replace(
-        grown, is_guessed=column.is_guessed or is_undetermined(column.type), guessed_keys=(*column.guessed_keys, *added)
+        grown,
+        is_inferred=column.is_inferred or is_undetermined(column.type),
+        inferred_keys=(*column.inferred_keys, *added),
     )
     return _with_large_integers(grown, command)
 
@@ -269,7 +271,7 @@ def _merge_types(column: ColumnDefinition, keys: Keys, known: DataType, new: Dat
         return known
     if known.kind == TypeKind.UNDEFINED or (keys in widened and is_widening(known, new)):
         return new
-    if is_widening(new, known) and is_guessed_at(column, keys):
+    if is_widening(new, known) and is_inferred_at(column, keys):
         # The writer has not seen the widening yet. It converts its rows again to the type that it gets back.
         return known
     if known.kind == TypeKind.ARRAY and new.kind == TypeKind.ARRAY:

@@ -202,13 +202,13 @@ def _build_command(
     widened: Collection[tuple[str, Keys]],
     large_integers: Collection[tuple[str, Keys]],
 ) -> AddColumns:
-    wanted = [ColumnDefinition(oid=0, name=name, type=kind, is_guessed=True) for name, kind in grown.items()]
+    wanted = [ColumnDefinition(oid=0, name=name, type=kind, is_inferred=True) for name, kind in grown.items()]
     known = {column.name for column in definition.columns}
     return AddColumns(
         table_uuid=definition.uuid,
         columns=tuple(column for column in wanted if column.name not in known),
         object_fields=tuple(column for column in wanted if column.name in known),
-        is_guessed=True,
+        is_inferred=True,
         widened=tuple(widened),
         large_integers=tuple(sorted(large_integers)),
     )

@@ -1,6 +1,6 @@
-"""Finds the times that lose digits in a key or a guessed column with milliseconds, and words the warnings about them.
+"""Finds the times that lose digits in a key or an inferred column with milliseconds, and words the warnings about them.
 
-Two readings within one millisecond get the same key, so one of them is refused, skipped or overwritten. A guessed
+Two readings within one millisecond get the same key, so one of them is refused, skipped or overwritten. An inferred
 column refuses such times, unless they have become milliseconds on the way, as a driver's ``timestamp`` parameter does.
 """
 
@@ -47,9 +47,9 @@ def cut_key_warning(name: str) -> WarningText:
     )
 
 
-def cut_guess_warning(name: str) -> WarningText:
-    """Return the warning that values for a column with a guessed type lose their microseconds."""
+def cut_inferred_warning(name: str) -> WarningText:
+    """Return the warning that values for a column with an inferred type lose their microseconds."""
     return WarningText(
-        f"The type of column {name} was guessed and keeps only milliseconds, so further digits are cut off. "
+        f"The type of column {name} was inferred and keeps only milliseconds, so further digits are cut off. "
         "A column of type TIMESTAMP(6) keeps microseconds"
     )

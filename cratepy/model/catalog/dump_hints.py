@@ -5,7 +5,7 @@ type, followed by *hints*: comments that PostgreSQL skips and our grammar reads 
 
     body json /* cratepy column: OBJECT(DYNAMIC) AS ("n" BIGINT) */ /* cratepy guessed: [["n"]] */
 
-``column`` replaces the type and adds clauses, and ``guessed`` lists the paths whose types were guessed. ``table``, on
+``column`` replaces the type and adds clauses, and ``guessed`` lists the paths whose types were inferred. ``table``, on
 the first column, has the key, the named indexes, the layout and the settings. A materialized view has it before its
 query, after its time ``zone``. ``aggregate`` marks a function as one.
 """
@@ -68,8 +68,8 @@ def format_dumped_column(table: TableDefinition, column: ColumnDefinition) -> st
         kind = spell_out_type(column.declared_type)
         native = table_text.type_text(kind, 1, column.name, *table_text.subcolumn_clauses(table))
         text += format_hint("column", (text if is_undetermined(column.type) else native) + clauses)
-    if guessed := ((),) * column.is_guessed + column.guessed_keys:
-        text += format_hint("guessed", msgspec.json.encode(guessed).decode())
+    if inferred := ((),) * column.is_inferred + column.inferred_keys:
+        text += format_hint("guessed", msgspec.json.encode(inferred).decode())
     return text + format_hint("table", _format_table_hint(table)) if column == table.columns[0] else text
 
 

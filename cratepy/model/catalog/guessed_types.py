@@ -1,4 +1,4 @@
-"""Determines which types of a table were guessed from values, and which of them may still be widened.
+"""Determines which types of a table were inferred from values, and which of them may still be widened.
 
 A column, or an object key at any depth, is identified by the column's definition and a path of ``Keys``. Arrays add
 nothing to a path: the keys of an array of objects are those of its elements. See decision 0037.
@@ -33,48 +33,44 @@ _WHOLE_DIGITS_WANTED: Final = 18
 replace = msgspec.structs.replace
 
 
-def is_guessed_at(column: ColumnDefinition, keys: Keys) -> bool:
-    """Return True if the type of the key at this path, or of the column for an empty path, was guessed.
-
-    A guessed type was inferred from written values instead of being declared.
-    """
-    return keys in column.guessed_keys if keys else column.is_guessed
+def is_inferred_at(column: ColumnDefinition, keys: Keys) -> bool:
+    """Return True if the type of the key at this path, or of the column for an empty path, was inferred."""
+    return keys in column.inferred_keys if keys else column.is_inferred
 
 
 def takes_raw_values(column: ColumnDefinition | None) -> bool:
-    """Return True if values must reach the column without a cast, because it is new, has no type yet, or has a guessed
-    one.
+    """Return True if values must reach the column uncast, because it is new or its type is unknown or inferred.
 
     An object column is cast to its :func:`declared_type` instead.
     """
     return (
         column is None
         or is_undetermined(column.type)
-        or (column.is_guessed and innermost(column.type).kind != TypeKind.OBJECT)
+        or (column.is_inferred and innermost(column.type).kind != TypeKind.OBJECT)
     )
 
 
 def declared_type(column: ColumnDefinition, data_type: DataType, keys: Keys = ()) -> DataType:
-    """Return ``data_type``, the type at ``keys``, without the object keys whose types were guessed from data.
+    """Return ``data_type``, the type at ``keys``, without the object keys whose types were inferred from data.
 
     A cast to it leaves their values alone.
     """
-    if not column.guessed_keys:
+    if not column.inferred_keys:
         return data_type
     if data_type.element is not None:
         return array_of(declared_type(column, data_type.element, keys))
-    guessed = set(column.guessed_keys)
-    return _without_keys(data_type, keys, guessed)
+    inferred = set(column.inferred_keys)
+    return _without_keys(data_type, keys, inferred)
 
 
-def _without_keys(data_type: DataType, keys: Keys, guessed: set[Keys]) -> DataType:
-    """Return the type at path ``keys`` without the object fields whose paths are in ``guessed``."""
+def _without_keys(data_type: DataType, keys: Keys, inferred: set[Keys]) -> DataType:
+    """Return the type at path ``keys`` without the object fields whose paths are in ``inferred``."""
     if data_type.element is not None:
-        return array_of(_without_keys(data_type.element, keys, guessed))
+        return array_of(_without_keys(data_type.element, keys, inferred))
     fields = (
-        Field(field.name, _without_keys(field.type, (*keys, field.name), guessed))
+        Field(field.name, _without_keys(field.type, (*keys, field.name), inferred))
         for field in data_type.fields
-        if (*keys, field.name) not in guessed
+        if (*keys, field.name) not in inferred
     )
     return replace(data_type, fields=tuple(fields)) if data_type.fields else data_type
 
@@ -86,20 +82,22 @@ def types_by_keys(data_type: DataType, keys: Keys = ()) -> Iterator[tuple[Keys, 
         yield from types_by_keys(field.type, (*keys, field.name))
 
 
-def mark_as_guessed(column: ColumnDefinition) -> ColumnDefinition:
-    """Return the column with its type and the types of all its keys marked as guessed."""
-    return replace(column, is_guessed=True, guessed_keys=tuple(keys for keys, _ in types_by_keys(column.type) if keys))
+def mark_as_inferred(column: ColumnDefinition) -> ColumnDefinition:
+    """Return the column with its type and the types of all its keys marked as inferred."""
+    return replace(
+        column, is_inferred=True, inferred_keys=tuple(keys for keys, _ in types_by_keys(column.type) if keys)
+    )
 
 
 def widen(data_type: DataType) -> DataType:
-    """Return the type that a guessed integer type widens to: double precision, inside the same number
+    """Return the type that an inferred integer type widens to: double precision, inside the same number
     of array levels.
     """
     return DOUBLE if data_type.element is None else array_of(widen(data_type.element))
 
 
 def is_widening(before: DataType, after: DataType) -> bool:
-    """Return True if a guessed type may change from ``before`` to ``after`` without a rewrite of its rows.
+    """Return True if an inferred type may change from ``before`` to ``after`` without a rewrite of its rows.
 
     An integer may become double precision, and a numeric may get more digits. The same holds for arrays of them.
     """
@@ -133,7 +131,7 @@ def find_widened(before: DataType, after: DataType) -> list[Keys]:
 
 
 def find_widening_obstacle(definition: TableDefinition, column: ColumnDefinition, keys: Keys) -> str | None:
-    """Return why a guessed type cannot be widened, as a clause of a message; None if it can."""
+    """Return why an inferred type cannot be widened, as a clause of a message; None if it can."""
     if keys in column.large_integers:
         return "it has held an integer that is too large for double precision"
     # The same SQL would give another result with a double: 7 / 2 is 3 for integers, and a time would be read as

@@ -47,7 +47,14 @@ class Identity(msgspec.Struct, frozen=True, gc=False):
     options: SequenceOptions
 
 
-class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+class ColumnDefinition(
+    msgspec.Struct,
+    frozen=True,
+    gc=False,
+    kw_only=True,
+    omit_defaults=True,
+    rename={"is_inferred": "is_guessed", "inferred_keys": "guessed_keys"},
+):
     """A top-level column. Sub-columns of an object column are the fields of its type."""
 
     #: A stable id, unique in the table and never reused. The column's physical name on disk is ``c<oid>``.
@@ -68,12 +75,12 @@ class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit
     #: The options of a geo_shape's tree, as SHOW CREATE TABLE prints them.
     index_options: tuple[tuple[str, str], ...] = ()
     has_columnstore: bool = True
-    #: True if the type was guessed from values, so it must never alter a value. See
+    #: True if the type was inferred from values, so it must never alter a value. See
     #: :mod:`cratepy.model.catalog.guessed_types`.
-    is_guessed: bool = False
-    #: The keys of its objects whose types were guessed.
-    guessed_keys: tuple[Keys, ...] = ()
-    #: The guessed integers that have been given a value beyond 2**53, and can therefore never be widened.
+    is_inferred: bool = False
+    #: The keys of its objects whose types were inferred.
+    inferred_keys: tuple[Keys, ...] = ()
+    #: The inferred integers that have been given a value beyond 2**53, and can therefore never be widened.
     large_integers: tuple[Keys, ...] = ()
     identity: Identity | None = None
     comment: str = ""
@@ -94,7 +101,7 @@ class ColumnDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit
     @property
     def may_be_varchar(self) -> bool:
         """True for a stored string column of which it is unknown whether it was declared as ``text`` or ``varchar``."""
-        is_declared = not self.is_guessed and self.generated_sql is None
+        is_declared = not self.is_inferred and self.generated_sql is None
         return self.is_varchar is None and is_declared and innermost(self.type) == TEXT
 
 

@@ -77,7 +77,9 @@ class DropPartitions(msgspec.Struct, frozen=True, tag_field="$", tag="drop_parti
     partitions: tuple[str, ...]
 
 
-class AddColumns(msgspec.Struct, frozen=True, tag_field="$", tag="add_columns", kw_only=True):
+class AddColumns(
+    msgspec.Struct, frozen=True, tag_field="$", tag="add_columns", kw_only=True, rename={"is_inferred": "is_guessed"}
+):
     """Adds top-level columns, and sub-columns of object columns (``object_fields`` has each such column with its new
     type).
 
@@ -93,9 +95,9 @@ class AddColumns(msgspec.Struct, frozen=True, tag_field="$", tag="add_columns", 
     analyzers: tuple[AnalyzerDefinition, ...] = ()
     #: CHECK constraints of the new columns.
     checks: tuple[CheckConstraint, ...] = ()
-    #: The new types were guessed by a write, and not declared by ALTER TABLE.
-    is_guessed: bool = False
-    #: The guessed integers that become double precision, and those that are about to get a value beyond 2**53.
+    #: The new types were inferred by a write, and not declared by ALTER TABLE.
+    is_inferred: bool = False
+    #: The inferred integers that become double precision, and those that are about to get a value beyond 2**53.
     widened: tuple[tuple[str, tuple[str, ...]], ...] = ()
     large_integers: tuple[tuple[str, tuple[str, ...]], ...] = ()
 

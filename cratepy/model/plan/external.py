@@ -18,7 +18,7 @@ from cratepy.types.data_types import DataType, Field
 BUCKET_OPTIONS: Final = ("protocol", "endpoint", "region", "access_key", "secret_key", "key", "sas_token")
 
 
-class FileCall(msgspec.Struct, frozen=True, kw_only=True):
+class FileCall(msgspec.Struct, frozen=True, kw_only=True, rename={"inferred_types": "guessed_types"}):
     """A call of ``read_csv(…)`` or a similar table function, as written in the statement."""
 
     uris: tuple[str, ...]
@@ -26,13 +26,13 @@ class FileCall(msgspec.Struct, frozen=True, kw_only=True):
     #: Explicitly declared types, by SQL column name.
     types: tuple[Field, ...] = ()
     #: Types inferred from an earlier file, such as those of a table that an upload created. They never alter a value.
-    guessed_types: tuple[Field, ...] = ()
+    inferred_types: tuple[Field, ...] = ()
     #: The number of rows from which the other types are inferred. None means all.
     sample_rows: int | None = None
     normalizes_names: bool = False
 
 
-class FileColumn(msgspec.Struct, frozen=True):
+class FileColumn(msgspec.Struct, frozen=True, rename={"is_inferred": "is_guessed"}):
     """A column of a file-backed table, with its type and how to read it."""
 
     name: str
@@ -40,7 +40,7 @@ class FileColumn(msgspec.Struct, frozen=True):
     source: str
     type: DataType
     #: True if the type was inferred. A value that conversion to the type would alter is then rejected.
-    is_guessed: bool = False
+    is_inferred: bool = False
     #: True if inference checked every value against the type, so the values need no second check.
     is_verified: bool = False
     #: True if a text column accepts only strings. Otherwise it accepts any value, as its JSON text.

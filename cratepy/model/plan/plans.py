@@ -788,7 +788,7 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     columns: tuple[OutputColumn, ...] | None
     parameter_types: tuple[DataType, ...]
     tag: str
-    #: The parameters whose only use is to be stored under a guessed type. Their values must not be cast before that.
+    #: The parameters whose only use is to be stored under an inferred type. Their values must not be cast before that.
     raw_parameters: frozenset[int] = frozenset()
     #: By parameter, the warning to give if its value has digits that its column in milliseconds loses.
     key_parameters: dict[int, str] = {}

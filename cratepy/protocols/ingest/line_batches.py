@@ -301,7 +301,7 @@ def _adapt_to_table(rows: pa.RecordBatch, table: TableDefinition) -> list[Adapte
 
 def _find_contested_names(rows: pa.RecordBatch, table: TableDefinition) -> tuple[list[str], set[str]]:
     """Return the fields whose column the time or a tag could want, and the tags that could be left without a column."""
-    declared = {one.name for one in table.columns if not (one.is_guessed or one.generated_sql)}
+    declared = {one.name for one in table.columns if not (one.is_inferred or one.generated_sql)}
     fields, has_tags = set(rows.schema.names).difference(_OWN_COLUMNS), table.column(_TAGS) is not None
     if has_tags and declared.isdisjoint(fields):
         return [], set()
@@ -342,7 +342,7 @@ def _place_time_and_tags(rows: pa.RecordBatch, table: TableDefinition) -> pa.Rec
     A table without the column ``tags`` needs a column for every tag. Return an error if a field has its name too.
     """
     given, has_tags = set(rows.schema.names), table.column(_TAGS) is not None
-    unfilled = [one for one in table.columns if not (one.is_guessed or one.generated_sql or one.name in given)]
+    unfilled = [one for one in table.columns if not (one.is_inferred or one.generated_sql or one.name in given)]
     if table.column(_TIME) is None and (others := [one.name for one in unfilled if one.type.is_timestamp]):
         rows = rows.rename_columns({_TIME: others[0]})
     declared = {one.name for one in unfilled}.difference(rows.schema.names)

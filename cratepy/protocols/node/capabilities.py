@@ -34,7 +34,7 @@ class Capability(IntEnum):
     TABLE_REWRITES = 7  # Rewrites tables to another schema, and answers ``table/earlier_writes``.
     DECLARED_VARCHAR = 7  # Keeps ``ColumnDefinition.is_varchar`` in the cluster state.
     LOW_PRECISIONS = 8  # Rounds to ``timestamp(0)`` to ``(2)``, and to the precision of a time or an interval.
-    DECIMAL_WIDENING = 8  # As master, gives a guessed numeric more digits.
+    DECIMAL_WIDENING = 8  # As master, gives an inferred numeric more digits.
     STAGED_SUBSCRIPTIONS = 8  # Knows the staging tables that replace subscribed tables and partitions.
     LEVEL_8_FUNCTIONS = 8  # Has the built-in functions that are in none of the lists in ``functions/``.
     MORE_ROLLUPS = 8  # Maintains rollups with joins, and with buckets of dates, integers and converted times.

@@ -52,7 +52,7 @@ def argument_types(arguments: Sequence[Any]) -> tuple[DataType | None, ...]:
 def get_target_types(compiled: CompiledStatement, suggested: Sequence[DataType | None]) -> tuple[DataType, ...]:
     """Return the types to convert the arguments to: normally the statement's parameter types.
 
-    A parameter that is written to a column whose type was guessed from earlier values gets UNDEFINED, so that its
+    A parameter that is written to a column whose type was inferred from earlier values gets UNDEFINED, so that its
     argument stays unconverted, unless ``suggested`` gives it a numeric (decimal) type.
     """
     if not compiled.raw_parameters:

@@ -98,24 +98,24 @@ async def _match_columns(
     """Return a query that reads the file's columns as the table's types, and the table's column for each.
 
     Columns are matched by name. ``types`` holds the types that the client chose, which win, and is extended in place. A
-    column whose type was guessed from earlier values is read so that no value changes.
+    column whose type was inferred from earlier values is read so that no value changes.
     """
     from cratepy.execution.external.files.formats.csv_header import match_table_columns
 
     described = await session.compile(_build_read_query(uri, options, {}))
     names = [column.name for column in described.columns or ()]
     targets = match_table_columns(names, [column.name for column in table.columns])
-    guessed: dict[str, str] = {}
+    inferred: dict[str, str] = {}
     for name, column in zip(names, map(table.column, targets), strict=True):
         if column is None or name in types or is_undetermined(column.type):
             continue
-        if column.is_guessed:
-            guessed[name] = _type_sql(column.type)
+        if column.is_inferred:
+            inferred[name] = _type_sql(column.type)
         elif column.type.kind in (TypeKind.TEXT, TypeKind.CHARACTER):
             types[name] = "text"
         else:
             types[name] = _type_sql(declared_type(column, column.type))
-    return _build_read_query(uri, options, types, guessed), list(targets)
+    return _build_read_query(uri, options, types, inferred), list(targets)
 
 
 def _type_sql(kind: DataType) -> str:
@@ -136,14 +136,14 @@ def _drop_untyped_keys(kind: DataType) -> DataType:
 
 
 def _build_read_query(
-    uri: str, options: dict[str, str], types: dict[str, str], guessed: dict[str, str] | None = None
+    uri: str, options: dict[str, str], types: dict[str, str], inferred: dict[str, str] | None = None
 ) -> str:
     """Return the ``SELECT * FROM read_file(…)`` text for an upload, with its options and column types."""
     given = "".join(
         f", {quoted_name(name)} => {quote_literal(value)}{'::bigint' * (name == 'sample_size')}"
         for name, value in options.items()
     )
-    for option, kinds in (("types", types), ("guessed_types", guessed or {})):
+    for option, kinds in (("types", types), ("guessed_types", inferred or {})):
         pairs = ", ".join(f"{quoted_name(name)} = {quote_literal(kind)}" for name, kind in kinds.items())
         given += f", {option} => {{{pairs}}}"
     return f"SELECT * FROM read_file('{uri}'{given})"

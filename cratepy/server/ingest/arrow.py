@@ -1,6 +1,6 @@
 """Serves ``POST /_upload/<table>`` with an Arrow IPC stream as the body.
 
-The types of a table that is created count as guessed. A later stream with wider values therefore widens a column or is
+The types of a table that is created count as inferred. A later stream with wider values therefore widens a column or is
 refused, and is never rounded.
 """
 

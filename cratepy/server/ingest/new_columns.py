@@ -90,7 +90,7 @@ def _find_too_wide(columns: dict[str, pa.Array], table: TableDefinition, count: 
 
     Return None if no row can have that many.
     """
-    declared = {column.name for column in table.columns if not column.is_guessed}
+    declared = {column.name for column in table.columns if not column.is_inferred}
     room = allowed_columns(table) - len(declared)
     own = [array for name, array in columns.items() if name not in declared]
     dynamic = [] if keeps_conflicts(table) else [one.name for one in table.columns if one.type.policy == "dynamic"]

@@ -374,10 +374,9 @@ class PreparedStatement:
         ]
 
     def _raw_decoder(self, position: int, data_type: DataType, *, is_binary: bool) -> Decoder | None:
-        """Return a lossless decoder for a text-format parameter that is written to a column with a guessed type.
+        """Return a lossless decoder for a text-format parameter that is written to a column with an inferred type.
 
-        A guessed type was inferred from earlier values. Return None for any other parameter, if the client declared its
-        type, or if the type needs no such decoder.
+        Return None for any other parameter, if the client declared its type, or if the type needs no such decoder.
         """
         assert self.compiled is not None
         is_raw = position in self.compiled.raw_parameters and self._declared_oid(position) in UNSPECIFIED_OIDS
@@ -444,7 +443,7 @@ def _get_client_visible_shape(columns: tuple[OutputColumn, ...] | None) -> list[
     """Return the names and types of the columns as a client sees them, or None if ``columns`` is None.
 
     A named type, such as an enum, is identified by its OID, so new labels do not count as a change. Neither do more
-    digits of a numeric, which a write can give to a guessed column: each value is sent with its own scale.
+    digits of a numeric, which a write can give to an inferred column: each value is sent with its own scale.
     """
     if columns is None:
         return None

@@ -18,7 +18,7 @@ async def find_column_types(
 ) -> tuple[DataType, ...]:
     """Return the types that the view's columns need for the rows that its query gives now.
 
-    Writes to a source table can add sub-columns and widen guessed types, and the view follows. Raise TypeMismatch if a
+    Writes to a source table can add sub-columns and widen inferred types, and the view follows. Raise TypeMismatch if a
     type has changed in any other way.
     """
     outputs, positions = await _describe_query(session, view)

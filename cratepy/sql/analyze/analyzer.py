@@ -95,7 +95,9 @@ def analyze(
     return Analysis(
         statement=statement,
         parameter_types=tuple(types),
-        raw_parameters=frozenset(i for i in context.guessed_parameters if context.parameter_uses.get(i) == 1),
+        raw_parameters=frozenset(
+            i for i in context.parameters_for_inferred_types if context.parameter_uses.get(i) == 1
+        ),
         key_parameters=context.key_parameters,
         tag=tag,
         is_cacheable=context.is_cacheable,

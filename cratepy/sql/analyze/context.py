@@ -78,10 +78,10 @@ class Context:
         #: True while the query of an INSERT into a column with microseconds is analyzed.
         self.stores_micros = False
         #: The ids of the columns of files whose types were inferred, and not given in ``types``.
-        self.guessed_ids: set[int] = set()
-        #: The parameters that are the value of a column or key with a guessed type, and how often each parameter is
+        self.inferred_ids: set[int] = set()
+        #: The parameters that are the value of a column or key with an inferred type, and how often each parameter is
         #: used.
-        self.guessed_parameters: set[int] = set()
+        self.parameters_for_inferred_types: set[int] = set()
         self.parameter_uses: dict[int, int] = {}
         #: See ``CompiledStatement.key_parameters``.
         self.key_parameters: dict[int, str] = {}

@@ -37,8 +37,8 @@ class ColumnDef(msgspec.Struct, frozen=True, kw_only=True):
     default: tuple[Node, str] | None = None
     generated: tuple[Node, str] | None = None
     checks: tuple[tuple[str | None, Node, str], ...] = ()
-    #: From the hints of a dump: the paths whose types were guessed, and the text about the whole table.
-    guessed: tuple[tuple[str, ...], ...] = ()
+    #: From the hints of a dump: the paths whose types were inferred, and the text about the whole table.
+    inferred: tuple[tuple[str, ...], ...] = ()
     table_hint: str = ""
     collation: str = "default"
     index: str | None = None

@@ -226,10 +226,10 @@ def get_rows(
     are found too. Raises StaleRouting for an unknown source.
     """
     rows = _stored_rows(state, ids, sources, layout)
-    if layout.guessed_numerics and not layout.guessed_numerics.isdisjoint(sources):
-        scales = [innermost(layout.types[one]).scale if one in layout.guessed_numerics else None for one in sources]
+    if layout.inferred_numerics and not layout.inferred_numerics.isdisjoint(sources):
+        scales = [innermost(layout.types[one]).scale if one in layout.inferred_numerics else None for one in sources]
         rows = [row and tuple(map(_pad_to_scale, row, scales)) for row in rows]
-    doubles = layout.guessed_doubles
+    doubles = layout.inferred_doubles
     if not doubles or doubles.isdisjoint(sources):
         return rows
     # Rows that were written before a column was widened hold integers, and so do the readers that their blocks keep.

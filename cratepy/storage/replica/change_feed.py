@@ -207,7 +207,7 @@ def _rows_after(
     system = (pa.field(name, stored_type(layout.types[name])) for name in (ID, VERSION))
     schema = pa.schema([*map(stored_field, layout.definition.columns), *system])
     names = schema.names
-    if leaves := sorted(layout.guessed_doubles.difference(names)):
+    if leaves := sorted(layout.inferred_doubles.difference(names)):
         schema = schema.with_metadata({DOUBLE_SUBCOLUMNS: msgspec.json.encode(leaves)})
     batches: list[pa.RecordBatch] = []
     looked_at = size = 0

@@ -43,15 +43,15 @@ SYSTEM_FIELDS: Final = (
 )
 
 
-def _find_guessed_doubles(definition: TableDefinition) -> frozenset[str]:
+def _find_inferred_doubles(definition: TableDefinition) -> frozenset[str]:
     """Return the storage names of the columns and sub-columns inferred as double precision or an array of it."""
     found = set()
     for column in definition.columns:
-        if column.is_guessed and innermost(column.type) == DOUBLE:
+        if column.is_inferred and innermost(column.type) == DOUBLE:
             found.add(f"c{column.oid}")
-        if guessed := set(column.guessed_keys):
+        if inferred := set(column.inferred_keys):
             leaves = subcolumns_of(column)
-            found.update(leaf.source for leaf in leaves if leaf.path in guessed and innermost(leaf.type) == DOUBLE)
+            found.update(leaf.source for leaf in leaves if leaf.path in inferred and innermost(leaf.type) == DOUBLE)
     return frozenset(found)
 
 
@@ -82,12 +82,12 @@ class _ColumnLayout:
             **SYSTEM_TYPES,
         }
         #: The double precision columns and sub-columns whose older rows may have been stored as integers.
-        self.guessed_doubles = _find_guessed_doubles(definition)
+        self.inferred_doubles = _find_inferred_doubles(definition)
         #: The value, in an array of one, that a column has in blocks that lack it. It is NULL for any other source.
         self.missing: Mapping[str, pa.Array] = _find_missing_values(definition)
         #: The numeric columns whose older rows may have been stored with fewer digits after the point.
-        self.guessed_numerics = frozenset(
-            f"c{one.oid}" for one in definition.columns if one.is_guessed and innermost(one.type).scale
+        self.inferred_numerics = frozenset(
+            f"c{one.oid}" for one in definition.columns if one.is_inferred and innermost(one.type).scale
         )
         #: The sources for which a column index may be built.
         self.indexed = frozenset(
@@ -111,10 +111,10 @@ class Layout:
         "_shared",
         "columns",
         "definition",
-        "guessed_doubles",
-        "guessed_numerics",
         "has_sealed_times",
         "indexed",
+        "inferred_doubles",
+        "inferred_numerics",
         "is_sealed",
         "is_synchronous",
         "missing",
@@ -136,8 +136,8 @@ class Layout:
             shared = _COLUMN_LAYOUTS[id(definition.columns)] = _ColumnLayout(definition)
         self._shared = shared
         self.subcolumns, self.types, self.columns = shared.subcolumns, shared.types, shared.columns
-        self.guessed_doubles, self.indexed, self.missing = shared.guessed_doubles, shared.indexed, shared.missing
-        self.guessed_numerics = shared.guessed_numerics
+        self.inferred_doubles, self.indexed, self.missing = shared.inferred_doubles, shared.indexed, shared.missing
+        self.inferred_numerics = shared.inferred_numerics
 
     @property
     def is_compacted(self) -> bool:

@@ -74,13 +74,13 @@ def test_a_partition_is_restored_into_its_own_table_after_schema_changes(tmp_pat
             "CLUSTERED INTO 1 SHARDS PARTITIONED BY (d) WITH (column_policy = 'dynamic')"
         )
         await node.sql(
-            "INSERT INTO t (d, a, gone, s, o, many, guessed, nothing) "
+            "INSERT INTO t (d, a, gone, s, o, many, inferred, nothing) "
             "VALUES (1, 1, 1, 's', {deep = {x = 1}}, [{x = 1}], 1, [])"
         )
         for statement in (
             f"CREATE SNAPSHOT r.s TABLE t {WAIT}",
             "DELETE FROM t WHERE d = 1",
-            "INSERT INTO t (d, o, many, guessed, nothing) VALUES (2, {deep = {y = 2}, z = 3}, [{y = 2}], 0.5, [1])",
+            "INSERT INTO t (d, o, many, inferred, nothing) VALUES (2, {deep = {y = 2}, z = 3}, [{y = 2}], 0.5, [1])",
             "ALTER TABLE t ALTER COLUMN s TYPE VARCHAR(9)",
             "ALTER TABLE t RENAME COLUMN a TO renamed",
             "ALTER TABLE t DROP COLUMN gone",
@@ -89,14 +89,14 @@ def test_a_partition_is_restored_into_its_own_table_after_schema_changes(tmp_pat
         ):
             await node.sql(statement)
         assert await restore_partition(node, "s") == ""
-        query = "SELECT renamed, gone, s, o['deep']['x'], o['z'], many['x'], guessed, nothing FROM t ORDER BY d"
+        query = "SELECT renamed, gone, s, o['deep']['x'], o['z'], many['x'], inferred, nothing FROM t ORDER BY d"
         assert await fetch(node, query) == [
             (1, None, "s", 1, None, [1], 1.0, []),
             (None, None, None, None, 3, [None], 0.5, [1]),
         ]
-        assert await fetch(node, "SELECT d FROM t WHERE MATCH (gone, 'x') OR guessed = 1") == [(1,)]
+        assert await fetch(node, "SELECT d FROM t WHERE MATCH (gone, 'x') OR inferred = 1") == [(1,)]
         await node.sql("DELETE FROM t WHERE d = 1")
-        await node.sql("ALTER TABLE t ADD CONSTRAINT large CHECK (guessed < 1)")
+        await node.sql("ALTER TABLE t ADD CONSTRAINT large CHECK (inferred < 1)")
         assert "violate constraint 'large'" in await restore_partition(node, "s")
 
     run_local_script(script, tmp_path)

@@ -11,7 +11,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import ColumnUnknown, ConversionError, CrateError, InvalidColumnName, SQLParseError
-from cratepy.execution.writes.rows.objects import guess_type
+from cratepy.execution.writes.rows.objects import infer_column_type
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, TableDefinition
 from cratepy.model.plan.expressions import Column, Literal, Parameter
 from cratepy.model.plan.plans import ConflictAction, InsertPlan
@@ -87,7 +87,7 @@ def stored(cluster: Cluster, name: str) -> list[Any]:
 )  # fmt: skip
 def test_types_are_inferred_from_the_values(values: list[Any], name: str) -> None:
     errors: dict[int, CrateError] = {}
-    assert guess_type(values, name="x", errors=errors).name == name
+    assert infer_column_type(values, name="x", errors=errors).name == name
     assert not errors
 
 

@@ -378,7 +378,7 @@ def test_a_nested_value_that_does_not_fit_its_inferred_type_is_reported_with_its
             error = await error_of(insert(cluster, [(2, {"g": {"h": "x"}})], ["id", "d"]))
             assert error.message == (
                 "Cannot cast object element `h` with value `x` to type `bigint`: "
-                "the type of column d['g']['h'] was guessed, and the value is a string"
+                "the type of column d['g']['h'] was inferred, and the value is a string"
             )
             error = await error_of(insert(cluster, [(2, {"g": 5})], ["id", "d"]))
             assert error.message.startswith("Cannot cast object element `g` with value `5` to type `object`: the type")

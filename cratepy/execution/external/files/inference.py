@@ -84,9 +84,9 @@ def infer_file_table(call: FileCall, outside: ExternalAccessPolicy) -> FileTable
         raise BadCopyFileFormat(f"{file.uri} is empty: it has no columns")
     names = _sql_names(list(decisions), normalizes=call.normalizes_names)
     of_paths = tuple(_path_columns(files, checked, call, {*names, *decisions}))
-    if unknown := {one.name for one in call.types + call.guessed_types} - {*names, *(c.name for c in of_paths)}:
+    if unknown := {one.name for one in call.types + call.inferred_types} - {*names, *(c.name for c in of_paths)}:
         raise ColumnUnknown(f"Column {min(unknown)} of types is unknown; {file.uri} has {', '.join(names)}")
-    given, earlier = ({one.name: one.type for one in types} for types in (call.types, call.guessed_types))
+    given, earlier = ({one.name: one.type for one in types} for types in (call.types, call.inferred_types))
     columns = tuple(
         survey.make_column(name, source, decision, given=given.get(name), earlier=earlier.get(name))
         for name, (source, decision) in zip(names, decisions.items(), strict=True)
@@ -99,7 +99,9 @@ def infer_file_table(call: FileCall, outside: ExternalAccessPolicy) -> FileTable
         if column.name not in given or decision.type != TEXT
     )
     # JSON has its own null, so no string is treated as NULL in a column of an inferred type.
-    nullable = (c for c in columns if c.type.kind != TypeKind.TEXT and (options["format"] == "csv" or not c.is_guessed))
+    nullable = (
+        c for c in columns if c.type.kind != TypeKind.TEXT and (options["format"] == "csv" or not c.is_inferred)
+    )
     typed = (survey.texts[c.source] for c in nullable if c.source in survey.texts)
     return FileTable(
         uris=call.uris,
@@ -279,7 +281,7 @@ class _SchemaSurvey:
             name,
             source,
             kind,
-            is_guessed=given is None,
+            is_inferred=given is None,
             is_verified=not (self.is_partial or self._has_long_fractions) and kind in (decision.type, given, TEXT),
             takes_strings_only=given is None
             and self._options["format"] != "csv"

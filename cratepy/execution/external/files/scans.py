@@ -32,11 +32,11 @@ from cratepy.execution.external.files.options import CopyOptions, parse_copy_opt
 from cratepy.execution.external.files.path_columns import display_path, may_have_matches, read_folder_values
 from cratepy.execution.external.files.sources import SourceFile, find_files
 from cratepy.execution.external.files.values.cells import convert_strings
-from cratepy.execution.external.files.values.guessed_columns import fit_to_inferred_type
+from cratepy.execution.external.files.values.inferred_columns import fit_to_inferred_type
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.writes.rows.layout import TableLayout, make_layout
-from cratepy.model.catalog.guessed_types import mark_as_guessed
+from cratepy.model.catalog.guessed_types import mark_as_inferred
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.plan.external import FileColumn, FileTable
@@ -173,7 +173,7 @@ class FileScan:
                 self._replace_null_words(name, values[name], is_csv=file.format == "csv") for name in parsed.targets
             ]
             for index, column in enumerate(map(self._layout.column, parsed.targets)):
-                if column.is_guessed:
+                if column.is_inferred:
                     fit_to_inferred_type(
                         parsed,
                         index,
@@ -208,7 +208,7 @@ class FileScan:
         if self._table.rows is None:
             return _SAMPLE_HINT
         source = parsed.failed_columns.get(min(parsed.errors, default=0))
-        column = next((c for c in self._table.columns if c.source == source and c.is_guessed), None)
+        column = next((c for c in self._table.columns if c.source == source and c.is_inferred), None)
         if column is None:
             return ""
         if self._table.uris[0].startswith("upload://") and column.type == TEXT:
@@ -298,7 +298,7 @@ def _find_checked_columns(table: FileTable, format: str | None) -> set[str]:
     might change one.
     """
     # Any text column takes JSON values in their JSON form, which a cast does not do.
-    columns = [column for column in table.columns if column.is_guessed or column.type == TEXT]
+    columns = [column for column in table.columns if column.is_inferred or column.type == TEXT]
     if format == "parquet":
         return {column.source for column in columns if column.source in table.converted}
     return {column.source for column in columns if format != "csv" or not column.is_verified}
@@ -310,7 +310,7 @@ def make_file_layout(columns: Sequence[FileColumn], checked: Collection[str] = (
     The ``checked`` columns are marked as inferred.
     """
     plain = (ColumnDefinition(oid=oid, name=c.source, type=c.type) for oid, c in enumerate(columns, 1))
-    defined = tuple(mark_as_guessed(column) if column.name in checked else column for column in plain)
+    defined = tuple(mark_as_inferred(column) if column.name in checked else column for column in plain)
     return make_layout(TableDefinition(name=RelationName("", "file"), uuid="", oid=0, columns=defined))
 
 

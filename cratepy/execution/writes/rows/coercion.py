@@ -16,7 +16,7 @@ from cratepy.execution.column_values import column_of_raw_values, column_of_valu
 from cratepy.execution.writes.rows.inferred_types import InferredTypeTracker, convert_inferred_column, raw_values
 from cratepy.execution.writes.rows.known_objects import FittedObjects, holds_objects
 from cratepy.execution.writes.rows.object_cache import EncodedObjects
-from cratepy.execution.writes.rows.objects import fit_objects, guess_type
+from cratepy.execution.writes.rows.objects import fit_objects, infer_column_type
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, encode_json_column
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, too_many_columns
@@ -59,7 +59,7 @@ def coerce_column(
         elif column is not None:
             block.columns[column.oid] = column_of_raw_values(values, column.type, block.errors)
         return
-    elif column.is_guessed:
+    elif column.is_inferred:
         kept = convert_inferred_column(block, column, values, source_type)
         data_type = kept if isinstance(kept, DataType) else column.type
         if not isinstance(kept, DataType):
@@ -83,7 +83,7 @@ def _coerce_objects(
             name=column.name,
             data_type=column.type,
             errors=block.errors,
-            guesses=InferredTypeTracker(column.name, block),
+            tracker=InferredTypeTracker(column.name, block),
             block=block,
             known=block.layout.known_objects[column.name] if block.recognizes_objects else None,
         )
@@ -132,6 +132,6 @@ def _infer_new_column_type(block: RowBlock, name: str, values: list[Any], source
         or element.kind in (TypeKind.UNDEFINED, TypeKind.OBJECT)
         or (element.kind == TypeKind.NUMERIC and element.precision is None)
     ):
-        found = guess_type(values, name=name, errors=block.errors, block=block)
+        found = infer_column_type(values, name=name, errors=block.errors, block=block)
         return UNDEFINED if all(row in block.errors for row in rows) else found
     return source_type

@@ -67,7 +67,7 @@ def reject_truncated_fractions(
     """
     for column_id, planned in referenced_columns(items).items():
         current, array = layout.by_oid.get(abs(column_id)), columns.get(column_id)
-        if current is None or array is None or not (current.is_guessed or current.guessed_keys):
+        if current is None or array is None or not (current.is_inferred or current.inferred_keys):
             continue
         widened = find_widened(planned.type, current.type)
         if not widened:

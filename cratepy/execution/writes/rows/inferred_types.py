@@ -42,7 +42,7 @@ from cratepy.functions.exact_values import (
 )
 from cratepy.model.catalog.guessed_types import (
     find_widening_obstacle,
-    is_guessed_at,
+    is_inferred_at,
     takes_raw_values,
     types_by_keys,
     widen,
@@ -73,12 +73,12 @@ class InferredTypeTracker:
         block = None if is_new else block
         self._block = block
         self._column = None if block is None else block.layout.find(name)
-        self._guessed = frozenset(() if self._column is None else self._column.guessed_keys)
+        self._inferred = frozenset(() if self._column is None else self._column.inferred_keys)
         self._large = set(() if self._column is None else self._column.large_integers)
 
-    def is_guessed(self, keys: Keys) -> bool:
+    def is_inferred(self, keys: Keys) -> bool:
         """Return True if the type of the existing key at this path was inferred rather than declared."""
-        return self._column is None or keys in self._guessed
+        return self._column is None or keys in self._inferred
 
     def may_be_large(self, keys: Keys) -> bool:
         """Return True if integers beyond 2**53 have been registered for the column or key."""
@@ -149,7 +149,7 @@ class InferredTypeTracker:
         """Return the reason why the type at this path cannot be widened, or None if it can."""
         if keys in self._large:
             return "it has held an integer that is too large for double precision"
-        if self._block is None or self._column is None or not is_guessed_at(self._column, keys):
+        if self._block is None or self._column is None or not is_inferred_at(self._column, keys):
             return None
         if is_undetermined(dict(types_by_keys(self._column.type))[keys]):
             return None
@@ -190,11 +190,11 @@ def convert_inferred_column(
     A list holds raw (uncast) values. An array has the type ``source_type``, if that is known. Rejected rows go to
     ``block.errors``.
     """
-    guesses, data_type = InferredTypeTracker(column.name, block), column.type
+    tracker, data_type = InferredTypeTracker(column.name, block), column.type
     array = _convert_whole_column(values, data_type, source_type)
     if array is not None:
-        if innermost(data_type).is_integer and not guesses.may_be_large(()) and holds_large_integers(array):
-            guesses.record_large_integer(())
+        if innermost(data_type).is_integer and not tracker.may_be_large(()) and holds_large_integers(array):
+            tracker.record_large_integer(())
         return array
     kept: list[Any] = []
     for row, value in enumerate(raw_values(values, source_type, data_type)):
@@ -204,7 +204,7 @@ def convert_inferred_column(
         if type(value) is str:
             value = read_string(value, data_type)
         try:
-            value, data_type = guesses.convert(value, data_type)
+            value, data_type = tracker.convert(value, data_type)
         except CrateError as error:
             block.errors[row] = error.without_frames()
             value = None
@@ -263,7 +263,7 @@ def column_value_converter(column: ColumnDefinition) -> ValueConverter | None:
     row must be rejected, and the row then takes the columnar path.
     """
     fit, data_type = value_converter(column.type), column.type
-    if fit is None or not column.is_guessed:
+    if fit is None or not column.is_inferred:
         return fit
     announces_large = innermost(data_type).is_integer and () not in column.large_integers
     usual = next((kind for kind, one in JSON_SCALAR_TYPES.items() if one == data_type), None)

@@ -64,7 +64,7 @@ class KnownObjects:
 
     def __init__(self, column: ColumnDefinition) -> None:
         self.column = column
-        self._guessed = frozenset(column.guessed_keys)
+        self._inferred = frozenset(column.inferred_keys)
         self._declared = declared_type(column, column.type)
         #: Returns the value to store for one non-null value. Raises ValueError if that needs the general path.
         self.convert = self._make_converter(column.type, ())
@@ -111,7 +111,7 @@ class KnownObjects:
         """Return the smallest and largest integer that a key stores unchanged, or None if it stores no integers."""
         if not (data_type.is_integer or data_type.is_timestamp):
             return None
-        if data_type.kind == TypeKind.BIGINT and keys in self._guessed and keys not in self.column.large_integers:
+        if data_type.kind == TypeKind.BIGINT and keys in self._inferred and keys not in self.column.large_integers:
             return -EXACT_INTEGER_MAX, EXACT_INTEGER_MAX - 1  # The master must first be told of a larger one.
         low, high = INTEGER_RANGES[data_type.kind]
         return -(-low // data_type.unit.per_millisecond), high // data_type.unit.per_millisecond
@@ -129,7 +129,7 @@ class KnownObjects:
         otherwise: ValueConverter = _refuse
         if may_change and kind == TypeKind.DOUBLE:
             otherwise = _integer_to_double
-        elif may_change and keys not in self._guessed and (kind in _PARSED_KINDS or kind == TypeKind.REAL):
+        elif may_change and keys not in self._inferred and (kind in _PARSED_KINDS or kind == TypeKind.REAL):
             otherwise = functools.partial(_cast_scalar, data_type)
         if (bounds := self._integer_range(data_type, keys)) is not None:
             low, high = bounds

@@ -101,14 +101,14 @@ def fit_objects(
     name: str,
     data_type: DataType,
     errors: dict[int, CrateError],
-    guesses: InferredTypeTracker | None = None,
+    tracker: InferredTypeTracker | None = None,
     block: RowBlock | None = None,
     known: KnownObjects | None = None,
 ) -> tuple[list[Any], DataType]:
     """Convert objects to a column's type. Return the values, and the type extended by new and widened keys.
 
     A row that does not fit is added to ``errors``, and its value is None, like that of a row that had already failed.
-    The returned type is the same object if nothing changed. Without ``guesses`` the column is new and all its keys are
+    The returned type is the same object if nothing changed. Without ``tracker`` the column is new and all its keys are
     inferred. ``block`` supplies the table's column limit and its setting for conflicts. The objects that ``known``
     recognizes are not walked again.
     """
@@ -117,9 +117,9 @@ def fit_objects(
         fitted[row] = None
     if not others:
         return fitted, data_type
-    guesses = guesses or InferredTypeTracker(name, block, is_new=True)
-    shape = _type_to_shape(data_type, (), guesses)
-    fitter = _Fitter(name, guesses, block)
+    tracker = tracker or InferredTypeTracker(name, block, is_new=True)
+    shape = _type_to_shape(data_type, (), tracker)
+    fitter = _Fitter(name, tracker, block)
     for row in others:
         if (value := fitted[row]) is None:
             continue
@@ -135,7 +135,7 @@ def fit_objects(
     return fitted, data_type if grown == data_type else grown
 
 
-def guess_type(
+def infer_column_type(
     values: list[Any], *, name: str, errors: dict[int, CrateError], block: RowBlock | None = None
 ) -> DataType:
     """Infer the type of a new column from its values, or return the undefined type if they are all NULL.
@@ -203,9 +203,9 @@ class _Fitter:
     undone.
     """
 
-    def __init__(self, name: str, guesses: InferredTypeTracker, block: RowBlock | None = None) -> None:
+    def __init__(self, name: str, tracker: InferredTypeTracker, block: RowBlock | None = None) -> None:
         self._name = name
-        self._guesses = guesses
+        self._tracker = tracker
         self._block = block
         self._has_older_nodes = block is not None and block.has_older_nodes
         self._keeps_conflicts = (
@@ -232,7 +232,7 @@ class _Fitter:
         del self.conflicts[conflicts_before:]
         while len(self.new_keys) > keys_before:
             owner, key, before = self.new_keys.pop()
-            self._guesses.discard_large_integers((*owner.keys, key))
+            self._tracker.discard_large_integers((*owner.keys, key))
             if before is not None:
                 owner.parts[key] = before
                 continue
@@ -292,7 +292,7 @@ class _Fitter:
                 fitted[key] = self._fit_new(key, part, shape, path, depth=depth)
             elif type(known) is _InferredKey:
                 fitted[key] = self._fit_inferred(part, known)
-            elif type(known) is not DataType and self._guesses.is_guessed((*shape.keys, key)):
+            elif type(known) is not DataType and self._tracker.is_inferred((*shape.keys, key)):
                 fitted[key] = self._fit_inferred_objects(
                     part, known, (*shape.keys, key), f"{path}['{key}']", depth=depth
                 )
@@ -333,7 +333,7 @@ class _Fitter:
         found: _Shape = inferred
         fitted = part
         if holds_objects(inferred):
-            found = _type_to_shape(inferred, keys, self._guesses)
+            found = _type_to_shape(inferred, keys, self._tracker)
             fitted = self._fit_inferred_objects(part, found, keys, f"{path}['{key}']", depth=depth)
         elif not is_undetermined(inferred):
             found = _InferredKey(inferred, keys)
@@ -343,11 +343,11 @@ class _Fitter:
             self.has_new_parts = True
         return fitted
 
-    def _fit_inferred(self, value: Any, guessed: _InferredKey) -> Any:
+    def _fit_inferred(self, value: Any, inferred: _InferredKey) -> Any:
         """Convert the value of a key with an inferred type to its JSON form, widening the type if necessary."""
-        kept, data_type = self._guesses.convert(value, guessed.type, guessed.keys)
-        if data_type is not guessed.type:
-            guessed.type = data_type
+        kept, data_type = self._tracker.convert(value, inferred.type, inferred.keys)
+        if data_type is not inferred.type:
+            inferred.type = data_type
             self.has_new_parts = True
         if innermost(data_type) == LONG_INTEGER:
             return _as_integers(kept)  # JSON has integers of any size.
@@ -394,7 +394,7 @@ class _Fitter:
                     raise _Mismatch
                 return [None if item is None else self._fit(item, element, path, depth=depth) for item in value]
             case _InferredKey():
-                raise AssertionError("a guessed key is fitted by its object")
+                raise AssertionError("an inferred key is fitted by its object")
             case DataType():
                 try:
                     fitted = convert_raw(value, shape)
@@ -478,15 +478,15 @@ def _parse_as(kind: type, value: Any, parse: Callable[[str], Any] = msgspec.json
 # --- types and shapes ------------------------------------------------------------------------------------------------
 
 
-def _type_to_shape(data_type: DataType, keys: Keys, guesses: InferredTypeTracker) -> _Shape:
+def _type_to_shape(data_type: DataType, keys: Keys, tracker: InferredTypeTracker) -> _Shape:
     """Build the mutable shape that fitting uses from the type at the path ``keys``."""
     if data_type.kind == TypeKind.OBJECT:
-        parts = {part.name: _type_to_shape(part.type, (*keys, part.name), guesses) for part in data_type.fields}
+        parts = {part.name: _type_to_shape(part.type, (*keys, part.name), tracker) for part in data_type.fields}
         return _Object(data_type.policy or "dynamic", parts, keys)
     if data_type.kind == TypeKind.ARRAY and holds_objects(data_type):
         assert data_type.element is not None
-        return _Array(_type_to_shape(data_type.element, keys, guesses))
-    return _InferredKey(data_type, keys) if guesses.is_guessed(keys) and not is_undetermined(data_type) else data_type
+        return _Array(_type_to_shape(data_type.element, keys, tracker))
+    return _InferredKey(data_type, keys) if tracker.is_inferred(keys) and not is_undetermined(data_type) else data_type
 
 
 def _shape_to_type(shape: _Shape, data_type: DataType | None) -> DataType:
@@ -498,8 +498,8 @@ def _shape_to_type(shape: _Shape, data_type: DataType | None) -> DataType:
             return DataType(TypeKind.OBJECT, fields=fields, policy=policy)
         case _Array(element):
             return array_of(_shape_to_type(element, None if data_type is None else data_type.element))
-        case _InferredKey(guessed):
-            return guessed
+        case _InferredKey(inferred):
+            return inferred
         case DataType():
             return shape
 

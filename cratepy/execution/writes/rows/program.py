@@ -359,7 +359,7 @@ def compile_row_insert(plan: InsertPlan, layout: TableLayout) -> RowInsert | Non
     for name, expression in values.items():
         position = layout.position_by_name[name]
         column = layout.columns[position]
-        fit, is_raw = column_value_converter(column), column.is_guessed
+        fit, is_raw = column_value_converter(column), column.is_inferred
         if column.type.kind == TypeKind.OBJECT:
             known = layout.known_objects[name]
             fit, is_raw, expression = known.convert, True, known.parameter_of(expression) or expression
@@ -424,9 +424,9 @@ def compile_row_change(changes: Changes, layout: TableLayout) -> RowChange | Non
         if fit is None or column is None:
             return None
         expression = item.expression
-        if not is_single_row_evaluable(expression, expression.type if column.is_guessed else column.type, known):
+        if not is_single_row_evaluable(expression, expression.type if column.is_inferred else column.type, known):
             return None
-        if column.is_guessed:
+        if column.is_inferred:
             fit = _on_raw_value(fit, expression.type)
             if isinstance(expression, Parameter):
                 expression = Parameter(expression.index, UNDEFINED)

@@ -62,7 +62,7 @@ class RowBlock:
     partitioned: PartitionedRows | None = None
     #: True if some node of the cluster can neither widen types nor record large integers.
     has_older_nodes: bool = False
-    #: False if some node of the cluster cannot give a guessed numeric more digits.
+    #: False if some node of the cluster cannot give an inferred numeric more digits.
     may_widen_numerics: bool = True
     #: False if every object must take the general path; see :mod:`~cratepy.execution.writes.rows.known_objects`.
     recognizes_objects: bool = True

@@ -90,7 +90,7 @@ def _change_key(table: TableDefinition, path: tuple[str, ...], new_name: str | N
     changed: ColumnDefinition = replace(
         column,
         type=_change_field(column.type, path[1:], new_name),
-        guessed_keys=move_keys(column.guessed_keys),
+        inferred_keys=move_keys(column.inferred_keys),
         large_integers=move_keys(column.large_integers),
     )
     return replace(

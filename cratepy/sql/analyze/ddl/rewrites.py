@@ -270,8 +270,8 @@ def _with_type(context: Context, column: ColumnDefinition, new: DataType) -> Col
         identity=None if column.identity is None else _retype_identity(column.identity, new),
         index=column.index if keeps_index else "plain",
         index_options=(),
-        is_guessed=False,
-        guessed_keys=(),
+        is_inferred=False,
+        inferred_keys=(),
         large_integers=(),
     )
 

@@ -16,7 +16,7 @@ from cratepy.errors import (
 )
 from cratepy.limits import TABLE_SHARDS_MAX
 from cratepy.model.catalog.full_text import subcolumn_path
-from cratepy.model.catalog.guessed_types import mark_as_guessed, types_by_keys
+from cratepy.model.catalog.guessed_types import mark_as_inferred, types_by_keys
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName, check_column_name, check_relation_name
 from cratepy.model.catalog.schema import (
     SYSTEM_COLUMNS,
@@ -169,8 +169,8 @@ def column_definition(
         analyzer=analyzer,
         index_options=index_options,
         has_columnstore=has_columnstore,
-        is_guessed=() in written.guessed,
-        guessed_keys=tuple(keys for keys, _ in types_by_keys(kind) if keys and keys in written.guessed),
+        is_inferred=() in written.inferred,
+        inferred_keys=tuple(keys for keys, _ in types_by_keys(kind) if keys and keys in written.inferred),
         is_varchar=is_declared_varchar(context, written.type, kind),
     )
 
@@ -413,15 +413,15 @@ def validate_shard_count(value: object) -> int:
 # --- CREATE TABLE AS -------------------------------------------------------------------------------------------------
 
 
-def _find_guessed(context: Context, relation: Relation) -> dict[int, ColumnDefinition]:
+def _find_inferred(context: Context, relation: Relation) -> dict[int, ColumnDefinition]:
     """Return the definitions of the table and file columns that the relation or its inputs pass on, by column id.
 
-    All table columns are included, whether or not their type is guessed (inferred from data rather than declared). A
-    file's column is included only if its type is guessed.
+    All table columns are included, whether or not their type is inferred. A file's column is included only if its
+    type is inferred.
     """
     found: dict[int, ColumnDefinition] = {}
     for child in children(relation):
-        found |= _find_guessed(context, child)
+        found |= _find_inferred(context, child)
     match relation:
         case Project(items=items):
             passed = ((item.id, item.expression.id) for item in items if isinstance(item.expression, Column))
@@ -430,9 +430,9 @@ def _find_guessed(context: Context, relation: Relation) -> dict[int, ColumnDefin
             known = {f"c{column.oid}": column for column in context.catalog.state.tables[uuid].definition.columns}
             found |= {column.id: known[column.source] for column in columns if column.source in known}
         case ExternalScan(columns=columns):
-            inferred = (column for column in columns if column.id in context.guessed_ids)
+            inferred = (column for column in columns if column.id in context.inferred_ids)
             found |= {
-                one.id: mark_as_guessed(ColumnDefinition(oid=0, name=one.name, type=one.type)) for one in inferred
+                one.id: mark_as_inferred(ColumnDefinition(oid=0, name=one.name, type=one.type)) for one in inferred
             }
     return found
 
@@ -466,7 +466,7 @@ def define_query_table(
     """Return the definition of a table for the rows of a query, with the statement's partitions,
     shards and settings.
     """
-    guessed = _find_guessed(context, relation)
+    inferred = _find_inferred(context, relation)
     columns: list[ColumnDefinition] = []
     for oid, column in enumerate(outputs, 1):
         if any(known.name == column.name for known in columns):
@@ -476,9 +476,12 @@ def define_query_table(
         if kind == NUMERIC and not context.all_nodes_have(Capability.BOUND_VIEWS):
             kind = EARLIER_NUMERIC
         defined = ColumnDefinition(oid=oid, name=column.name, type=kind)
-        if (origin := guessed.get(column.id)) is not None:
+        if (origin := inferred.get(column.id)) is not None:
             defined = msgspec.structs.replace(
-                defined, is_guessed=origin.is_guessed, guessed_keys=origin.guessed_keys, is_varchar=origin.is_varchar
+                defined,
+                is_inferred=origin.is_inferred,
+                inferred_keys=origin.inferred_keys,
+                is_varchar=origin.is_varchar,
             )
         else:
             is_varchar = is_declared_varchar(context, tree.TypeName("text"), defined.type)

@@ -12,7 +12,7 @@ from cratepy.errors import (
     SQLParseError,
     UnsupportedFeature,
 )
-from cratepy.model.catalog.cut_keys import cut_guess_warning, cut_key_warning, cuts_digits, has_finer_digits
+from cratepy.model.catalog.cut_keys import cut_inferred_warning, cut_key_warning, cuts_digits, has_finer_digits
 from cratepy.model.catalog.guessed_types import declared_type, takes_raw_values, widen
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.catalog.subcolumns import split_path
@@ -211,18 +211,18 @@ def _target_type(table: TableDefinition, name: str) -> DataType:
     return UNDEFINED if column is None or is_undetermined(column.type) else column.type
 
 
-def _is_guessed(table: TableDefinition, name: str) -> bool:
+def _is_inferred(table: TableDefinition, name: str) -> bool:
     """Return True if the column's type was inferred from data, not declared, and values reach it without a cast.
 
     Return False if the column does not exist.
     """
     column = table.column(name)
-    return column is not None and column.is_guessed and takes_raw_values(column)
+    return column is not None and column.is_inferred and takes_raw_values(column)
 
 
 def _may_widen(table: TableDefinition, name: str) -> bool:
     """Return True if the column has an integer type inferred from data, which a fractional value would widen."""
-    return _is_guessed(table, name) and innermost(_target_type(table, name)).is_integer
+    return _is_inferred(table, name) and innermost(_target_type(table, name)).is_integer
 
 
 def _is_unconstrained_numeric(kind: DataType) -> bool:
@@ -236,7 +236,7 @@ def _values_decide_type(table: TableDefinition, name: str, kind: DataType) -> bo
     They do if the column has no type yet, or if its type was inferred from earlier data and differs from ``kind``.
     """
     known = _target_type(table, name)
-    return known.kind == TypeKind.UNDEFINED or (_is_guessed(table, name) and kind != known)
+    return known.kind == TypeKind.UNDEFINED or (_is_inferred(table, name) and kind != known)
 
 
 def _check_width(table: TableDefinition, targets: tuple[str, ...], width: int, sources: tuple[str, ...] | None) -> None:
@@ -345,8 +345,8 @@ def _analyze_value(
         return expression
     if cuts_digits(table, name):
         _watch_digits(context, cut_key_warning(name), expression)
-    elif column.is_guessed and all(one.is_timestamp and not one.has_micros for one in (kind, expression.type)):
-        _watch_digits(context, cut_guess_warning(name), expression)
+    elif column.is_inferred and all(one.is_timestamp and not one.has_micros for one in (kind, expression.type)):
+        _watch_digits(context, cut_inferred_warning(name), expression)
     if takes_raw_values(column):
         return keep_raw_value(context, expression, kind)
     if (
@@ -355,7 +355,7 @@ def _analyze_value(
         and innermost(kind).kind == TypeKind.OBJECT
     ):
         # The writer checks each value, so a row of a bulk request that has a non-object here fails on its own.
-        context.guessed_parameters.add(expression.index)
+        context.parameters_for_inferred_types.add(expression.index)
     try:
         return cast_declared(context, expression, column, kind, table=table)
     except SQLParseError as error:
@@ -484,7 +484,7 @@ def _analyze_on_conflict(
     scope.excluded = dict(excluded)
     for index, new in enumerate(added):
         proposed = Column(-(NEW_COLUMN_IDS + index), new.name, new.type)
-        if not _is_guessed(table, new.name) or _target_type(table, new.name).kind == TypeKind.UNDEFINED:
+        if not _is_inferred(table, new.name) or _target_type(table, new.name).kind == TypeKind.UNDEFINED:
             kind = UNDEFINED if _is_unconstrained_numeric(new.type) else new.type
             scope.excluded[new.name] = msgspec.structs.replace(proposed, type=kind)
         elif _may_widen(table, new.name) and has_fraction(proposed):
@@ -500,7 +500,7 @@ def _analyze_on_conflict(
 
 
 def _type_in_conflict(column: ColumnDefinition) -> DataType:
-    """Return the type of a column in ON CONFLICT. A guessed numeric has room for all digits that it may widen to."""
-    if not column.is_guessed or innermost(column.type).kind != TypeKind.NUMERIC:
+    """Return the type of a column in ON CONFLICT. An inferred numeric has room for all digits that it may widen to."""
+    if not column.is_inferred or innermost(column.type).kind != TypeKind.NUMERIC:
         return column.type
     return with_element(column.type, bounded_numeric(2 * NUMERIC_DIGITS_MAX, NUMERIC_DIGITS_MAX))

@@ -114,14 +114,14 @@ def convert_literal_columns(
     return tuple(columns)
 
 
-def _raw_column(values: list[Any], kinds: frozenset[str], guessed: DataType) -> list[Any]:
+def _raw_column(values: list[Any], kinds: frozenset[str], inferred: DataType) -> list[Any]:
     """Return the literals without a cast, for a column whose type is inferred from data rather than declared.
 
-    Decimals arrive as strings. They are parsed to Decimal if ``guessed`` is numeric, and to float otherwise.
+    Decimals arrive as strings. They are parsed to Decimal if ``inferred`` is numeric, and to float otherwise.
     """
     if "n" not in kinds:
         return values
-    read = Decimal if guessed.kind == TypeKind.NUMERIC else float
+    read = Decimal if inferred.kind == TypeKind.NUMERIC else float
     return [read(value) if type(value) is str else value for value in values]
 
 

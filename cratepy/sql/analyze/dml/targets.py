@@ -20,7 +20,7 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.functions.exact_values import ValueChanged, keep_value, raw_value
-from cratepy.model.catalog.guessed_types import declared_type, is_guessed_at
+from cratepy.model.catalog.guessed_types import declared_type, is_inferred_at
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, Keys, TableDefinition
@@ -133,41 +133,41 @@ def has_fraction(expression: Expression) -> bool:
     return element.is_numeric and not element.is_integer
 
 
-def needs_zone(context: Context, source: DataType, guessed: DataType) -> bool:
-    """Return True if values for a column of a guessed type must be cast first, because the writer works in UTC."""
-    is_typed = innermost(source).kind != TypeKind.UNDEFINED and innermost(guessed).kind == TypeKind.TIMESTAMPTZ
-    return context.zone is not None and is_typed and depends_on_zone(source, guessed)
+def needs_zone(context: Context, source: DataType, inferred: DataType) -> bool:
+    """Return True if values for a column of an inferred type must be cast first, because the writer works in UTC."""
+    is_typed = innermost(source).kind != TypeKind.UNDEFINED and innermost(inferred).kind == TypeKind.TIMESTAMPTZ
+    return context.zone is not None and is_typed and depends_on_zone(source, inferred)
 
 
-def keep_raw_value(context: Context, expression: Expression, guessed: DataType) -> Expression:
-    """Prepare a value for a column or key whose type, ``guessed``, was inferred from data, without casting it.
+def keep_raw_value(context: Context, expression: Expression, inferred: DataType) -> Expression:
+    """Prepare a value for a column or key whose type is ``inferred``, without casting it.
 
-    The writer checks each value. An untyped parameter is described to the client as having the guessed type.
+    The writer checks each value. An untyped parameter is described to the client as having the inferred type.
     """
-    if innermost(guessed).has_micros:
+    if innermost(inferred).has_micros:
         expression = keep_micros(context, expression)
-    if needs_zone(context, expression.type, guessed):
-        expression = cast_to(context, expression, with_micros(guessed))
-    if is_time_for_text(expression.type, guessed):
-        return cast_to(context, keep_micros(context, expression), guessed)
+    if needs_zone(context, expression.type, inferred):
+        expression = cast_to(context, expression, with_micros(inferred))
+    if is_time_for_text(expression.type, inferred):
+        return cast_to(context, keep_micros(context, expression), inferred)
     if isinstance(expression, Parameter):
-        if not (innermost(guessed).has_micros or innermost(expression.type).has_micros):
-            context.guessed_parameters.add(expression.index)  # A raw integer would be milliseconds.
+        if not (innermost(inferred).has_micros or innermost(expression.type).has_micros):
+            context.parameters_for_inferred_types.add(expression.index)  # A raw integer would be milliseconds.
         if expression.type.kind != TypeKind.UNDEFINED:
             return expression
-        if innermost(guessed).kind == TypeKind.NUMERIC:
-            guessed = with_element(guessed, NUMERIC)  # A decoder would round to the column's digits.
-        if innermost(guessed).is_timestamp and not innermost(guessed).has_micros:
-            return context.infer_parameter_type(expression, guessed)  # A cast may round.
-        return cast_to(context, expression, guessed)
-    if isinstance(expression, Literal) and expression.written is not None and guessed.kind == TypeKind.NUMERIC:
+        if innermost(inferred).kind == TypeKind.NUMERIC:
+            inferred = with_element(inferred, NUMERIC)  # A decoder would round to the column's digits.
+        if innermost(inferred).is_timestamp and not innermost(inferred).has_micros:
+            return context.infer_parameter_type(expression, inferred)  # A cast may round.
+        return cast_to(context, expression, inferred)
+    if isinstance(expression, Literal) and expression.written is not None and inferred.kind == TypeKind.NUMERIC:
         return to_exact_numeric(expression)
     return _convert_undeclared_numerics(decimals_as_doubles(context, default_to_any_json(expression)), UNDEFINED)
 
 
-def is_time_for_text(source: DataType, guessed: DataType) -> bool:
-    """Return True if times go to a guessed text. The plan casts them, because the writer would only see numbers."""
-    return innermost(source).kind in DATETIME_KINDS and with_element(source, TEXT) == guessed
+def is_time_for_text(source: DataType, inferred: DataType) -> bool:
+    """Return True if times go to an inferred text. The plan casts them, because the writer would only see numbers."""
+    return innermost(source).kind in DATETIME_KINDS and with_element(source, TEXT) == inferred
 
 
 def cast_declared(
@@ -290,8 +290,8 @@ def analyze_assignment(
         return Item(context.next_id(), name, value)
     expression = a.analyze(node)
     keys = _keys_of(target)
-    is_guessed = column is not None and is_guessed_at(column, keys)
-    if (is_guessed and not is_undetermined(kind) and innermost(kind).kind != TypeKind.OBJECT) or (
+    is_inferred = column is not None and is_inferred_at(column, keys)
+    if (is_inferred and not is_undetermined(kind) and innermost(kind).kind != TypeKind.OBJECT) or (
         is_undetermined(kind) and not keys and innermost(expression.type).kind == TypeKind.NUMERIC
     ):
         return Item(context.next_id(), name, keep_raw_value(context, expression, kind))

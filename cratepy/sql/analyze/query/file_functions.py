@@ -44,7 +44,7 @@ def file_scan(context: Context, node: tree.Function) -> ExternalScan:
     context.notices += table.notices
     columns = tuple(ScanColumn(context.next_id(), c.name, c.type, c.source) for c in table.columns)
     given = {field.name for field in call.types}
-    context.guessed_ids.update(column.id for column in columns if column.name not in given)
+    context.inferred_ids.update(column.id for column in columns if column.name not in given)
     return ExternalScan(table=RelationName("", node.name[-1]), columns=columns, origin=table)
 
 
@@ -53,9 +53,9 @@ def _without_micros(table: FileTable) -> FileTable:
     finer = {column.source for column in table.columns if with_millis(column.type) != column.type}
     is_parquet = table.options.get("format") == "parquet"
     columns = tuple(
-        replace(c, type=with_millis(c.type), is_guessed=False)  # A guessed type would refuse the microseconds.
+        replace(c, type=with_millis(c.type), is_inferred=False)  # An inferred type would refuse the microseconds.
         if is_parquet and c.source in finer
-        else replace(c, type=TEXT if c.type.has_micros and c.is_guessed else with_millis(c.type))
+        else replace(c, type=TEXT if c.type.has_micros and c.is_inferred else with_millis(c.type))
         for c in table.columns
     )
     return replace(table, columns=columns, converted=(*table.converted, *sorted(finer)))
@@ -87,7 +87,7 @@ def _parse_file_call(context: Context, node: tree.Function) -> FileCall:
             case _:
                 raise SQLParseError(f"Options of {name} have names, as in delimiter => ';'")
     types = _parse_column_types(context, options.pop("types", {}))
-    guessed_types = _parse_column_types(context, options.pop("guessed_types", {}))
+    inferred_types = _parse_column_types(context, options.pop("guessed_types", {}))
     sample = options.pop("sample_size", -1 if context.stores_rows else limits.FILE_SAMPLE_ROWS)
     if type(sample) is not int or (sample < 1 and sample != -1):
         raise SQLParseError(f"sample_size is a number of rows, or -1 for all, not {sample}")
@@ -97,7 +97,7 @@ def _parse_file_call(context: Context, node: tree.Function) -> FileCall:
         normalizes_names=boolean_value(options.pop("normalize_names", False)),
         options=tuple((option, setting) for option, setting in options.items() if setting is not None),
         types=types,
-        guessed_types=guessed_types,
+        inferred_types=inferred_types,
         sample_rows=None if sample == -1 else sample,
     )
 

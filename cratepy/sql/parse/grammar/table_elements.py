@@ -97,9 +97,9 @@ def _parse_column_hints(
     """Parse the hints that a dump has after a column's type into ``fields``. Return their type, if they have one."""
     fields["table_hint"] = hints.get("table", "")
     try:
-        fields["guessed"] = make_json_decoder(tuple[tuple[str, ...], ...]).decode(hints.get("guessed", "[]"))
+        fields["inferred"] = make_json_decoder(tuple[tuple[str, ...], ...]).decode(hints.get("guessed", "[]"))
     except msgspec.DecodeError as error:
-        raise ParsingError(f"The hint about guessed types is invalid: {error}") from error
+        raise ParsingError(f"The hint about inferred types is invalid: {error}") from error
     if "column" not in hints:
         return None
     with open_hint(hints["column"]) as cursor:

@@ -260,9 +260,9 @@ def define_rollup(
     lower = find_lower(groups.scan)
     written, time, bucketing, scale = _choose_bucket(groups.keys, lower)
     source_column = find_table(groups.scan).column(bucketing.column.name)
-    if is_new and source_column is not None and source_column.is_guessed and source_column.type.is_integer:
+    if is_new and source_column is not None and source_column.is_inferred and source_column.type.is_integer:
         raise NotIncremental(
-            f"the type of '{source_column.name}' was guessed, and a fraction would widen it. Declare it"
+            f"the type of '{source_column.name}' was inferred, and a fraction would widen it. Declare it"
         )
     start = scale.to_column_ticks(written.expression)
     bucket = written if start is written.expression else Item(new_id(), written.name, start)

@@ -127,7 +127,7 @@ def _parse_with_arrow(
             # Arrow would read 1.200 as a fraction.
             or (options.separator_of(name) == "," and data_type.is_numeric)
             # Arrow reads 01067 as 1067, and rounds long numbers.
-            or (data_type.is_numeric and layout.column(name).is_guessed)
+            or (data_type.is_numeric and layout.column(name).is_inferred)
         ):
             types[str(index)] = pa.string()
         else:

@@ -38,7 +38,7 @@ from cratepy.execution.external.files.formats.parsed_block import (
 )
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
-from cratepy.model.catalog.guessed_types import is_guessed_at, types_by_keys
+from cratepy.model.catalog.guessed_types import is_inferred_at, types_by_keys
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
@@ -92,7 +92,7 @@ def _keeps_digits(column: ColumnDefinition) -> bool:
     That is so if its type was inferred, or contains a NUMERIC or a dynamic object, which may gain such a key.
     """
     kinds = (innermost(kind) for _, kind in types_by_keys(column.type))
-    return column.is_guessed or any(kind.kind == TypeKind.NUMERIC or kind.policy == "dynamic" for kind in kinds)
+    return column.is_inferred or any(kind.kind == TypeKind.NUMERIC or kind.policy == "dynamic" for kind in kinds)
 
 
 def _parse_with_arrow(data: bytes, schema: pa.Schema) -> pa.Table | None:
@@ -133,7 +133,7 @@ def parse_json(
 
 def _may_have_rounded(table: pa.Table, layout: TableLayout) -> bool:
     """Return True if an inferred double column has a value so large that it may be a rounded integer from the file."""
-    doubles = (c.name for c in layout.columns if c.is_guessed and c.type == DOUBLE and c.name in table.schema.names)
+    doubles = (c.name for c in layout.columns if c.is_inferred and c.type == DOUBLE and c.name in table.schema.names)
     return any((pc.max(pc.abs(table.column(name))).as_py() or 0) >= EXACT_INTEGER_MAX for name in doubles)
 
 
@@ -224,8 +224,8 @@ def _cast_decimals(value: Any, column: ColumnDefinition, data_type: DataType | N
     """
     if type(value) is Decimal:
         if data_type is None:
-            return value if column.is_guessed else float(value)
-        if is_guessed_at(column, keys) or data_type.kind == TypeKind.UNDEFINED:
+            return value if column.is_inferred else float(value)
+        if is_inferred_at(column, keys) or data_type.kind == TypeKind.UNDEFINED:
             return value
         return value if data_type.is_numeric or data_type.kind == TypeKind.TEXT else float(value)
     if type(value) is list:

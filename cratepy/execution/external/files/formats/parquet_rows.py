@@ -19,12 +19,12 @@ import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError, InvalidColumnName
 from cratepy.execution.column_values import to_storage_array
-from cratepy.execution.external.files.formats.guessed_times import refuse_changed_times
+from cratepy.execution.external.files.formats.inferred_times import refuse_changed_times
 from cratepy.execution.external.files.formats.parquet_values import CONTROL_CHARACTER, ParquetValueStats, is_binary
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock, UnknownNames, check_new_columns
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.model.catalog.cut_keys import cut_key_warning, cuts_digits
-from cratepy.model.catalog.guessed_types import is_guessed_at
+from cratepy.model.catalog.guessed_types import is_inferred_at
 from cratepy.model.catalog.names import check_key_name
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.storage.operations import ColumnRange
@@ -191,13 +191,13 @@ def _convert_column(
     type.
     """
     data_type = UNDEFINED if column is None else column.type
-    source, is_guessed = column_type(array.type), column is not None and column.is_guessed
+    source, is_inferred = column_type(array.type), column is not None and column.is_inferred
     # After an error here, the values are read one by one.
     with contextlib.suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
         array = array.cast(_map_types(array.type, _canonical_type), safe=False)
         if pa.types.is_binary(array.type) and data_type.kind not in (TypeKind.BYTEA, TypeKind.UUID):
             array = array.cast(pa.string())
-        if innermost(data_type).is_integer and not is_guessed and not pa.types.is_integer(array.type):
+        if innermost(data_type).is_integer and not is_inferred and not pa.types.is_integer(array.type):
             array = array.cast(_map_types(array.type, lambda of: pa.duration("ms") if of == pa.duration("s") else of))
             if (counts := _map_types(array.type, partial(_count_type, innermost(data_type)))) != array.type:
                 array, source = array.cast(counts), column_type(counts)
@@ -205,7 +205,7 @@ def _convert_column(
         if is_utf8(array):
             if pa.types.is_string(array.type) or (pa.types.is_int64(array.type) and data_type.is_timestamp):
                 return array
-            if (cast := (_keep_values if is_guessed else _cast_values)(array, source, data_type, errors)) is not None:
+            if (cast := (_keep_values if is_inferred else _cast_values)(array, source, data_type, errors)) is not None:
                 return cast
     convert = _make_converter(array.type, data_type, column, ())
     if (as_integers := _map_types(array.type, _time_as_integer)) != array.type:
@@ -240,7 +240,7 @@ def _cast_values(array: pa.Array, source: DataType, target: DataType, errors: di
 def _keep_values(
     array: pa.Array, source: DataType, target: DataType, errors: dict[int, CrateError]
 ) -> pa.Array | list[Any] | None:
-    """Cast a column like `_cast_values` if that changes no value of a guessed type. Otherwise return raw values."""
+    """Cast a column like `_cast_values` if that changes no value of an inferred type. Otherwise return raw values."""
     leaf, wanted = innermost(source), innermost(target)
     holds_times = leaf.kind in DATETIME_KINDS and (wanted.is_timestamp or wanted == TEXT)
     if source == target or holds_times or (leaf, wanted) == (REAL, DOUBLE) or leaf.kind not in _SCALAR_KINDS:
@@ -314,8 +314,8 @@ def _make_converter(
     elif is_binary(arrow_type):
         convert = partial(_convert_bytes, data_type)
     elif pa.types.is_decimal(arrow_type):
-        # The casts of declared types take the digits as text. The rule for guessed types takes a Decimal.
-        if data_type.is_numeric and column is not None and is_guessed_at(column, keys):
+        # The casts of declared types take the digits as text. The rule for inferred types takes a Decimal.
+        if data_type.is_numeric and column is not None and is_inferred_at(column, keys):
             return _unchanged
         convert = "{:f}".format
     elif pa.types.is_time(arrow_type):
@@ -342,9 +342,9 @@ def _make_converter(
 
 
 def _cuts_microseconds(data_type: DataType, column: ColumnDefinition | None, keys: Keys) -> bool:
-    """Return True for a date, a timestamp in milliseconds and a declared integer. A guessed integer widens."""
+    """Return True for a date, a timestamp in milliseconds and a declared integer. An inferred integer widens."""
     if data_type.is_integer:
-        return column is None or not is_guessed_at(column, keys)
+        return column is None or not is_inferred_at(column, keys)
     return data_type.kind in DATETIME_KINDS and not data_type.has_micros
 
 

@@ -27,7 +27,7 @@ from cratepy.execution.external.files.values.dates import (
     make_date_normalizer,
     may_have_digit_dates,
 )
-from cratepy.execution.external.files.values.guessed_columns import cast_losslessly, convert_cell_losslessly
+from cratepy.execution.external.files.values.inferred_columns import cast_losslessly, convert_cell_losslessly
 from cratepy.execution.external.files.values.numbers import from_hexadecimal, make_number_normalizer, number_hint
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.functions.exact_values import ValueChanged, changed_value_error
@@ -80,7 +80,7 @@ def convert_strings(
             continue
         if options.zone is not None and holds_moments(column.type):
             parsed.columns[index] = values = _attach_offsets(values, column, options, options.zone)
-        if column.is_guessed and not is_csv and column.type.kind not in DATETIME_KINDS:
+        if column.is_inferred and not is_csv and column.type.kind not in DATETIME_KINDS:
             if isinstance(values, pa.Array) and pa.types.is_string(values.type):
                 parsed.columns[index] = values.to_pylist()
             continue
@@ -90,7 +90,7 @@ def convert_strings(
                 parsed.columns[index] = stored
                 continue
             parsed.columns[index] = values = numbers.to_pylist()
-        if isinstance(values, list) and has_time_form(column.type) and not column.is_guessed:
+        if isinstance(values, list) and has_time_form(column.type) and not column.is_inferred:
             parsed.columns[index] = values = _convert_others(parsed, values, column.type)
         if (array := _as_array(values, pa.string())) is None and isinstance(values, pa.Array):
             continue
@@ -133,7 +133,7 @@ def _cast_all(texts: pa.Array, column: ColumnDefinition) -> pa.Array | None:
 
     Return None if the values have to be converted individually.
     """
-    if not column.is_guessed:
+    if not column.is_inferred:
         return try_cast_column(texts, TEXT, column.type)
     stored = cast_losslessly(texts, column.type)
     if stored is None and column.type.is_numeric:
@@ -196,7 +196,7 @@ def _convert_column(
     if not texts:
         return
     read, errors = _convert_distinct(texts, column, options, may_widen=may_widen)
-    if column.is_guessed and column.type.has_micros:
+    if column.is_inferred and column.type.has_micros:
         # The writer would take an integer for milliseconds.
         read = {text: cast_to_text(value, column.type) for text, value in read.items()}
     parsed.columns[index] = [read.get(value) if type(value) is str else value for value in values]
@@ -230,7 +230,7 @@ def _convert_distinct(
     errors: dict[str, str] = {}
     for text, plain in normalized.items():
         try:
-            if column.is_guessed:
+            if column.is_inferred:
                 read[text] = convert_cell_losslessly(plain, data_type, may_widen=may_widen)
             else:
                 read[text] = convert_raw(plain, data_type)
@@ -253,15 +253,15 @@ def _make_normalizer(texts: Collection[str], column: ColumnDefinition, options: 
     data_type, name = column.type, column.name
     if data_type.is_numeric:
         normalize = make_number_normalizer(texts, options.separator_of(name), is_integer=data_type.is_integer)
-        reads_hexadecimal = data_type.is_integer and not column.is_guessed
+        reads_hexadecimal = data_type.is_integer and not column.is_inferred
         return (lambda text: from_hexadecimal(normalize(text))) if reads_hexadecimal else normalize
     if data_type.kind in DATETIME_KINDS:
         order = options.inferred_orders.get(name, options.date_order)
         # Digit-only strings such as 20240131, and ISO weeks, count as dates only if the column's type was declared.
         normalize = make_date_normalizer(
-            () if column.is_guessed else texts, order, is_inferred=name in options.inferred_orders
+            () if column.is_inferred else texts, order, is_inferred=name in options.inferred_orders
         )
-        return (lambda text: text if re.search(WEEK, text) else normalize(text)) if column.is_guessed else normalize
+        return (lambda text: text if re.search(WEEK, text) else normalize(text)) if column.is_inferred else normalize
     return str.strip
 
 

@@ -24,7 +24,7 @@ def choose_parsed_layout(layout: TableLayout, context: StatementContext) -> Tabl
     if context.settings.get(COMPATIBILITY) != POSTGRES:
         return layout
     columns = tuple(
-        one if one.is_guessed or innermost(one.type).has_micros else replace(one, type=with_micros(one.type))
+        one if one.is_inferred or innermost(one.type).has_micros else replace(one, type=with_micros(one.type))
         for one in layout.columns
     )
     return layout if columns == layout.columns else make_layout(replace(layout.definition, columns=columns))

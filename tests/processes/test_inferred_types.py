@@ -1,4 +1,4 @@
-"""Tests that a guessed type never changes a value: on every write path, the value is read back equal or its row is
+"""Tests that an inferred type never changes a value: on every write path, the value is read back equal or its row is
 rejected.
 """
 
@@ -229,7 +229,7 @@ def connection(cluster: Cluster) -> Iterator[psycopg.Connection[Any]]:
 def test_each_value_comes_back_equal_or_is_refused(
     cluster: Cluster, connection: psycopg.Connection[Any], tmp_path: Path, seed: int
 ) -> None:
-    chance, node, table = random.Random(seed), cluster.nodes[1], f"guessed_{seed}"
+    chance, node, table = random.Random(seed), cluster.nodes[1], f"inferred_{seed}"
     node.sql(f"CREATE TABLE {table} (id INT PRIMARY KEY) CLUSTERED INTO 2 SHARDS WITH (column_policy = 'dynamic')")
     keys, stored_by, refused = iter(range(10**6)), set[Writer](), 0
     for number in range(ROUNDS):
@@ -249,7 +249,7 @@ def test_each_value_comes_back_equal_or_is_refused(
         stored = dict(node.sql(f"SELECT id, {to.column} FROM {table} WHERE {to.column} IS NOT NULL")["rows"])
         for key, value in stored.items():
             way, allowed = sent[key]
-            # A guessed text holds numbers and booleans in their JSON spelling.
+            # An inferred text holds numbers and booleans in their JSON spelling.
             forms = value, parse_strings(value)
             assert any(is_same(one, form) for one in allowed for form in forms), (way.__name__, allowed, value, first)
             stored_by.add(way)
@@ -268,16 +268,16 @@ def test_concurrent_writers_race_with_a_widening_and_every_copy_has_their_values
     One of the last two must be rejected.
     """
     first = cluster.nodes[0]
-    first.sql("CREATE TABLE guessed_race (id INT, o OBJECT) CLUSTERED INTO 3 SHARDS WITH (number_of_replicas = 2)")
+    first.sql("CREATE TABLE inferred_race (id INT, o OBJECT) CLUSTERED INTO 3 SHARDS WITH (number_of_replicas = 2)")
     wait_until_green(first)
     names = [f"k{number}" for number in range(8)]
-    first.sql("INSERT INTO guessed_race VALUES (0, ?)", args=[dict.fromkeys(names, 1)])
+    first.sql("INSERT INTO inferred_race VALUES (0, ?)", args=[dict.fromkeys(names, 1)])
 
     def write(node: Node, name: str, value: float) -> bool:
         try:
-            node.sql("INSERT INTO guessed_race VALUES (1, ?)", args=[{name: value}])
+            node.sql("INSERT INTO inferred_race VALUES (1, ?)", args=[{name: value}])
         except SqlError as error:
-            if "was guessed" not in str(error):
+            if "was inferred" not in str(error):
                 raise
             return False
         return True
@@ -290,12 +290,12 @@ def test_concurrent_writers_race_with_a_widening_and_every_copy_has_their_values
             expected[name] = sorted(
                 [1, *(value for value, is_written in zip(values, written, strict=True) if is_written)]
             )
-    first.sql("REFRESH TABLE guessed_race")
+    first.sql("REFRESH TABLE inferred_race")
     for node in cluster.nodes:
         for name in names:
-            found = node.sql(f"SELECT o['{name}'] FROM guessed_race WHERE o['{name}'] > 0 ORDER BY 1")["rows"]
+            found = node.sql(f"SELECT o['{name}'] FROM inferred_race WHERE o['{name}'] > 0 ORDER BY 1")["rows"]
             assert [value for (value,) in found] == expected[name]
-    first.sql("DROP TABLE guessed_race")
+    first.sql("DROP TABLE inferred_race")
 
 
 def test_a_prepared_statement_still_takes_binary_integers_after_its_column_was_widened(
@@ -303,27 +303,27 @@ def test_a_prepared_statement_still_takes_binary_integers_after_its_column_was_w
 ) -> None:
     node, raw = cluster.nodes[1], connection.pgconn
     node.sql(
-        "CREATE TABLE guessed_prepared (id INT PRIMARY KEY) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')"
+        "CREATE TABLE inferred_prepared (id INT PRIMARY KEY) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')"
     )
-    node.sql("INSERT INTO guessed_prepared (id, n) VALUES (1, 1)")
-    raw.prepare(b"add", b"INSERT INTO guessed_prepared (id, n) VALUES (3, $1)")
-    raw.prepare(b"find", b"SELECT id FROM guessed_prepared WHERE n = $1")
-    connection.execute("PREPARE add_too AS INSERT INTO guessed_prepared (id, n) VALUES (2, $1)")
+    node.sql("INSERT INTO inferred_prepared (id, n) VALUES (1, 1)")
+    raw.prepare(b"add", b"INSERT INTO inferred_prepared (id, n) VALUES (3, $1)")
+    raw.prepare(b"find", b"SELECT id FROM inferred_prepared WHERE n = $1")
+    connection.execute("PREPARE add_too AS INSERT INTO inferred_prepared (id, n) VALUES (2, $1)")
     connection.execute("EXECUTE add_too (0.5)")
     five = [(5).to_bytes(8, "big")]
     assert raw.exec_prepared(b"add", five, [1]).status == pq.ExecStatus.COMMAND_OK
-    node.sql("REFRESH TABLE guessed_prepared")
-    assert node.sql("SELECT n FROM guessed_prepared ORDER BY id")["rows"] == [[1], [0.5], [5]]
+    node.sql("REFRESH TABLE inferred_prepared")
+    assert node.sql("SELECT n FROM inferred_prepared ORDER BY id")["rows"] == [[1], [0.5], [5]]
     assert raw.exec_prepared(b"find", five, [1]).get_value(0, 0) == b"3"
-    node.sql("DROP TABLE guessed_prepared")
+    node.sql("DROP TABLE inferred_prepared")
 
 
 def test_the_first_value_of_a_mixed_bulk_request_gives_a_new_column_its_type(cluster: Cluster) -> None:
     node = cluster.nodes[0]
-    node.sql("CREATE TABLE guessed_mixed (id INT) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
+    node.sql("CREATE TABLE inferred_mixed (id INT) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
     rows = [[1, 1], [2, "01067"], [3, 2.5], [4, "21"]]
-    results = node.sql("INSERT INTO guessed_mixed (id, n) VALUES (?, ?)", bulk_args=rows)["results"]
+    results = node.sql("INSERT INTO inferred_mixed (id, n) VALUES (?, ?)", bulk_args=rows)["results"]
     assert ["error" in result for result in results] == [False, True, False, False]
-    node.sql("REFRESH TABLE guessed_mixed")
-    assert node.sql("SELECT n FROM guessed_mixed ORDER BY id")["rows"] == [[1], [2.5], [21]]
-    node.sql("DROP TABLE guessed_mixed")
+    node.sql("REFRESH TABLE inferred_mixed")
+    assert node.sql("SELECT n FROM inferred_mixed ORDER BY id")["rows"] == [[1], [2.5], [21]]
+    node.sql("DROP TABLE inferred_mixed")

@@ -46,7 +46,7 @@ def read(connection, tmp_path):
 
 @pytest.fixture
 def table(connection):
-    name = f"guessed_files_{next(_NUMBERS)}"
+    name = f"inferred_files_{next(_NUMBERS)}"
     yield name
     connection.execute(f"DROP TABLE IF EXISTS {name}")
 
@@ -208,7 +208,7 @@ def test_later_uploads_and_copies_refuse_a_value_that_would_change(node, connect
             assert all(part in message for part in ("line", f"column {name}", f"types.{name}=text")), message
             path = tmp_path / f"later.{write.__name__}"
             path.write_text(text)
-            with pytest.raises(psycopg.Error, match="was guessed"):
+            with pytest.raises(psycopg.Error, match="was inferred"):
                 connection.execute(f"COPY {table} FROM '{path}'")
         connection.execute(f"REFRESH TABLE {table}")
         assert connection.execute(f"SELECT count(*) FROM {table}").fetchall() == [(1,)]
@@ -228,7 +228,7 @@ def test_later_uploads_and_copies_widen_integers(node, connection, table, tmp_pa
     ]
 
 
-def test_a_guessed_text_column_refuses_a_column_of_numbers_from_a_later_upload(node, connection, table):
+def test_an_inferred_text_column_refuses_a_column_of_numbers_from_a_later_upload(node, connection, table):
     upload(node, table, jsonl('"word"'))
     assert "line 1, column v" in upload(node, table, jsonl("1e-07"))["error"]["message"]
     upload(node, table, jsonl("true", '"mixed"'))

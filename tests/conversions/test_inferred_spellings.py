@@ -1,4 +1,4 @@
-"""A guessed type takes a number for a string, or a string for a number, if nothing is lost, and warns."""
+"""An inferred type takes a number for a string, or a string for a number, if nothing is lost, and warns."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from cratepy.errors import ConversionError
 from cratepy.server.session.session import Session
 from tests.conversions.routes import open_session, run
 
-AS_TEXT = "Values of another type were cast to text, the guessed type of o['s']"
-AS_BIGINT = "Values of another type were cast to bigint, the guessed type of o['n']"
+AS_TEXT = "Values of another type were cast to text, the inferred type of o['s']"
+AS_BIGINT = "Values of another type were cast to bigint, the inferred type of o['n']"
 
 
 async def notices_of(session: Session, text: str) -> tuple[str, ...]:
@@ -60,7 +60,7 @@ def test_a_value_that_would_lose_something_is_still_refused(tmp_path: Path) -> N
         async with open_session(tmp_path) as session:
             await create(session)
             for given in ("n = '007'", "n = '+5'", "n = ' 5'", "n = '1.10'", "n = true", "b = 1", "b = 't'", "s = [1]"):
-                with pytest.raises(ConversionError, match="was guessed"):
+                with pytest.raises(ConversionError, match="was inferred"):
                     await run(session, f"INSERT INTO t VALUES (1, {{{given}}})")
 
     trio.run(main)

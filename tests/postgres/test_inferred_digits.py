@@ -1,4 +1,4 @@
-"""Tests that guessed timestamps and numerics keep the digits of later values, or refuse them, on every route."""
+"""Tests that inferred timestamps and numerics keep the digits of later values, or refuse them, on every route."""
 
 import datetime as dt
 import json
@@ -102,7 +102,7 @@ def test_a_timestamp_parameter_makes_a_column_with_microseconds_or_gives_a_warni
     assert session.told == []
     session.execute("INSERT INTO t (coarse) VALUES (%s)", [FINE])
     (warning,) = session.told
-    assert "column coarse was guessed and keeps only milliseconds" in warning
+    assert "column coarse was inferred and keeps only milliseconds" in warning
     session.execute("SET compatibility = postgres")
     session.execute("INSERT INTO t (coarse) VALUES (%s)", [START])
     for value in (FINE, str(FINE)):
@@ -126,7 +126,7 @@ ROUTES = {
 
 
 @pytest.mark.parametrize("route", [*ROUTES, "parameter", "text", "copy", "arrow"])
-def test_a_guessed_numeric_gets_the_digits_of_a_later_value(session, upload, route):
+def test_an_inferred_numeric_gets_the_digits_of_a_later_value(session, upload, route):
     session.execute("CREATE TABLE t (id int PRIMARY KEY) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
     assert upload(id=[1], price=[Decimal("9.99")]) is None
     session.execute("OPTIMIZE TABLE t")
@@ -165,7 +165,7 @@ def test_a_numeric_widens_for_a_whole_batch_and_refuses_what_no_column_holds(ses
 
 @pytest.fixture
 def priced(session, upload):
-    """Return the session, with a table whose only row has the id 1 and a guessed ``numeric(3,2)`` of 9.99."""
+    """Return the session, with a table whose only row has the id 1 and an inferred ``numeric(3,2)`` of 9.99."""
     session.execute("CREATE TABLE t (id int PRIMARY KEY) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')")
     assert upload(id=[1], price=[Decimal("9.99")]) is None
     return session

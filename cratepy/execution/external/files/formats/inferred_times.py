@@ -1,4 +1,4 @@
-"""Refuses the rows of an Arrow batch whose timestamps a guessed type would change.
+"""Refuses the rows of an Arrow batch whose timestamps an inferred type would change.
 
 A type in milliseconds would cut off microseconds, and a type without a time zone would drop an offset from UTC. Arrow's
 casts do both silently, so whole arrays are examined before them. No type holds nanoseconds, and they are ignored here.
@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from cratepy.errors import CrateError
 from cratepy.functions.exact_values import changed_value_error
-from cratepy.model.catalog.guessed_types import is_guessed_at
+from cratepy.model.catalog.guessed_types import is_inferred_at
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind, innermost
@@ -23,11 +23,11 @@ from cratepy.types.time_zones import offset_text
 
 
 def refuse_changed_times(array: pa.Array, column: ColumnDefinition | None, errors: dict[int, CrateError]) -> None:
-    """Add an error for each row with a timestamp, at any depth, that a guessed type of the column would change."""
-    if column is None or not (column.is_guessed or column.guessed_keys) or not _has_timestamps(array.type):
+    """Add an error for each row with a timestamp, at any depth, that an inferred type of the column would change."""
+    if column is None or not (column.is_inferred or column.inferred_keys) or not _has_timestamps(array.type):
         return
     for keys, data_type, times, rows in _find_times(array, np.arange(len(array)), column.type, ()):
-        if not is_guessed_at(column, keys):
+        if not is_inferred_at(column, keys):
             continue
         unit = unit_of_arrow(times.type)
         times = times.cast(pa.timestamp(unit.arrow.unit, times.type.tz), safe=False)
