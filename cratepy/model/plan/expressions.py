@@ -1,6 +1,6 @@
 """Defines typed expressions, which plans contain, nodes exchange and EXPLAIN prints.
 
-The analyzer builds them from sqlglot's tree with every name resolved, every overload chosen and every implicit cast
+The analyzer builds them from the syntax tree with every name resolved, every overload chosen and every implicit cast
 made explicit, so an evaluator has nothing to infer. Expressions contain no relations: a subquery is an
 :class:`~cratepy.model.plan.relations.Apply` below the operator that uses its value, and the expression refers to its
 column.
