@@ -237,6 +237,16 @@ class Cursor:
         """Consume an integer with an optional minus sign and return its value."""
         return -self.integer() if self.take("-") else self.integer()
 
+    def parse_list(self, parse: Callable[[Cursor], _Item]) -> tuple[_Item, ...]:
+        """Parse one or more comma-separated items.
+
+        Rules that can nest have loops of their own, because a further stack frame would lower the possible depth.
+        """
+        items = [parse(self)]
+        while self.take(","):
+            items.append(parse(self))
+        return tuple(items)
+
     def parse_parenthesized(self, parse: Callable[[], _Item]) -> tuple[_Item, ...]:
         """Parse a possibly empty, comma-separated list in parentheses, calling ``parse`` for each item."""
         items: list[_Item] = []

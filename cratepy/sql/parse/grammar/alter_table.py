@@ -73,11 +73,9 @@ def _parse_action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
         return AlterTableNode(name=name, action="set", settings=parse_settings(cursor))
     if cursor.take("reset"):
         cursor.expect("(")
-        names = [parse_setting_name(cursor)]
-        while cursor.take(","):
-            names.append(parse_setting_name(cursor))
+        names = cursor.parse_list(parse_setting_name)
         cursor.expect(")")
-        return AlterTableNode(name=name, action="reset", names=tuple(names))
+        return AlterTableNode(name=name, action="reset", names=names)
     if cursor.take_words("rename", "to"):
         return AlterTableNode(name=name, action="rename", names=parse_qualified_name(cursor))
     if cursor.take("rename"):

@@ -44,11 +44,9 @@ def _take_once(cursor: Cursor, fields: dict[str, Any], kind: str) -> None:
 def _parse_components(cursor: Cursor) -> tuple[statement_tree.AnalyzerComponent, ...]:
     """Parse a parenthesized list of token filters or character filters."""
     cursor.expect("(")
-    parts = [_parse_component(cursor)]
-    while cursor.take(","):
-        parts.append(_parse_component(cursor))
+    parts = cursor.parse_list(_parse_component)
     cursor.expect(")")
-    return tuple(parts)
+    return parts
 
 
 def _parse_component(cursor: Cursor) -> statement_tree.AnalyzerComponent:

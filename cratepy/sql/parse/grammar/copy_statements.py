@@ -70,11 +70,9 @@ def parse_copy(cursor: Cursor) -> Statement:
 
 def _parse_column_names(cursor: Cursor) -> tuple[str, ...]:
     """Parse a list of column names and its closing parenthesis."""
-    names = [cursor.name()]
-    while cursor.take(","):
-        names.append(cursor.name())
+    names = cursor.parse_list(Cursor.name)
     cursor.expect(")")
-    return tuple(names)
+    return names
 
 
 def _parse_copy_to(
@@ -178,9 +176,6 @@ def _parse_legacy_option(cursor: Cursor) -> tuple[str, CopyOption]:
                 cursor.expect("null")
             if cursor.take("*"):
                 return kind, ("*",)
-            names = [cursor.name()]
-            while cursor.take(","):
-                names.append(cursor.name())
-            return kind, tuple(names)
+            return kind, cursor.parse_list(Cursor.name)
         case _:
             raise cursor.error("expecting an option of COPY")

@@ -28,13 +28,11 @@ def parse_create_replication(cursor: Cursor) -> Statement:
     cursor.expect("connection")
     connection = parse_value(cursor)
     cursor.expect("publication")
-    publications = [cursor.name()]
-    while cursor.take(","):
-        publications.append(cursor.name())
+    publications = cursor.parse_list(Cursor.name)
     return statement_tree.CreateSubscriptionNode(
         name=name,
         connection=connection,
-        publications=tuple(publications),
+        publications=publications,
         options=parse_settings(cursor) if cursor.take("with") else (),
     )
 
@@ -68,7 +66,4 @@ def parse_read_publication(cursor: Cursor) -> Statement:
 def _parse_table_names(cursor: Cursor) -> tuple[tuple[str, ...], ...]:
     """Parse ``TABLE a, b, …`` into qualified names."""
     cursor.expect("table")
-    names = [parse_qualified_name(cursor)]
-    while cursor.take(","):
-        names.append(parse_qualified_name(cursor))
-    return tuple(names)
+    return cursor.parse_list(parse_qualified_name)

@@ -66,11 +66,9 @@ def _parse_with_item(cursor: Cursor) -> tree.WithItem:
 def _parse_names(cursor: Cursor) -> tuple[str, ...]:
     """Parse a parenthesized list of names."""
     cursor.expect("(")
-    names = [cursor.name()]
-    while cursor.take(","):
-        names.append(cursor.name())
+    names = cursor.parse_list(Cursor.name)
     cursor.expect(")")
-    return tuple(names)
+    return names
 
 
 def _parse_limit(cursor: Cursor) -> tuple[Node | None, Node | None]:

@@ -74,11 +74,9 @@ def parse_alter_role(cursor: Cursor) -> Statement:
         return statement_tree.AlterRoleNode(name=name, resets_all=True)
     if not cursor.take("("):
         return statement_tree.AlterRoleNode(name=name, resets=(parse_setting_name(cursor),))
-    resets = [parse_setting_name(cursor)]
-    while cursor.take(","):
-        resets.append(parse_setting_name(cursor))
+    resets = cursor.parse_list(parse_setting_name)
     cursor.expect(")")
-    return statement_tree.AlterRoleNode(name=name, resets=tuple(resets))
+    return statement_tree.AlterRoleNode(name=name, resets=resets)
 
 
 def parse_drop_role(cursor: Cursor) -> Statement:
@@ -107,28 +105,19 @@ def parse_drop_token(cursor: Cursor) -> Statement:
 def parse_privileges(cursor: Cursor) -> Statement:
     """Parse ``GRANT names [ON kind objects] TO roles``, or the corresponding DENY or REVOKE."""
     verb = cursor.advance()
-    names: list[str] = []
+    names: tuple[str, ...] = ()
     if cursor.take("all"):
         cursor.take("privileges")
     else:
-        while not names or cursor.take(","):
-            names.append("insert" if cursor.take("insert") else cursor.name())
-    kind, objects = "", []
+        names = cursor.parse_list(lambda cursor: "insert" if cursor.take("insert") else cursor.name())
+    kind = ""
+    objects: tuple[tuple[str, ...], ...] = ()
     if cursor.take("on"):
         if cursor.key not in ("schema", "table", "view"):
             raise cursor.error("expecting {'SCHEMA', 'TABLE', 'VIEW'}")
         kind = cursor.advance()
-        objects = [parse_qualified_name(cursor)]
-        while cursor.take(","):
-            objects.append(parse_qualified_name(cursor))
+        objects = cursor.parse_list(parse_qualified_name)
     cursor.expect("from" if verb == "revoke" else "to")
     return statement_tree.PrivilegesNode(
-        verb=verb, names=tuple(names), kind=kind, objects=tuple(objects), roles=tuple(_parse_names(cursor))
+        verb=verb, names=names, kind=kind, objects=objects, roles=cursor.parse_list(Cursor.name)
     )
-
-
-def _parse_names(cursor: Cursor) -> list[str]:
-    names = [cursor.name()]
-    while cursor.take(","):
-        names.append(cursor.name())
-    return names

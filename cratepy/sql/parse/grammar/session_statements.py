@@ -106,10 +106,8 @@ def _begins_assignment(cursor: Cursor) -> bool:
 def parse_reset(cursor: Cursor) -> Statement:
     cursor.advance()
     if cursor.take("global"):
-        names = [parse_setting_name(cursor)]
-        while cursor.take(","):
-            names.append(parse_setting_name(cursor))
-        return statement_tree.ResetStatement(names=tuple(names), is_global=True)
+        names = cursor.parse_list(parse_setting_name)
+        return statement_tree.ResetStatement(names=names, is_global=True)
     if cursor.take("all"):
         return statement_tree.ResetStatement(names=None)
     if cursor.take_words("session", "authorization"):

@@ -29,11 +29,9 @@ def parse_alter_repository(cursor: Cursor) -> statement_tree.AlterRepositoryNode
         raise cursor.error("expecting {'RESET', 'SET'}")
     if not cursor.take("("):
         return statement_tree.AlterRepositoryNode(name=name, resets=(parse_setting_name(cursor),))
-    resets = [parse_setting_name(cursor)]
-    while cursor.take(","):
-        resets.append(parse_setting_name(cursor))
+    resets = cursor.parse_list(parse_setting_name)
     cursor.expect(")")
-    return statement_tree.AlterRepositoryNode(name=name, resets=tuple(resets))
+    return statement_tree.AlterRepositoryNode(name=name, resets=resets)
 
 
 def parse_drop_repository(cursor: Cursor) -> statement_tree.DropRepositoryNode:

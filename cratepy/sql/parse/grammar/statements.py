@@ -268,9 +268,7 @@ def _parse_drop(cursor: Cursor) -> Statement:
         return parse_foreign(cursor, "drop") or _parse_no_op_or_fail(cursor, start)
     kind = "materialized view" if is_materialized else cursor.advance()
     if_exists = cursor.take_words("if", "exists")
-    names = [parse_qualified_name(cursor)]
-    while cursor.take(","):
-        names.append(parse_qualified_name(cursor))
+    names = cursor.parse_list(parse_qualified_name)
     cascade = cursor.take("cascade")
     if not cascade:
         cursor.take("restrict")
@@ -278,7 +276,7 @@ def _parse_drop(cursor: Cursor) -> Statement:
         head = "DROP TABLE IF EXISTS" if if_exists else "DROP TABLE"
         texts = (f"{head} {quoted_name(*name)}{' CASCADE' if cascade else ''}" for name in dict.fromkeys(names))
         return statement_tree.ScriptNode("DROP", tuple(texts))
-    return statement_tree.DropNode(kind=kind, names=tuple(names), if_exists=if_exists, cascade=cascade)
+    return statement_tree.DropNode(kind=kind, names=names, if_exists=if_exists, cascade=cascade)
 
 
 def _parse_alter(cursor: Cursor) -> Statement:

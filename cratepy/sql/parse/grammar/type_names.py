@@ -76,16 +76,14 @@ def _parse_named_type(cursor: Cursor) -> TypeName:
         name = cursor.any_word()
     if not is_quoted:
         name = _complete_type_name(cursor, name)
-    arguments: list[int] = []
+    arguments: tuple[int, ...] = ()
     if cursor.key == "(" and cursor.peek() == NUMBER:
         cursor.advance()
-        arguments.append(cursor.integer())
-        while cursor.take(","):
-            arguments.append(cursor.integer())
+        arguments = cursor.parse_list(Cursor.integer)
         cursor.expect(")")
         if name in ("timestamp", "time"):
             name = _complete_type_name(cursor, name)
-    return TypeName(name, tuple(arguments), is_quoted=is_quoted, schema=schema)
+    return TypeName(name, arguments, is_quoted=is_quoted, schema=schema)
 
 
 def _complete_type_name(cursor: Cursor, name: str) -> str:
