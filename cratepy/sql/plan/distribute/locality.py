@@ -13,22 +13,19 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Sequence, Set
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import partition_columns
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.expressions import Call, Column, Literal
+from cratepy.model.plan.expressions import Call, Column
 from cratepy.model.plan.plans import ShardSource
 from cratepy.model.plan.relations import (
     NEAREST,
     Aggregation,
     Filter,
-    Item,
-    OutputColumn,
-    PartitionColumn,
     Project,
     Scan,
     ScanColumn,
@@ -37,12 +34,13 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
+from cratepy.model.plan.renumbering import renumber_columns
 from cratepy.model.plan.walk import column_ids, map_relations, operators
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, Partitioning, ShardLayout
 from cratepy.sql.plan.distribute.routing_columns import find_key_columns, find_routing_columns
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.filters import rejects_nulls
-from cratepy.types.data_types import BOOLEAN, DataType
+from cratepy.types.data_types import BOOLEAN
 
 _Grouping = TypeVar("_Grouping", Aggregation, WindowCalculation)
 
@@ -119,7 +117,8 @@ def group_apart_from_nulls(
         both = merge_predicates([condition] if scan.filter is None else [condition, scan.filter])
         narrowed = msgspec.structs.replace(scan, filter=both)
         rows = map_relations(fragment.relation, lambda step: narrowed if step is scan else step)
-        copy: _Grouping = _renumber_columns(with_children(operator, [rows]), {}, builder.new_id)
+        copy = renumber_columns(with_children(operator, [rows]), builder.new_id)
+        assert isinstance(copy, type(operator))
         return copy
 
     of_nulls = copy_with(is_null)
@@ -129,15 +128,3 @@ def group_apart_from_nulls(
     branches = (copy_with(Call("op_not", (is_null,), BOOLEAN)), exchanged.relation)
     union = SetOperation(kind="union_all", children=branches, columns=columns)
     return Fragment(relation=union, nodes=fragment.nodes, shards=fragment.shards)
-
-
-def _renumber_columns(value: Any, numbers: dict[int, int], new_id: Callable[[], int]) -> Any:
-    """Return a copy of a part of a plan in which every column has a new id. ``numbers`` maps the old ids to the new."""
-    if isinstance(value, tuple):
-        return tuple(_renumber_columns(item, numbers, new_id) for item in value)
-    if not isinstance(value, msgspec.Struct) or isinstance(value, DataType | Literal | PartitionColumn):
-        return value  # The columns in the expression of a partition column are numbered by their oids.
-    fields = {name: _renumber_columns(getattr(value, name), numbers, new_id) for name in value.__struct_fields__}
-    if isinstance(value, Column | Item | ScanColumn | OutputColumn):
-        fields["id"] = numbers[value.id] if value.id in numbers else numbers.setdefault(value.id, new_id())
-    return msgspec.structs.replace(value, **fields)
