@@ -12,8 +12,13 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy.errors import FunctionUnknown, RoleUnknown, SQLParseError
-from cratepy.functions.catalog.pg_functions import find_relation_name, find_schema_name, split_qualified_name
-from cratepy.functions.signatures import Declaration, Volatility, signatures
+from cratepy.functions.catalog.pg_functions import (
+    catalog_function,
+    find_relation_name,
+    find_schema_name,
+    split_qualified_name,
+)
+from cratepy.functions.signatures import Declaration
 from cratepy.model.catalog.names import CATALOG_NAME, SUPERUSER
 from cratepy.model.catalog.oids import DATABASE_OID, role_oid
 from cratepy.model.catalog.roles import Access, Permission, Role
@@ -159,10 +164,10 @@ def _user_by_id(context: StatementContext, oid: int) -> str:
 
 
 _ROLE_PARAMETERS: Final = ("", "text,", "integer,")
-_PRIVILEGE_TYPES: Final = tuple(
+_PRIVILEGE_TYPES: Final = "; ".join(
     f"{who}{what},text -> boolean" for who in _ROLE_PARAMETERS for what in ("text", "integer")
 )
-_COLUMN_TYPES: Final = tuple(
+_COLUMN_TYPES: Final = "; ".join(
     f"{who}{table},{column},text -> boolean"
     for who in _ROLE_PARAMETERS
     for table in ("text", "integer")
@@ -170,26 +175,14 @@ _COLUMN_TYPES: Final = tuple(
 )
 
 
-def _declare(name: str, types: tuple[str, ...], row: Callable[..., Any]) -> Declaration:
-    """Declare a stable function that takes the statement context and reads the catalog."""
-    return Declaration(
-        name=name,
-        signatures=signatures(*types),
-        row=row,
-        takes_context=True,
-        volatility=Volatility.STABLE,
-        reads_catalog=True,
-    )
-
-
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     *(
-        _declare(f"has_{kind}_privilege", _PRIVILEGE_TYPES, _make_has_privilege(kind))
+        catalog_function(f"has_{kind}_privilege", _PRIVILEGE_TYPES, _make_has_privilege(kind))
         for kind in _PRIVILEGES
         if kind != "column"
     ),
-    _declare("has_column_privilege", _COLUMN_TYPES, _make_has_privilege("column", 2)),
-    _declare("pg_has_role", _PRIVILEGE_TYPES, _has_role),
-    _declare("pg_get_userbyid", ("integer -> text",), _user_by_id),
-    _declare("_regrole", ("integer -> text", "text -> integer"), _regrole),
+    catalog_function("has_column_privilege", _COLUMN_TYPES, _make_has_privilege("column", 2)),
+    catalog_function("pg_has_role", _PRIVILEGE_TYPES, _has_role),
+    catalog_function("pg_get_userbyid", "integer -> text", _user_by_id),
+    catalog_function("_regrole", "integer -> text; text -> integer", _regrole),
 )

@@ -158,19 +158,6 @@ def document_id(values: Sequence[Any], definition: TableDefinition) -> str:
     return texts[0] if len(texts) == 1 else composite_id(texts, clustered_position(definition))
 
 
-def document_ids(columns: Sequence[pa.Array], definition: TableDefinition) -> list[str]:
-    """Return the ``_id`` of every row, given the primary key columns in key order and without NULLs."""
-    key = definition.primary_key
-    assert key
-    assert len(columns) == len(key)
-    types = [get_key_column(definition, name).type for name in key]
-    texts = [key_texts(array, data_type) for array, data_type in zip(columns, types, strict=True)]
-    if len(texts) == 1:
-        return texts[0]
-    position = clustered_position(definition)
-    return [composite_id(row, position) for row in zip(*texts, strict=True)]
-
-
 class IdGenerator:
     """Generates ids for rows without a primary key: 72 random bits per process plus a counter, as 20 base64url
     characters.

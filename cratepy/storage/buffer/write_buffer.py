@@ -392,16 +392,6 @@ class WriteBuffer:
         index = bisect.bisect_right(chunks.starts, row) - 1
         return chunks.blocks[index], row - chunks.starts[index]
 
-    def versions_of(self, rows: np.ndarray) -> np.ndarray:
-        """Return the versions of the given rows (int64). The caller holds the write lock."""
-        chunks = self._chunks
-        chunk_of = np.searchsorted(np.array(chunks.starts, dtype=np.int64), rows, side="right") - 1
-        versions: np.ndarray = np.empty(len(rows), dtype=np.int64)
-        for chunk in np.unique(chunk_of).tolist():
-            chosen = np.flatnonzero(chunk_of == chunk)
-            versions[chosen] = array_of(chunks.row_versions[chunk].versions)[rows[chosen] - chunks.starts[chunk]]
-        return versions
-
     def system_value(self, row: int, source: str) -> Any:
         """Return the value of a system column (``_id``, ``_seq_no``, ``_version`` or ``_primary_term``) for a row."""
         if source == ID:

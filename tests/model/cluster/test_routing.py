@@ -16,8 +16,8 @@ from cratepy.model.cluster.routing import (
     composite_id,
     composite_ids,
     document_id,
-    document_ids,
     key_text,
+    key_texts,
     routing_hash,
     shard_of,
     shard_router,
@@ -111,17 +111,16 @@ def test_key_strings_are_formatted_as_in_java(value: object, data_type: DataType
 def test_the_id_of_a_single_column_key_is_its_value_as_a_string() -> None:
     definition = table(("id", INTEGER), key=("id",))
     assert document_id((7,), definition) == "7"
-    assert document_ids([pa.array([7, -1], type=pa.int32())], definition) == ["7", "-1"]
-    stamps = table(("ts", TIMESTAMP), key=("ts",))
-    assert document_ids([pa.array([5], type=pa.timestamp("ms"))], stamps) == ["5"]
+    assert key_texts(pa.array([7, -1], type=pa.int32()), INTEGER) == ["7", "-1"]
+    assert key_texts(pa.array([5], type=pa.timestamp("ms")), TIMESTAMP) == ["5"]
 
 
 def test_the_id_of_a_composite_key_encodes_the_lengths_and_bytes_of_its_values() -> None:
     definition = table(("a", INTEGER), ("b", TEXT), key=("a", "b"))
     # vint(2), vint(1) "1", vint(2) "xy"
     assert document_id((1, "xy"), definition) == base64.b64encode(b"\x02\x011\x02xy").decode()
-    arrays = [pa.array([1, 2], type=pa.int32()), pa.array(["xy", "z"])]
-    assert document_ids(arrays, definition) == [document_id((1, "xy"), definition), document_id((2, "z"), definition)]
+    ids = composite_ids([pa.array(["1", "2"]), pa.array(["xy", "z"])], None)
+    assert ids.to_pylist() == [document_id((1, "xy"), definition), document_id((2, "z"), definition)]
 
 
 def test_the_clustered_by_value_comes_first_in_a_composite_id() -> None:

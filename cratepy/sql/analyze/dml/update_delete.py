@@ -21,8 +21,8 @@ from cratepy.sql.analyze.dml.targets import analyze_assignment, highest_oid, ret
 from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.query.from_clause import RelationBuilder, cross_join_tables, with_applies
-from cratepy.sql.analyze.query.scope import Scope, TableSource
-from cratepy.sql.analyze.query.selects import equals_one, row_number
+from cratepy.sql.analyze.query.scope import TableSource
+from cratepy.sql.analyze.query.selects import analyze_where, equals_one, row_number
 from cratepy.sql.analyzed_statements import (
     SEQ_NO_USAGE,
     VERSION_USAGE,
@@ -30,7 +30,7 @@ from cratepy.sql.analyzed_statements import (
     AnalyzedQuery,
     AnalyzedUpdate,
 )
-from cratepy.sql.parse import statement_tree, tree
+from cratepy.sql.parse import statement_tree
 
 #: The first output columns of the query that finds the rows to change.
 _VERSION_COLUMNS = ("_id", "_seq_no", "_primary_term")
@@ -53,7 +53,7 @@ def analyze_update(
         if any(known.name == item.name for known in assignments):
             raise SQLParseError(f"Target expression repeated: {item.name}")
         assignments.append(item)
-    where = _analyze_where(context, scope, node.where)
+    where = analyze_where(context, scope, node.where)
     returning = returning_items(context, table, node.returning, source)
     generated, checks = (
         stored_expressions.analyze_generated(context, table),
@@ -87,7 +87,7 @@ def analyze_delete(
     context.start_ids_above(highest_oid(table))
     scope, source = stored_expressions.table_scope(context, table, node.alias)
     join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None
-    where = _analyze_where(context, scope, node.where)
+    where = analyze_where(context, scope, node.where)
     returning = returning_items(context, table, node.returning, source)
     find = _build_find_query(context, table, source, join, where, None, [item.expression for item in returning])
     return AnalyzedDelete(
@@ -99,14 +99,6 @@ def analyze_delete(
         refreshes=node.is_truncate,
         columns=returned_columns(returning),
     )
-
-
-def _analyze_where(context: Context, scope: Scope, node: tree.Node | None) -> tuple[Expression, list[Any]] | None:
-    """Return the analyzed WHERE condition with its pending subqueries, or None if there is no WHERE."""
-    if node is None:
-        return None
-    a = ExpressionAnalyzer(context, scope, clause="WHERE")
-    return a.analyze_condition(node), a.applies
 
 
 def _build_find_query(

@@ -112,7 +112,7 @@ def analyze_select(
     spend(100)
     source = analyze_from(context, select.tables, parent=parent, with_names=with_names)
     windows = _named_windows(select)
-    where = _analyze_where(context, source.scope, select)
+    where = analyze_where(context, source.scope, select.where)
     clauses = Clauses(context, source)
     _analyze_select_list(clauses, select, windows)
     _analyze_group_by(clauses, select)
@@ -145,12 +145,14 @@ def _named_windows(select: tree.Select) -> dict[str, tree.WindowDef]:
     return windows
 
 
-def _analyze_where(context: Context, scope: Scope, select: tree.Select) -> tuple[Expression, list[PendingApply]] | None:
+def analyze_where(
+    context: Context, scope: Scope, node: tree.Node | None
+) -> tuple[Expression, list[PendingApply]] | None:
     """Return the analyzed WHERE condition with its pending subqueries, or None if there is no WHERE."""
-    if select.where is None:
+    if node is None:
         return None
     a = ExpressionAnalyzer(context, scope, clause="WHERE")
-    return a.analyze_condition(select.where), a.applies
+    return a.analyze_condition(node), a.applies
 
 
 def _analyze_select_list(clauses: Clauses, select: tree.Select, windows: dict[str, tree.WindowDef]) -> None:

@@ -90,7 +90,6 @@ class FragmentBuilder:
     new_id: Callable[[], int]
     placement: Placement
     phases: list[Phase] = field(default_factory=list)
-    _outputs: dict[int, Gather | HashPartition | Broadcast] = field(default_factory=dict)
 
     def close(self, fragment: Fragment, output: Output | None) -> Phase:
         """Turn the fragment into a phase, and make the phases that it reads send their rows to it.
