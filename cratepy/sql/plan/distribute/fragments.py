@@ -91,7 +91,6 @@ class FragmentBuilder:
     new_id: Callable[[], int]
     placement: Placement
     phases: list[Phase] = field(default_factory=list)
-    _outputs: dict[int, Gather | HashPartition | Broadcast] = field(default_factory=dict)
 
     def note_colocation(self, fragment: Fragment) -> None:
         """Note that an operator runs where the fragment's rows are, if it is their routing that allows this."""
