@@ -48,7 +48,7 @@ PARTITIONS = {
 }
 DEVICES = ("'a'", "'b'", "'c'", "NULL")
 COLUMNS = "id, ts, device, kind, v, w"
-#: The column ``w`` is added by a write, so its type is guessed.
+#: The column ``w`` is added by a write, so its type is inferred.
 DECLARED = "id BIGINT, ts TIMESTAMPTZ, device TEXT, kind INTEGER, v DOUBLE PRECISION"
 WAIT = "WITH (wait_for_completion = true)"
 #: The aggregates of the hourly view by column, and PostgreSQL's spelling of those that it lacks.
@@ -190,7 +190,7 @@ class Model:
             self.subscribe(self.subscriber)
 
     def create_table(self, name: str) -> None:
-        """Create an empty table with the current partitioning, and with the current guessed type of ``w``."""
+        """Create an empty table with the current partitioning, and with the current inferred type of ``w``."""
         if self.partition is None:
             layout = f"({DECLARED}, PRIMARY KEY (id)) CLUSTERED INTO 3 SHARDS"
         else:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import msgspec
 
 from cratepy.errors import RestoreIncompatible
-from cratepy.model.catalog.guessed_types import is_inferred_at, is_widening, may_reference
+from cratepy.model.catalog.inferred_types import is_inferred_at, is_widening, may_reference
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.routing import clustered_position, routing_column

@@ -27,7 +27,7 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.catalog_objects import ForeignTable
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
-from cratepy.model.catalog.guessed_types import (
+from cratepy.model.catalog.inferred_types import (
     find_widening_obstacle,
     is_inferred_at,
     is_widening,

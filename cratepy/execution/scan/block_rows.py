@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from cratepy.errors import StaleRouting
 from cratepy.execution.batches import batch_of
-from cratepy.model.catalog.guessed_types import find_widened
+from cratepy.model.catalog.inferred_types import find_widened
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, ScanColumn, output_columns
 from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange

@@ -30,7 +30,7 @@ from cratepy.execution.writes.rows.row_block import TargetValues
 from cratepy.execution.writes.rows.row_expressions import evaluate, parameter_column_id, with_columns_for_parameters
 from cratepy.functions.exact_values import has_raw_form, raw_value
 from cratepy.functions.volatility import is_volatile
-from cratepy.model.catalog.guessed_types import takes_raw_values
+from cratepy.model.catalog.inferred_types import takes_raw_values
 from cratepy.model.plan.expressions import Cast, Expression, Literal, Parameter
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn, columns_of_rows, values_of_column
 from cratepy.model.plan.plans import InsertPlan, StatementContext

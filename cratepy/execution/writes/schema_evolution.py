@@ -27,7 +27,7 @@ from cratepy.errors import (
     StaleRouting,
 )
 from cratepy.model.catalog.full_text import subcolumn_path
-from cratepy.model.catalog.guessed_types import find_widened
+from cratepy.model.catalog.inferred_types import find_widened
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.cluster.commands import AddColumns, CreatePartitions, NewPartition
 from cratepy.model.cluster.partitions import PartitionValues, tables_with_shards

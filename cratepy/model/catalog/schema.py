@@ -76,7 +76,7 @@ class ColumnDefinition(
     index_options: tuple[tuple[str, str], ...] = ()
     has_columnstore: bool = True
     #: True if the type was inferred from values, so it must never alter a value. See
-    #: :mod:`cratepy.model.catalog.guessed_types`.
+    #: :mod:`cratepy.model.catalog.inferred_types`.
     is_inferred: bool = False
     #: The keys of its objects whose types were inferred.
     inferred_keys: tuple[Keys, ...] = ()

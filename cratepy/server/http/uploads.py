@@ -16,7 +16,7 @@ from cratepy.errors import BadRequest
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
 from cratepy.functions.catalog.pg_functions import split_qualified_name
-from cratepy.model.catalog.guessed_types import declared_type
+from cratepy.model.catalog.inferred_types import declared_type
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal

@@ -16,7 +16,7 @@ import pyarrow as pa
 from cratepy.errors import BadRequest, CrateError
 from cratepy.functions.catalog.pg_functions import split_qualified_name
 from cratepy.model.catalog.dump_hints import format_dumped_type, format_hint
-from cratepy.model.catalog.guessed_types import types_by_keys
+from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.names import quoted_name
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import Request

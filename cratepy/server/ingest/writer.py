@@ -19,7 +19,7 @@ import trio
 
 from cratepy import errors, limits
 from cratepy.errors import BadRequest, BodyTooLarge, CrateError, NotJoined, Obstacle
-from cratepy.model.catalog.guessed_types import may_reference
+from cratepy.model.catalog.inferred_types import may_reference
 from cratepy.model.catalog.names import RelationName, check_relation_name, quoted_name
 from cratepy.model.catalog.schema import (
     TableDefinition,

@@ -19,7 +19,7 @@ from cratepy.errors import ProtocolViolation, UnsupportedFeature
 from cratepy.execution.results import Result
 from cratepy.functions.exact_values import ValueChanged, keep_value, read_text
 from cratepy.functions.scalar.operators import array_depth
-from cratepy.model.catalog.guessed_types import is_widening
+from cratepy.model.catalog.inferred_types import is_widening
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.plan.relations import OutputColumn

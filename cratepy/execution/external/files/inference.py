@@ -40,7 +40,7 @@ from cratepy.execution.external.files.values.json_types import (
     widen_for,
 )
 from cratepy.execution.external.files.values.text_types import InferredType, StringColumnInference
-from cratepy.model.catalog.guessed_types import types_by_keys
+from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, Keys, SettingValue
 from cratepy.model.plan.external import FileCall, FileColumn, FileTable
 from cratepy.outbound.access_policy import ExternalAccessPolicy

@@ -36,7 +36,7 @@ from cratepy.execution.external.files.values.inferred_columns import fit_to_infe
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.writes.rows.layout import TableLayout, make_layout
-from cratepy.model.catalog.guessed_types import mark_as_inferred
+from cratepy.model.catalog.inferred_types import mark_as_inferred
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.plan.external import FileColumn, FileTable

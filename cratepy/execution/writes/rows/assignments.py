@@ -26,7 +26,7 @@ from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import evaluate
 from cratepy.execution.writes.rows.steps import add_generated, check_columns, run_checks
 from cratepy.functions.exact_values import raw_value
-from cratepy.model.catalog.guessed_types import is_inferred_at, takes_raw_values, types_by_keys
+from cratepy.model.catalog.inferred_types import is_inferred_at, takes_raw_values, types_by_keys
 from cratepy.model.plan.expressions import Cast, Column, Expression, Literal, Parameter, SubqueryValue
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item

@@ -16,7 +16,7 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_expressions import referenced_columns
 from cratepy.functions.exact_values import ValueChanged, keep_value
 from cratepy.model.catalog.full_text import subcolumn_path
-from cratepy.model.catalog.guessed_types import find_widened
+from cratepy.model.catalog.inferred_types import find_widened
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item

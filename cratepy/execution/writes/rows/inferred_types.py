@@ -40,7 +40,7 @@ from cratepy.functions.exact_values import (
     respell,
     respelling_warning,
 )
-from cratepy.model.catalog.guessed_types import (
+from cratepy.model.catalog.inferred_types import (
     find_widening_obstacle,
     is_inferred_at,
     takes_raw_values,

@@ -21,7 +21,7 @@ from cratepy.decoders import make_converter
 from cratepy.errors import CrateError
 from cratepy.execution.column_values import ValueConverter, convert_list
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
-from cratepy.model.catalog.guessed_types import declared_type, types_by_keys
+from cratepy.model.catalog.inferred_types import declared_type, types_by_keys
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.model.plan.expressions import Cast, Expression, Parameter
 from cratepy.types.casts import to_json_value

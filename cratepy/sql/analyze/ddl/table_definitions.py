@@ -16,7 +16,7 @@ from cratepy.errors import (
 )
 from cratepy.limits import TABLE_SHARDS_MAX
 from cratepy.model.catalog.full_text import subcolumn_path
-from cratepy.model.catalog.guessed_types import mark_as_inferred, types_by_keys
+from cratepy.model.catalog.inferred_types import mark_as_inferred, types_by_keys
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName, check_column_name, check_relation_name
 from cratepy.model.catalog.schema import (
     SYSTEM_COLUMNS,

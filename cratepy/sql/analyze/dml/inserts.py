@@ -13,7 +13,7 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.model.catalog.cut_keys import cut_inferred_warning, cut_key_warning, cuts_digits, has_finer_digits
-from cratepy.model.catalog.guessed_types import declared_type, takes_raw_values, widen
+from cratepy.model.catalog.inferred_types import declared_type, takes_raw_values, widen
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Cast, Column, Expression, Literal, Parameter

@@ -14,7 +14,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, NotNullViolation, SQLParseError
 from cratepy.model.catalog.cut_keys import cut_key_warning, cuts_digits, has_finer_digits
-from cratepy.model.catalog.guessed_types import declared_type, takes_raw_values
+from cratepy.model.catalog.inferred_types import declared_type, takes_raw_values
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import Literal

@@ -20,7 +20,7 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.functions.exact_values import ValueChanged, keep_value, raw_value
-from cratepy.model.catalog.guessed_types import declared_type, is_inferred_at
+from cratepy.model.catalog.inferred_types import declared_type, is_inferred_at
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, Keys, TableDefinition

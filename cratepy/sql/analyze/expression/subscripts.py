@@ -9,7 +9,7 @@ from cratepy.errors import (
     FunctionUnknown,
     UnsupportedFeature,
 )
-from cratepy.model.catalog.guessed_types import types_by_keys
+from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.plan.expressions import (
     Call,

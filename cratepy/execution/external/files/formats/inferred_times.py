@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from cratepy.errors import CrateError
 from cratepy.functions.exact_values import changed_value_error
-from cratepy.model.catalog.guessed_types import is_inferred_at
+from cratepy.model.catalog.inferred_types import is_inferred_at
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind, innermost

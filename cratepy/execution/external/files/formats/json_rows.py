@@ -38,7 +38,7 @@ from cratepy.execution.external.files.formats.parsed_block import (
 )
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
-from cratepy.model.catalog.guessed_types import is_inferred_at, types_by_keys
+from cratepy.model.catalog.inferred_types import is_inferred_at, types_by_keys
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc

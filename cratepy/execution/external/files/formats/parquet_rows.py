@@ -24,7 +24,7 @@ from cratepy.execution.external.files.formats.parquet_values import CONTROL_CHAR
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock, UnknownNames, check_new_columns
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.model.catalog.cut_keys import cut_key_warning, cuts_digits
-from cratepy.model.catalog.guessed_types import is_inferred_at
+from cratepy.model.catalog.inferred_types import is_inferred_at
 from cratepy.model.catalog.names import check_key_name
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.storage.operations import ColumnRange
