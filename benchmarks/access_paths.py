@@ -26,7 +26,8 @@ from benchmarks import workloads
 from benchmarks.common import Claim, print_claims
 from benchmarks.workloads import Case, Workloads
 from cratepy.model.settings.access_paths import AccessPath
-from harness.processes import Cluster, Node
+from harness.installs import InstalledCluster
+from harness.processes import Node
 
 SIZE: Final = float(os.environ.get("BENCH_SIZE", "1"))
 NODES: Final = (1, 3)
@@ -72,7 +73,7 @@ def _measure_workload(name: str, count: int, size: float, paths: Collection[str]
     """Run a workload on a new cluster of ``count`` nodes, and yield the best gain of each path that it takes."""
     with (
         tempfile.TemporaryDirectory(prefix="bench-") as directory,
-        Cluster(Path(directory), size=count) as cluster,
+        InstalledCluster(Path(directory), size=count) as cluster,
         contextlib.closing(Workloads(cluster.nodes, Path(directory), size)) as loaded,
     ):
         cases = {f"{name} on {count}, {label}": case for label, case in getattr(loaded, name)()}
