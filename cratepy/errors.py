@@ -202,10 +202,6 @@ class AmbiguousColumn(CrateError):
     code, sqlstate, label = 4006, "42702", "AmbiguousColumnException"
 
 
-class AmbiguousAlias(CrateError):
-    code, sqlstate, label = 4006, "42712", "AmbiguousColumnAliasException"
-
-
 class OperationOnInaccessibleRelation(CrateError):
     """The relation does not support or currently allow the operation."""
 
@@ -417,12 +413,6 @@ class TooManyRequests(CrateError):
 
 class InternalError(CrateError):
     """A bug. The message names the job, so that the log can be searched, and never includes text from the engine."""
-
-
-class EngineError(CrateError):
-    """An error from the local query engine that no more specific class covers."""
-
-    label = "SQLExecutionException"
 
 
 class ViewCycle(SQLParseError):

@@ -189,7 +189,7 @@ class StateLog:
         ``first_bytes`` is the size of its first record, and ``end`` is the offset after its last.
         """
         self._file = file
-        self._first_bytes, self._end = first_bytes, end
+        self._end = end
         #: The offset beyond which a new generation is started.
         self._renew_at = first_bytes + max(first_bytes, limits.STATE_LOG_BYTES_MIN)
         self._reserved = self._files.size(self._file_path(self._generation))

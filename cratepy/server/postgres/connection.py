@@ -114,7 +114,7 @@ class PostgresConnection:
             portals=self._portals,
             is_free=lambda: not (self._skips_until_sync or self._is_copying or self._batch is not None or self.is_gone),
         )
-        session.on_deallocate(self._deallocate)
+        session.deallocate = self._deallocate
         session.list_parsed = self._list_parsed
         session.settings.on_encoding = decoder.use_encoding
         decoder.use_encoding(session.settings.encoding)

@@ -336,10 +336,6 @@ class Session:
         self.settings.keep_as_defaults()
         self.id = services.sessions.add(self)
 
-    def on_deallocate(self, deallocate: Callable[[str | None], bool]) -> None:
-        """Register the callback that removes a protocol-level prepared statement by name, or all of them for None."""
-        self.deallocate = deallocate
-
     def set_authorization(self, user: str | None) -> None:
         """Run SET SESSION AUTHORIZATION.
 
