@@ -200,7 +200,7 @@ class PlanExecutor:
             case RefreshPlan():
                 return await self._writes.refresh(plan)
             case OptimizePlan():
-                return await self._writes.optimize(plan, context)
+                return await self._writes.optimize(plan)
             case ImportSchemaPlan():
                 tables = await (await self._external.foreign_databases()).import_tables(plan, context.user)
                 await run_command(PutObjects(objects=tuple(tables)), self._cluster)

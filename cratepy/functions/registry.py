@@ -282,12 +282,10 @@ def resolve(name: str, argument_types: Sequence[DataType], *, shown: str | None 
     return Resolution(declaration.name, binding.parameters, result)
 
 
-def resolve_aggregate(
-    name: str, argument_types: Sequence[DataType], *, is_distinct: bool = False, shown: str | None = None
-) -> Resolution:
+def resolve_aggregate(name: str, argument_types: Sequence[DataType], *, shown: str | None = None) -> Resolution:
     """Choose the overload of an aggregate. Raise FunctionUnknown if none matches.
 
-    ``shown`` is the call as that error prints it. ``is_distinct`` has no effect.
+    ``shown`` is the call as that error prints it.
     """
     declaration = _AGGREGATES.get(_strip_system_schema(name))
     if declaration is None:

@@ -247,7 +247,6 @@ class StatementServices:
             handler_id=self._cluster.node_id,
             fold=fold,
             new_id=self._clock.new_id,
-            now_ms=self._clock.wall_ms(),
             estimates=self.row_counts.rows,
             statistics=self.statistics.look_up,
             busy_nodes=self.row_counts.busy_nodes,

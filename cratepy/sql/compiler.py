@@ -50,7 +50,6 @@ def compile_text(
     handler_id: str,
     fold: Fold,
     new_id: Callable[[], str],
-    now_ms: int,
     estimates: Mapping[str, int] = {},
     statistics: Statistics = no_statistics,
     busy_nodes: Set[str] = frozenset(),

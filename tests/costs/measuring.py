@@ -38,7 +38,6 @@ def compile_query(text: str, *, nodes: int = 1) -> QueryPlan:
             handler_id="n1",
             fold=fold,
             new_id=lambda: "new",
-            now_ms=0,
         )
     )
     assert isinstance(compiled.plan, QueryPlan)

@@ -51,7 +51,7 @@ from cratepy.sql.session_view import SessionView
 
 def compile(text):
     compile_text(text, parameter_types=(), session=SessionView(), state=ClusterState(cluster_name="c"), handler_id="n",
-        fold=fold, new_id=lambda: "u", now_ms=0, estimates={})
+        fold=fold, new_id=lambda: "u", estimates={})
 
 compile("SELECT count(*) FROM sys.nodes")
 before = set(sys.modules)

@@ -37,7 +37,6 @@ def _compiled(text: str, nodes: int = 3) -> list[CompiledStatement]:
         handler_id="n1",
         fold=_unfolded,
         new_id=lambda: "new",
-        now_ms=0,
     )
 
 

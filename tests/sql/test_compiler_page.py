@@ -35,7 +35,6 @@ def _explain(query: str, definitions: list[str]) -> dict[str, str]:
         handler_id="n1",
         fold=fold,
         new_id=lambda: "new",
-        now_ms=0,
         estimates={uuid: ROWS[table.definition.name.name] for uuid, table in tables.items()},
     )
     assert isinstance(compiled.plan, ExplainPlan)

@@ -203,7 +203,6 @@ class SnapshotStatements:
         contents = await retries.run(self._repositories.run_read, library.contents, head)
         command = build_restore_command(
             plan,
-            head,
             contents,
             state=self._cluster.state,
             user=user,

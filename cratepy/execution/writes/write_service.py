@@ -246,7 +246,7 @@ class WriteService:
 
         return await self._on_all_shards(plan.tables, ask)
 
-    async def optimize(self, plan: OptimizePlan, context: StatementContext) -> Result:
+    async def optimize(self, plan: OptimizePlan) -> Result:
         """Refresh the tables, then merge the segments of all started copies of their shards, and wait for that.
 
         The copies are also flushed, unless the option ``flush`` is false. The row count is the number of tables.

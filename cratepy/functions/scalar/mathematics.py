@@ -74,22 +74,12 @@ def _rounding_row(
     return make
 
 
-def _rounding_sql(name: str) -> Callable[[tuple[DataType, ...], DataType], str | None]:
-    """Return a template chooser for rounding an integer, which is at most a widening cast.
-
-    The chooser returns None for other arguments. ``name`` has no effect.
-    """
-
-    def choose(arguments: tuple[DataType, ...], result: DataType) -> str | None:
-        if len(arguments) == 1 and arguments[0].is_integer:
-            return (
-                "{0}"
-                if arguments[0] == result
-                else f"arrow_cast({{0}}, '{'Int32' if result.kind == TypeKind.INTEGER else 'Int64'}')"
-            )
+def _rounding_sql(arguments: tuple[DataType, ...], result: DataType) -> str | None:
+    """Return the template for rounding an integer, which is at most a widening cast, or None for other arguments."""
+    if len(arguments) != 1 or not arguments[0].is_integer:
         return None
-
-    return choose
+    wider = "Int32" if result.kind == TypeKind.INTEGER else "Int64"
+    return "{0}" if arguments[0] == result else f"arrow_cast({{0}}, '{wider}')"
 
 
 def _rounding_arrow(
@@ -293,7 +283,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         aliases=("ceiling",),
         signatures=signatures(*_ROUNDED, "numeric -> numeric"),
         row_of=_rounding_row(math.ceil, decimal.ROUND_CEILING),
-        sql=_rounding_sql("ceil"),
+        sql=_rounding_sql,
         arrow=_rounding_arrow("ceil"),
         monotonic_argument=0,
     ),
@@ -301,7 +291,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="floor",
         signatures=signatures(*_ROUNDED, "numeric -> numeric"),
         row_of=_rounding_row(math.floor, decimal.ROUND_FLOOR),
-        sql=_rounding_sql("floor"),
+        sql=_rounding_sql,
         arrow=_rounding_arrow("floor"),
         monotonic_argument=0,
     ),
@@ -309,7 +299,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="round",
         signatures=signatures(*_ROUNDED, "numeric -> numeric", "numeric,integer -> numeric"),
         row_of=_rounding_row(_round_half_up, decimal.ROUND_HALF_UP),
-        sql=_rounding_sql("round"),
+        sql=_rounding_sql,
         arrow=_rounding_arrow("round"),
     ),
     Declaration(
@@ -318,7 +308,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             *_ROUNDED, "numeric -> numeric", "double,integer -> double", "numeric,integer -> numeric"
         ),
         row_of=_rounding_row(math.trunc, decimal.ROUND_DOWN),
-        sql=_rounding_sql("trunc"),
+        sql=_rounding_sql,
         arrow=_rounding_arrow("trunc"),
     ),
     Declaration(

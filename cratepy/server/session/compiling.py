@@ -94,7 +94,6 @@ class CompileText(Protocol):
         handler_id: str,
         fold: Callable[[Sequence[Expression]], list[Expression]],
         new_id: Callable[[], str],
-        now_ms: int,
         estimates: Mapping[str, int],
         busy_nodes: Set[str],
     ) -> list[CompiledStatement]: ...
@@ -310,7 +309,6 @@ class Compiler:
             handler_id=self._cluster.node_id,
             fold=self._fold,
             new_id=new_id,
-            now_ms=self._clock.wall_ms(),
             estimates={} if self._row_counts is None else self._row_counts.rows,
             busy_nodes=frozenset() if self._row_counts is None else self._row_counts.busy_nodes,
         )

@@ -24,7 +24,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.authorization import authorize_command, authorize_restored_table
 from cratepy.model.plan.plans import ChosenTable, Renaming, RestoreSnapshotPlan
 from cratepy.records import dataclass
-from cratepy.storage.repository.layout import SnapshotContents, SnapshotHead
+from cratepy.storage.repository.layout import SnapshotContents
 from cratepy.types.casts import convert
 
 replace = msgspec.structs.replace
@@ -44,7 +44,6 @@ class _Selection:
 
 def build_restore_command(
     plan: RestoreSnapshotPlan,
-    head: SnapshotHead,
     contents: SnapshotContents,
     *,
     state: ClusterState,

@@ -29,7 +29,6 @@ def _is_compiled_on_a_thread(text: str) -> bool:
         handler_id="n1",
         fold=fold,
         new_id=lambda: "new",
-        now_ms=0,
     )
 
     def work() -> int:

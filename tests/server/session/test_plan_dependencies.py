@@ -173,7 +173,6 @@ class Node:
             handler_id=self.node_id,
             fold=lambda expressions: fold(expressions),
             new_id=lambda: f"id-{next(self._ids)}",
-            now_ms=0,
             estimates=self.counts.rows,
             busy_nodes=self.counts.busy_nodes,
         )[0]

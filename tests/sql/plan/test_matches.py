@@ -47,7 +47,6 @@ def plan(text: str, nodes: int = 1) -> Plan:
         handler_id="n1",
         fold=fold,
         new_id=lambda: "new",
-        now_ms=0,
     )
     return compiled.plan
 

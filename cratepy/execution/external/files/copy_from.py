@@ -201,7 +201,7 @@ class _CopyFromState:
                 for notice in chunk.header.notices if chunk.header else ():
                     self._progress.report.add_note(f"COPY FROM {file.uri}: {notice.replace(' => ', ' = ')}")
                 self._progress.bytes_done = start_bytes + chunk.bytes_done
-                nursery.start_soon(self._copy_chunk, file, chunk, summary, gate, failures)
+                nursery.start_soon(self._copy_chunk, chunk, summary, gate, failures)
         if failures:
             raise failures[0]
 
@@ -244,7 +244,7 @@ class _CopyFromState:
             self._use_layout(make_layout(await submit_inferred_columns(self._cluster, definition, added)))
 
     async def _copy_chunk(
-        self, file: SourceFile, chunk: Chunk, summary: FileSummary, gate: trio.Semaphore, failures: list[CrateError]
+        self, chunk: Chunk, summary: FileSummary, gate: trio.Semaphore, failures: list[CrateError]
     ) -> None:
         """Parse and write one chunk, then release ``gate``. A CrateError is appended to ``failures``."""
         try:

@@ -256,7 +256,7 @@ def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: T
             continue
         if table.column(written.name) is not None:
             raise SQLParseError(f"The table {table.name} already has a column named {written.name}")
-        columns.append(table_definitions.column_definition(context, written, 0, table.name))
+        columns.append(table_definitions.column_definition(context, written, 0))
         indexes += nested_indexes(context, written.type, written.name)
     columns = _analyze_generated_columns(context, node, table, columns)
     columns.extend(column for name, column in changed.items() if table.column(name) is None)

@@ -81,7 +81,7 @@ def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_b
         if written.name in seen:
             raise SQLParseError(f'column "{written.name}" specified more than once')
         seen.add(written.name)
-    columns = tuple(column_definition(context, c, oid, name) for oid, c in enumerate(node.columns, 1))
+    columns = tuple(column_definition(context, c, oid) for oid, c in enumerate(node.columns, 1))
     plain = TableDefinition(name=name, uuid="", oid=0, columns=columns)
     key, key_name = _primary_key(node, plain)
     columns = tuple(
@@ -128,12 +128,10 @@ def _with_indexes(
 # --- columns ---------------------------------------------------------------------------------------------------------
 
 
-def column_definition(
-    context: Context, written: statement_tree.ColumnDef, oid: int, table: RelationName
-) -> ColumnDefinition:
+def column_definition(context: Context, written: statement_tree.ColumnDef, oid: int) -> ColumnDefinition:
     """Build a column's definition, except for its generated expression, which needs the other columns.
 
-    PRIMARY KEY and CHECK constraints are also left to the caller. ``table`` is not used.
+    PRIMARY KEY and CHECK constraints are also left to the caller.
     """
     check_new_column_name(written.name)
     if written.declares_both:

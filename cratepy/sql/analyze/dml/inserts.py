@@ -126,7 +126,7 @@ def analyze_insert(
         if node.conflict is None
         else _analyze_on_conflict(context, table, added, node.conflict, node.alias),
         returning=returning_items(
-            context, table, node.returning, stored_expressions.table_scope(context, table, node.alias)[1]
+            context, node.returning, stored_expressions.table_scope(context, table, node.alias)[1]
         ),
         defaults=stored_expressions.analyze_defaults(context, table, targets),
         generated=stored_expressions.analyze_generated(context, table),

@@ -274,7 +274,7 @@ def analyze_assignment(
     """
     if isinstance(target, tree.Name) and table.column(target.parts[-1]) is None:
         target = expand_quoted_path(target) or target
-    name, kind, column = _resolve_assignment_target(context, table, target)
+    name, kind, column = _resolve_assignment_target(table, target)
     if column is not None:
         if not (may_change_key and name == column.name and name in table.primary_key):
             _check_stays_on_shard(table, column.name, name)
@@ -353,7 +353,7 @@ def _assignment_changes_key(name: str, shown: str, key: str) -> bool:
 
 
 def _resolve_assignment_target(
-    context: Context, table: TableDefinition, target: tree.Node
+    table: TableDefinition, target: tree.Node
 ) -> tuple[str, DataType, ColumnDefinition | None]:
     """Resolve the left side of an assignment to its path, its type and its top-level column.
 
@@ -399,9 +399,7 @@ def _resolve_assignment_target(
     return shown, kind, column
 
 
-def returning_items(
-    context: Context, table: TableDefinition, items: tuple[tree.SelectItem, ...], source: TableSource
-) -> tuple[Item, ...]:
+def returning_items(context: Context, items: tuple[tree.SelectItem, ...], source: TableSource) -> tuple[Item, ...]:
     """Analyze the items of RETURNING. They refer to the table's columns by oid."""
     if not items:
         return ()

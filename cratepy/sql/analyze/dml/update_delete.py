@@ -54,7 +54,7 @@ def analyze_update(
             raise SQLParseError(f"Target expression repeated: {item.name}")
         assignments.append(item)
     where = analyze_where(context, scope, node.where)
-    returning = returning_items(context, table, node.returning, source)
+    returning = returning_items(context, node.returning, source)
     generated, checks = (
         stored_expressions.analyze_generated(context, table),
         stored_expressions.analyze_checks(context, table),
@@ -88,7 +88,7 @@ def analyze_delete(
     scope, source = stored_expressions.table_scope(context, table, node.alias)
     join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None
     where = analyze_where(context, scope, node.where)
-    returning = returning_items(context, table, node.returning, source)
+    returning = returning_items(context, node.returning, source)
     find = _build_find_query(context, table, source, join, where, None, [item.expression for item in returning])
     return AnalyzedDelete(
         table_uuid=table.uuid,

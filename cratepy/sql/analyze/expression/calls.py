@@ -278,7 +278,7 @@ def _resolve_aggregate(
     """
     types = [argument.type for argument in arguments]
     try:
-        return resolve_overload(partial(registry.resolve_aggregate, name, is_distinct=node.is_distinct), arguments)
+        return resolve_overload(partial(registry.resolve_aggregate, name), arguments)
     except FunctionUnknown as error:
         shown = msgspec.structs.replace(node, is_distinct=False, is_star=False, order_by=(), filter=None)
         raise a.unknown_function(error, types, shown) from None

@@ -29,7 +29,7 @@ from cratepy.types.data_types import TEXT
 def analyze_show(context: Context, node: statement_tree.ShowStatement) -> AnalyzedStatement:
     match node.kind:
         case "tables":
-            return _query_information_schema(context, "tables", ("table_name",), _tables_where(context, node), node)
+            return _query_information_schema(context, "tables", ("table_name",), _tables_where(node), node)
         case "schemas":
             return _query_information_schema(context, "schemata", ("schema_name",), [], node)
         case "columns":
@@ -55,7 +55,7 @@ def _equals(name: str, value: str) -> Node:
     return tree.Binary("=", tree.Name((name,)), tree.StringLiteral(value))
 
 
-def _tables_where(context: Context, node: statement_tree.ShowStatement) -> list[Node]:
+def _tables_where(node: statement_tree.ShowStatement) -> list[Node]:
     """Return the conditions of SHOW TABLES: base tables in the given schema, or in any user schema."""
     conditions: list[Node] = [_equals("table_type", "BASE TABLE")]
     if node.schema is not None:
