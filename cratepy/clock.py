@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import random
 import time
-import uuid
 from typing import Final, Protocol
 
 #: The number of ids generated from one ``os.urandom`` call.
@@ -59,34 +58,3 @@ class SystemClock:
             self._digits.extend(many[start : start + 32] for start in range(32, len(many), 32))
             digits = many[:32]
         return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-a{digits[17:20]}-{digits[20:]}"
-
-
-class FakeClock:
-    """A :class:`Clock` for tests.
-
-    Time moves only on :meth:`advance`, and the same seed gives the same random values.
-    """
-
-    def __init__(self, *, seed: int = 0, wall_ms: int = 1_700_000_000_000) -> None:
-        self._random = random.Random(seed)
-        self._monotonic = 0.0
-        self._wall_ms = wall_ms
-
-    def monotonic(self) -> float:
-        return self._monotonic
-
-    def wall_ms(self) -> int:
-        return self._wall_ms
-
-    def random(self) -> float:
-        return self._random.random()
-
-    def new_id(self) -> str:
-        """Return a version 4 UUID drawn from this clock's pseudo-random generator."""
-        return str(uuid.UUID(int=self._random.getrandbits(128), version=4))
-
-    def advance(self, seconds: float) -> None:
-        """Move the monotonic clock and the wall clock forward."""
-        assert seconds >= 0
-        self._monotonic += seconds
-        self._wall_ms += round(seconds * 1000)

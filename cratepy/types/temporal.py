@@ -98,7 +98,6 @@ MICROS: Final = TimeUnit(6, "us", "Microsecond")
 
 TICKS_PER_MILLISECOND: Final = MILLIS.per_millisecond
 TICKS_PER_SECOND: Final = MILLIS.per_second
-TICKS_PER_HOUR: Final = MILLIS.per_hour
 TICKS_PER_DAY: Final = MILLIS.per_day
 MICROS_PER_TICK: Final = MILLIS.micros
 MICROS_PER_DAY: Final = MICROS.per_day

@@ -18,11 +18,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Literal
 
-from cratepy.clock import FakeClock
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import RealFileSystem
 from tests.crash.ledger import Ledger
 from tests.crash.session import Session, Setup, Step, Write
+from tests.fake_clock import FakeClock
 
 BLOCK: Final = 512
 Verdict = Literal["refused", "right", "shorter"]

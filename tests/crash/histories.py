@@ -17,10 +17,10 @@ import zlib
 from dataclasses import dataclass, field
 from typing import Final
 
-from cratepy.clock import FakeClock
 from tests.crash.disk import FIRST_DRAWN, KILLED, Faults, Image, SimulatedDisk
 from tests.crash.ledger import Ledger
 from tests.crash.session import Session, Setup, Step, draw_setup, draw_steps
+from tests.fake_clock import FakeClock
 
 #: Calls that only read. A power cut before one of them is equivalent to one before the next change.
 READING: Final = frozenset({"read", "map", "names", "append"})

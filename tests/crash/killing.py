@@ -24,11 +24,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from cratepy.clock import FakeClock
 from cratepy.storage.io.filesystem import RealFileSystem
 from tests.crash.histories import Failure
 from tests.crash.ledger import Ledger
 from tests.crash.session import Session, Setup, Step, draw_setup, draw_steps
+from tests.fake_clock import FakeClock
 
 #: The system calls that change files. In strace, a "?" prefix means "if it exists on this platform".
 SYSCALLS: Final = (

@@ -17,7 +17,6 @@ from typing import Any, Final, Literal
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.clock import FakeClock
 from cratepy.errors import DiskFull, ShardFailed
 from cratepy.model.catalog.full_text import IndexedSource, MatchQuery
 from cratepy.model.catalog.names import RelationName
@@ -32,6 +31,7 @@ from cratepy.types.data_types import BIGINT, INTEGER, TEXT, DataType, Field, obj
 from tests.crash import ledger as ledgers
 from tests.crash.disk import SECTOR, SimulatedDisk
 from tests.crash.ledger import Ledger, Row, RowPlan
+from tests.fake_clock import FakeClock
 
 ROOT: Final = Path("/d")
 #: The minimum text length in aligned records, long enough that its length prefix always has the same size.

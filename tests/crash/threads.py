@@ -16,7 +16,6 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from cratepy.clock import FakeClock
 from cratepy.errors import ShardFailed
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -25,6 +24,7 @@ from cratepy.storage.store import ShardStore
 from tests.crash.disk import FIRST_DRAWN, Faults, Image, SimulatedDisk
 from tests.crash.histories import Failure
 from tests.crash.session import ROOT, Setup
+from tests.fake_clock import FakeClock
 
 _WRITERS: Final = 4
 _WRITES: Final = 40

@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable
 import pytest
 import trio
 
-from cratepy.clock import FakeClock
 from cratepy.errors import CrateError, JobKilled, OutcomeUnknown, StatementTimeout, TooManyRequests
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.pending_jobs import PendingJob
 from tests.execution.fakes import statement
+from tests.fake_clock import FakeClock
 
 
 def run(test: Callable[[JobRegistry], Awaitable[None]], *, jobs_max: int = 10) -> None:

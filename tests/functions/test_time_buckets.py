@@ -16,7 +16,7 @@ from cratepy.functions.time_buckets import TimeBucket, as_time_bucket
 from cratepy.model.plan.expressions import Call
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.types.arrow import from_arrow, to_arrow
-from cratepy.types.temporal import TICKS_PER_DAY, TICKS_PER_HOUR
+from cratepy.types.temporal import MILLIS, TICKS_PER_DAY
 from tests.functions.partitions import CONTEXT, partitioned_scan
 from tests.sql.analyze.helpers import with_tables
 
@@ -49,7 +49,7 @@ BUCKETS = [
 ]
 #: Times around the end of 2011, when Samoa skipped a day, and times before 1970.
 TIMES = st.builds(
-    lambda day, hours, ticks: day * TICKS_PER_DAY + hours * TICKS_PER_HOUR + ticks,
+    lambda day, hours, ticks: day * TICKS_PER_DAY + hours * MILLIS.per_hour + ticks,
     st.integers(15_335, 15_342) | st.integers(-400, 400),
     st.integers(0, 23),
     st.integers(-1, 1),

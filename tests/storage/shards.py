@@ -9,7 +9,6 @@ from typing import Any, Literal
 
 import pyarrow as pa
 
-from cratepy.clock import FakeClock
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
@@ -20,6 +19,7 @@ from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.shard import Shard
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import BIGINT, TEXT, DataType
+from tests.fake_clock import FakeClock
 
 COLUMNS: tuple[tuple[str, DataType], ...] = (("n", BIGINT), ("t", TEXT))
 

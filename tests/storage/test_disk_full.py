@@ -15,13 +15,13 @@ from pathlib import Path
 import pytest
 
 from cratepy import limits
-from cratepy.clock import FakeClock
 from cratepy.errors import CLIENT_ERRORS, DiskFull, OutcomeUnknown, ShardFailed
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem, SyncFailed, is_disk_full
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.shard import Shard
 from cratepy.storage.write import writer
 from tests import effort
+from tests.fake_clock import FakeClock
 from tests.storage.shards import delete, insert, open_shard, scanned, table
 from tests.storage.simulated_disk import SimulatedDisk
 from tests.storage.text.texts import fulltext

@@ -12,11 +12,11 @@ import psutil
 import pytest
 
 from cratepy import limits
-from cratepy.clock import FakeClock
 from cratepy.errors import DiskFull, ShardFailed
 from cratepy.storage.io.filesystem import RealFileSystem
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
+from tests.fake_clock import FakeClock
 from tests.storage.shards import delete, insert, scanned, table
 
 

@@ -82,11 +82,6 @@ def encode_header(kind: Kind, number: int, body: bytes | pa.Buffer) -> bytes:
     return checked + checksum.to_bytes(4, "big")
 
 
-def encode_frame(kind: Kind, number: int, body: bytes) -> bytes:
-    """Return a complete frame: header and body."""
-    return encode_header(kind, number, body) + body
-
-
 class FrameDecoder:
     """An incremental decoder of frames from a byte stream. It must not be fed again after a :class:`FrameError`."""
 

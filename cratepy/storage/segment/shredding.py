@@ -402,11 +402,3 @@ def _scatter(values: list[Any], rows: list[int], count: int, data_type: DataType
 def _extract_value(value: Any, subcolumn: Subcolumn) -> Any:
     """Return a sub-column's value from a decoded object, or NULL if the object has a value of another type there."""
     return read_stored_value(find_stored_value(value, subcolumn.path, subcolumn.array_at), subcolumn.type)
-
-
-#: The implementations, for tests that check that they agree.
-IMPLEMENTATIONS: Final[dict[str, Callable[[pa.Array, Sequence[Subcolumn]], list[pa.Array]]]] = {
-    "arrow": _shred_with_arrow,
-    "decoding": _shred_with_python,
-    "presence": _shred_sparse,
-}

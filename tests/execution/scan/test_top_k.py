@@ -8,7 +8,7 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy.clock import Clock, FakeClock
+from cratepy.clock import Clock
 from cratepy.errors import ShardFailed
 from cratepy.execution.scan.sources import LocalSources
 from cratepy.execution.scan.top_k import TopKSearch, as_top_k_plan, create_top_k_search
@@ -21,6 +21,7 @@ from cratepy.shards.lifecycle.workers import Workers
 from cratepy.storage.operations import SearchRequest
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import BIGINT, BOOLEAN, REAL, TEXT
+from tests.fake_clock import FakeClock
 
 TITLE, SCORE = Column(1, "title", TEXT), Column(2, "_score", REAL)
 TEN = Literal(10, BIGINT)

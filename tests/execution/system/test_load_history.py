@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 
 from cratepy import limits
-from cratepy.clock import FakeClock
 from cratepy.execution.job_metrics import DurationHistogram
 from cratepy.execution.system.load_history import LoadHistory
+from tests.fake_clock import FakeClock
 
 
 def test_each_sample_has_the_work_since_the_previous_one_and_old_samples_are_dropped() -> None:

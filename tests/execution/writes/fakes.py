@@ -19,7 +19,6 @@ import pyarrow as pa
 import trio
 import trio.testing
 
-from cratepy.clock import FakeClock
 from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import (
     Condition,
@@ -52,6 +51,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TEXT, DataType
+from tests.fake_clock import FakeClock
 
 NAME = RelationName("doc", "t")
 

@@ -8,7 +8,6 @@ import mmh3
 import pyarrow as pa
 import pytest
 
-from cratepy.clock import FakeClock
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.routing import (
@@ -24,6 +23,7 @@ from cratepy.model.cluster.routing import (
     shards_of,
 )
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, REAL, TEXT, TIMESTAMP, DataType
+from tests.fake_clock import FakeClock
 
 
 def table(

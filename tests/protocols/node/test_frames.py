@@ -8,7 +8,7 @@ import struct
 import pytest
 
 from cratepy import limits
-from cratepy.protocols.node.frames import HEADER_BYTES, Frame, FrameDecoder, FrameError, Kind, encode_frame
+from cratepy.protocols.node.frames import HEADER_BYTES, Frame, FrameDecoder, FrameError, Kind, encode_header
 from tests import effort
 
 FRAMES = [
@@ -18,6 +18,13 @@ FRAMES = [
     Frame(Kind.REPLY, 7, b"x" * limits.KIB * 64),
     Frame(Kind.PING, 9, b""),
 ]
+
+
+def encode_frame(kind: Kind, number: int, body: bytes) -> bytes:
+    """Return a complete frame: header and body."""
+    return encode_header(kind, number, body) + body
+
+
 BYTES = b"".join(encode_frame(frame.kind, frame.number, frame.body) for frame in FRAMES)
 
 

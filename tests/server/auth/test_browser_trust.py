@@ -11,12 +11,12 @@ import jwt
 import pytest
 import trio
 
-from cratepy.clock import FakeClock
 from cratepy.errors import Unauthorized
 from cratepy.model.catalog.passwords import make_verifier
 from cratepy.model.catalog.roles import JwtIdentity, Role
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.http.login import HttpLogin
+from tests.fake_clock import FakeClock
 from tests.server.fakes import Fakes
 
 ANN = Role(

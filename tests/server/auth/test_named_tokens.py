@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 import trio
 
-from cratepy.clock import FakeClock
 from cratepy.errors import Unauthorized
 from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.roles import Role, UserLimits
@@ -13,6 +12,7 @@ from cratepy.model.token_secrets import digest_secret, make_secret
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.host_based import Client, Rule
 from cratepy.server.auth.logins import Login
+from tests.fake_clock import FakeClock
 
 SECRET = make_secret()
 CLIENT = Client(user="ann", address="10.0.0.1", protocol="http")

@@ -11,11 +11,11 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.clock import FakeClock
 from cratepy.errors import Unauthorized
 from cratepy.model.catalog.roles import JwtIdentity, Role
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.host_based import Rule
+from tests.fake_clock import FakeClock
 from tests.server.auth.logins import KEYS, Issuer
 
 

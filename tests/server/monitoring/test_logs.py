@@ -7,9 +7,9 @@ import logging
 import pytest
 
 from cratepy import limits
-from cratepy.clock import FakeClock
 from cratepy.server.auth.refused_logins import RefusedLogins
 from cratepy.server.monitoring.logs import NodeLogFormatter
+from tests.fake_clock import FakeClock
 
 
 def test_a_user_name_cannot_forge_log_lines() -> None:

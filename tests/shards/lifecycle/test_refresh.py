@@ -13,13 +13,14 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.clock import FakeClock, SystemClock
+from cratepy.clock import SystemClock
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.shards.lifecycle.refresh import DueWork, Refresher, Schedule, prepare_for_search, refresh_interval_ms
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.store import ShardStore
 from tests.execution.fakes import table_definition
+from tests.fake_clock import FakeClock
 
 
 @dataclass(eq=False)

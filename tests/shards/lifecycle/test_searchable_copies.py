@@ -10,7 +10,6 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy.clock import FakeClock
 from cratepy.errors import CopiesBehind, StaleRouting
 from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, TableState
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
@@ -19,6 +18,7 @@ from cratepy.storage.replica.follower import PrimaryHistory
 from cratepy.storage.store import ShardStore
 from cratepy.storage.term_history import TermHistory
 from tests.execution.fakes import FakeCluster
+from tests.fake_clock import FakeClock
 from tests.storage.shards import insert, table
 
 

@@ -9,12 +9,12 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.clock import FakeClock
 from cratepy.errors import OutcomeUnknown, ShardFailed, TooManyRequests
 from cratepy.future import Future
 from cratepy.shards.primary.durability import Durability
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
+from tests.fake_clock import FakeClock
 from tests.storage.shards import insert, table
 
 

@@ -11,13 +11,13 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy.clock import FakeClock
 from cratepy.cluster.allocation.gateway import Gateway, GatewayOptions
 from cratepy.cluster.allocation.shard_copies import NODE_LEFT
 from cratepy.model.cluster.commands import AllocateDelayed
 from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
 from cratepy.shards.replication.delayed_allocation import DelayedAllocator
 from tests.execution.fakes import FakeCluster, table_definition
+from tests.fake_clock import FakeClock
 
 
 class _Clock(FakeClock):

@@ -9,10 +9,10 @@ from typing import Any, Final
 
 import trio
 
-from cratepy.clock import FakeClock
 from cratepy.model.cluster.state import ClusterState
 from cratepy.storage.store import ShardStore
 from tests.crash.disk import SimulatedDisk
+from tests.fake_clock import FakeClock
 from tests.simulation.nodes.clients import Client, create_table
 from tests.simulation.nodes.faults import deafen_deposed, heal, inject_until
 from tests.simulation.nodes.ledger import Ledger, Violation

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from cratepy.clock import FakeClock
 from cratepy.errors import CopiesBehind, StaleRouting
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.replica.follower import Diverged, OutOfOrder, PrimaryHistory
@@ -17,6 +16,7 @@ from cratepy.storage.term_history import TermHistory, term_of
 from cratepy.storage.translog.log_batches import HistoryTrimmed
 from cratepy.storage.translog.log_reader import LogCursor, LogReader
 from tests import effort
+from tests.fake_clock import FakeClock
 from tests.storage.shards import delete, insert, open_shard
 
 SOURCES = ("_id", "c1", "c2", "_seq_no", "_primary_term", "_version")

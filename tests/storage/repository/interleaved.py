@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from cratepy import limits
-from cratepy.clock import FakeClock
 from cratepy.errors import CrateError, RepositoryFailed
 from cratepy.storage.repository.object_store import ObjectMissing, StoredObject
+from tests.fake_clock import FakeClock
 
 #: How long a request can be in flight.
 PATIENCE_S = limits.REPOSITORY_RETRY_S + limits.REPOSITORY_REQUEST_S

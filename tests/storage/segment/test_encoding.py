@@ -11,7 +11,6 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy.clock import FakeClock
 from cratepy.model.cluster.routing import IdGenerator
 from cratepy.storage.rows.cells import cell_reader
 from cratepy.storage.segment.decoding import chunk_reader, decode, decode_views
@@ -35,6 +34,7 @@ from cratepy.types.data_types import (
     array_of,
     numeric,
 )
+from tests.fake_clock import FakeClock
 
 ROWS = 200
 

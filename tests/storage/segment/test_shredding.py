@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn, subcolumn_at, subcolumns_of
 from cratepy.storage.operations import ColumnRange, WriteBatch
-from cratepy.storage.segment.shredding import IMPLEMENTATIONS, shred
+from cratepy.storage.segment.shredding import _shred_sparse, _shred_with_arrow, _shred_with_python, shred
 from cratepy.types.arrow import from_arrow
 from cratepy.types.casts import cast_json_value
 from cratepy.types.data_types import (
@@ -125,7 +125,7 @@ def test_shredding_gives_what_the_subscript_gives(values: list[Any]) -> None:
         # Compare reprs, so that NaN equals NaN.
         assert repr(from_arrow(array, leaf.type)) == repr([subscript(value, leaf) for value in values])
     if not any(value and "NaN" in value.values() for value in values):
-        one, *others = (make(column, leaves) for make in IMPLEMENTATIONS.values())
+        one, *others = (make(column, leaves) for make in (_shred_with_arrow, _shred_with_python, _shred_sparse))
         for other in others:
             assert all(left.equals(right) for left, right in zip(one, other, strict=True))
 
