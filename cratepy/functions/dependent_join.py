@@ -14,7 +14,7 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy.errors import UnsupportedFeature
-from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, reciprocal
+from cratepy.functions.scalar.comparison_keys import reciprocal
 from cratepy.functions.table_functions import ordinality_of
 from cratepy.model.plan.expressions import (
     Aggregate,
@@ -63,7 +63,7 @@ from cratepy.model.plan.walk import (
     reference,
 )
 from cratepy.records import dataclass
-from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT, DataType, Field, TypeKind
+from cratepy.types.data_types import BIGINT, BOOLEAN, FLOAT_KINDS, TEXT, DataType, Field, TypeKind
 
 _NONE: Final[frozenset[str]] = frozenset()
 

@@ -15,7 +15,7 @@ import pyarrow as pa
 from cratepy.errors import CrateError
 from cratepy.execution.engine.kernels import encode_values
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
-from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal, Parameter
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal, Parameter, strip_casts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item, Project, ProjectSet, Relation, TableFunction, Values, output_columns
 from cratepy.model.settings.access_paths import Declined
@@ -134,8 +134,7 @@ def _unnest_arguments(relation: Relation) -> dict[int, Expression] | None:
 def _is_constant_array(expression: Expression) -> bool:
     """Return True if the expression is a one-dimensional array literal or parameter, possibly cast."""
     element = expression.type.element
-    while isinstance(expression, Cast):
-        expression = expression.argument
+    expression = strip_casts(expression)
     return element is not None and element.kind != TypeKind.ARRAY and isinstance(expression, Literal | Parameter)
 
 
@@ -165,6 +164,4 @@ def _is_lossless_array_cast(cast: Cast) -> bool:
 
 def _length(argument: Expression, context: StatementContext) -> int:
     """Evaluate an array argument without its casts and return its length, or 0 for NULL."""
-    while isinstance(argument, Cast):
-        argument = argument.argument
-    return len(evaluate_expression(argument, NO_COLUMNS, context) or ())
+    return len(evaluate_expression(strip_casts(argument), NO_COLUMNS, context) or ())

@@ -22,7 +22,7 @@ from cratepy.storage.operations import Bounds
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.column_cache import take_rows
 from cratepy.storage.segment.encoding import ColumnChunk
-from cratepy.types.data_types import TypeKind
+from cratepy.types.data_types import FLOAT_KINDS, TypeKind
 from cratepy.types.temporal import TICKS_PER_DAY
 
 if TYPE_CHECKING:
@@ -35,7 +35,6 @@ _SAMPLE_ROWS_PER_BLOCK: Final = 1_024
 _EXACT_RANK_MAX: Final = 2**53
 #: The memory of a group's value as a Python object, beyond its data.
 _GROUP_BYTES: Final = 64
-_FLOATS: Final = (TypeKind.REAL, TypeKind.DOUBLE)
 
 #: Rows and the rank of each, or None if they were not ranked and so are all kept.
 RankedRows = tuple[BlockRows, np.ndarray | None]
@@ -47,7 +46,7 @@ def can_rank_blocks(key: SortKey) -> bool:
     """Return True if the sort key is a column whose min/max statistics can be used to rank blocks."""
     kind = key.expression.type
     return isinstance(key.expression, Column) and (
-        kind.is_integer or kind.is_timestamp or kind.kind in (TypeKind.DATE, *_FLOATS)
+        kind.is_integer or kind.is_timestamp or kind.kind in (TypeKind.DATE, *FLOAT_KINDS)
     )
 
 
@@ -85,7 +84,7 @@ class Cutoff:
         if bound != self._rank or self._keeps_ties:
             return bound > self._rank
         # Equal ranks may stand for different values: for large integers, and for 0.0 and -0.0.
-        return abs(bound) < _EXACT_RANK_MAX and (bound != 0 or self._key.expression.type.kind not in _FLOATS)
+        return abs(bound) < _EXACT_RANK_MAX and (bound != 0 or self._key.expression.type.kind not in FLOAT_KINDS)
 
     def add(self, block: BlockRows) -> RankedRows:
         """Tighten the cutoff with the block's rows, and return those that do not sort after it, with their ranks."""

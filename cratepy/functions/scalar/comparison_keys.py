@@ -31,6 +31,7 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import with_elements
 from cratepy.types.data_types import (
     CONSTRUCTED_KINDS,
+    FLOAT_KINDS,
     LONG_INTEGER,
     TEXT,
     DataType,
@@ -41,7 +42,6 @@ from cratepy.types.user_type_values import format_composite, parse_composite
 if TYPE_CHECKING:
     pass
 
-FLOAT_KINDS: Final = frozenset({TypeKind.REAL, TypeKind.DOUBLE})
 _KINDS_WITH_FLOATS: Final = FLOAT_KINDS | {
     TypeKind.GEO_POINT,
     TypeKind.FLOAT_VECTOR,

@@ -176,6 +176,18 @@ NEAREST_ROW: Final = "_nearest"
 MIRRORED_COMPARISONS: Final = {"op_=": "op_=", "op_<": "op_>", "op_<=": "op_>=", "op_>": "op_<", "op_>=": "op_<="}
 
 
+def is_null_literal(expression: Expression) -> bool:
+    """Return True if the expression is the literal NULL."""
+    return isinstance(expression, Literal) and expression.value is None
+
+
+def strip_casts(expression: Expression) -> Expression:
+    """Return the expression without the casts around it."""
+    while isinstance(expression, Cast):
+        expression = expression.argument
+    return expression
+
+
 def bind_operands(operands: Sequence[Expression], build: Callable[[Sequence[Expression]], Expression]) -> Call:
     """Return an expression that computes each operand once.
 

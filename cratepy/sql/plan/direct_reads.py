@@ -18,7 +18,6 @@ import msgspec
 
 from cratepy import limits
 from cratepy.functions.restrictions import AllOf, Restriction, Term, restrictions_of
-from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS
 from cratepy.functions.volatility import is_volatile
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column
@@ -33,6 +32,7 @@ from cratepy.model.plan.expressions import (
     Expression,
     Literal,
     conjuncts,
+    is_null_literal,
 )
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -54,7 +54,7 @@ from cratepy.records import dataclass
 from cratepy.sql.plan.distribute.placement import shard_sources
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.columns import prune_columns
-from cratepy.types.data_types import BOOLEAN, DataType, TypeKind, array_of, innermost, with_micros
+from cratepy.types.data_types import BOOLEAN, FLOAT_KINDS, DataType, TypeKind, array_of, innermost, with_micros
 from cratepy.types.temporal import MICROS
 
 #: The system columns available in a read by key. ``_score`` is NULL because nothing is scored; ``_docid`` needs a scan.
@@ -284,7 +284,7 @@ def _allowed_keys(restriction: Restriction, sources: dict[int, str]) -> KeySet |
     if column is None or restriction.is_array or len(restriction.values) > limits.PRIMARY_KEY_GETS_MAX:
         return None
     values = [_in_milliseconds(one, column.type) if restriction.bucket else one for one in restriction.values]
-    known = [value for value in values if not (isinstance(value, Literal) and value.value is None)]
+    known = [value for value in values if not is_null_literal(value)]
     if column.type.kind == TypeKind.NUMERIC and any(value.type != column.type for value in known):
         return None  # Equal numbers of different scale have different strings, and the string is the key.
     if column.type.kind in FLOAT_KINDS:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from cratepy.functions.volatility import is_volatile
-from cratepy.model.plan.expressions import FALSE, Expression, Literal
+from cratepy.model.plan.expressions import FALSE, Expression, is_null_literal
 from cratepy.model.plan.walk import conjunction
 
 #: Duplicates are not looked for among more predicates than this, because the search is quadratic.
@@ -29,4 +29,4 @@ def merge_predicates(predicates: Sequence[Expression]) -> Expression | None:
 
 def is_false(predicate: Expression) -> bool:
     """Return True if the predicate is the constant FALSE or NULL, and so keeps no row."""
-    return predicate == FALSE or (isinstance(predicate, Literal) and predicate.value is None)
+    return predicate == FALSE or is_null_literal(predicate)

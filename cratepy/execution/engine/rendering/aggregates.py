@@ -56,13 +56,7 @@ from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.kernel_utils import to_numbers
 from cratepy.functions.registry import aggregate_of, window_of
 from cratepy.functions.scalar.arithmetic import decimal_quotient
-from cratepy.functions.scalar.comparison_keys import (
-    FLOAT_KINDS,
-    SORTED_BY,
-    canonicalize_nan,
-    comparison_key,
-    may_hold_floats,
-)
+from cratepy.functions.scalar.comparison_keys import SORTED_BY, canonicalize_nan, comparison_key, may_hold_floats
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name
 from cratepy.functions.size_prediction import aggregate_growth_bytes
 from cratepy.functions.volatility import is_constant
@@ -71,7 +65,7 @@ from cratepy.model.plan.walk import has_columns
 from cratepy.types import intervals
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text
-from cratepy.types.data_types import INTERVAL, NUMERIC, DataType, TypeKind, array_of, decimal_digits
+from cratepy.types.data_types import FLOAT_KINDS, INTERVAL, NUMERIC, DataType, TypeKind, array_of, decimal_digits
 from cratepy.types.memory_checks import check_result
 from cratepy.types.numeric_bounds import bounded_result
 from cratepy.types.ordering import order_key

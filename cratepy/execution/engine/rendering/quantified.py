@@ -19,10 +19,10 @@ import pyarrow as pa
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.batch_sizes import check_batch
 from cratepy.execution.engine.kernels import encode_values
-from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, comparison_keys_of_array
+from cratepy.functions.scalar.comparison_keys import comparison_keys_of_array
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import CHARACTER_KINDS, DataType, TypeKind
+from cratepy.types.data_types import CHARACTER_KINDS, FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.value_sizes import value_bytes
 
 #: Constant arrays with more elements are kept out of the engine's SQL and plan, which cost 10 µs per element.

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
-from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, comparison_key
+from cratepy.functions.scalar.comparison_keys import comparison_key
 from cratepy.model.plan.expressions import (
     NEAREST_ROW,
     TRUE,
@@ -55,7 +55,7 @@ from cratepy.model.plan.walk import (
     unused_ids,
 )
 from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TypeKind
+from cratepy.types.data_types import BIGINT, BOOLEAN, FLOAT_KINDS, INTEGER, TypeKind
 
 _ROWS_SO_FAR: Final = WindowFrame("rows", FrameBound("unbounded_preceding"), FrameBound("current_row"))
 _EQUALITIES: Final = ("op_=", "op_is_not_distinct_from")

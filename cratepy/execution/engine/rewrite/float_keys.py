@@ -12,7 +12,6 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from cratepy.functions.scalar.comparison_keys import (
-    FLOAT_KINDS,
     canonicalize_nan,
     comparison_key,
     may_hold_floats,
@@ -48,7 +47,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import conjunction, has_columns, identity_items, reference, unused_ids
 from cratepy.types.arrow import is_text
-from cratepy.types.data_types import BOOLEAN, DOUBLE, INTEGER, REAL
+from cratepy.types.data_types import BOOLEAN, DOUBLE, FLOAT_KINDS, INTEGER, REAL
 
 
 def apply_comparison_keys(relation: Relation) -> Relation:

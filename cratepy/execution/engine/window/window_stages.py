@@ -23,7 +23,7 @@ import msgspec
 from cratepy.execution.engine.rewrite.sort_keys import with_key_columns
 from cratepy.functions.aggregate.frame_aggregates import BITWISE_AGGREGATES, FLOAT_AGGREGATES
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
-from cratepy.functions.scalar.comparison_keys import FLOAT_KINDS, SORTED_BY
+from cratepy.functions.scalar.comparison_keys import SORTED_BY
 from cratepy.functions.volatility import is_constant
 from cratepy.model.plan.expressions import (
     Branch,
@@ -49,7 +49,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import identity_items, unused_ids
-from cratepy.types.data_types import BIGINT, DOUBLE, TypeKind
+from cratepy.types.data_types import BIGINT, DOUBLE, FLOAT_KINDS, TypeKind
 
 #: The prefix of the name of a second-stage function.
 EVALUATOR_PREFIX: Final = "_evaluate_"

@@ -27,7 +27,7 @@ from cratepy.execution.writes.rows.row_expressions import evaluate
 from cratepy.execution.writes.rows.steps import add_generated, check_columns, run_checks
 from cratepy.functions.exact_values import raw_value
 from cratepy.model.catalog.inferred_types import is_inferred_at, takes_raw_values, types_by_keys
-from cratepy.model.plan.expressions import Cast, Column, Expression, Literal, Parameter, SubqueryValue
+from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, SubqueryValue, strip_casts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.records import dataclass
@@ -209,9 +209,7 @@ def is_constant(expression: Expression) -> bool:
     """Return True if the expression is a literal, a parameter or a subquery value, possibly cast, and so the same for
     all rows.
     """
-    while isinstance(expression, Cast):
-        expression = expression.argument
-    return isinstance(expression, Literal | Parameter | SubqueryValue)
+    return isinstance(strip_casts(expression), Literal | Parameter | SubqueryValue)
 
 
 def _apply_path_assignments(

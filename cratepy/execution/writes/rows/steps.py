@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence, Set
 from typing import Any, TypeAlias
 
-import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import CheckViolation, CrateError, NotNullViolation, NotUtf8, SQLParseError
@@ -39,6 +38,7 @@ from cratepy.model.plan.expressions import Column, Expression, Literal, Subquery
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import subexpressions
+from cratepy.storage.rows.missing_values import repeat_value
 from cratepy.storage.text.fields import refused_rows
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow
@@ -163,7 +163,7 @@ def _add_subcolumn_defaults(block: RowBlock, items: Sequence[Item], engine: Engi
 def _repeat_value(value: Any, column: ColumnDefinition, count: int) -> pa.Array:
     """Return a stored array that repeats one SQL value ``count`` times."""
     one = column_of_values([value], column.type)
-    return one if count == 1 else one.take(pa.array(np.zeros(count, dtype=np.int64)))
+    return one if count == 1 else repeat_value(one, count)
 
 
 def compile_generated_step(items: Sequence[Item], given: Set[str], layout: TableLayout) -> RowStep | None:

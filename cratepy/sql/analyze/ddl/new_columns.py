@@ -15,7 +15,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.commands import AddColumns
 from cratepy.model.cluster.partitions import check_all_blocks
-from cratepy.model.plan.expressions import Expression, Literal
+from cratepy.model.plan.expressions import Expression, Literal, is_null_literal
 from cratepy.model.plan.plans import AddColumnsPlan, RewritePlan
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.row_conversions import RowConversion
@@ -68,17 +68,13 @@ def _analyze_default(context: Context, column: ColumnDefinition) -> Expression |
     if has_sequence_default(column):
         return None if column.is_nullable else Literal(None, column.type)
     value = default_expression(context, column.default_sql, column.type)
-    return value if _is_null(value) or context.all_nodes_have(Capability.MISSING_VALUES) else None
-
-
-def _is_null(value: Expression) -> bool:
-    return isinstance(value, Literal) and value.value is None
+    return value if is_null_literal(value) or context.all_nodes_have(Capability.MISSING_VALUES) else None
 
 
 def _is_per_row(command: AddColumns, column: ColumnDefinition, value: Expression) -> bool:
     """Return True if each row has to store the value: it differs between rows, or has to be in a full-text index."""
     indexed = {split_path(path)[0] for index in command.indexes for path in index.columns}
-    return is_volatile(value) or ((column.index == "fulltext" or column.name in indexed) and not _is_null(value))
+    return is_volatile(value) or ((column.index == "fulltext" or column.name in indexed) and not is_null_literal(value))
 
 
 def _may_rewrite(context: Context, table: TableDefinition) -> bool:
@@ -104,7 +100,7 @@ def _plan_fill(
     context: Context, table: TableDefinition, target: TableDefinition, conversion: RowConversion
 ) -> RewritePlan:
     """Return the plan of a rewrite that adds the columns and stores their values in every row."""
-    filled = {item.id for item in conversion.new_values if not _is_null(item.expression)}
+    filled = {item.id for item in conversion.new_values if not is_null_literal(item.expression)}
     columns = tuple(replace(one, missing_value=b"") if one.oid in filled else one for one in target.columns)
     changed = (old.oid for old, new in zip(table.columns, columns, strict=False) if old != new)
     return plan_rewrite(context, table, replace(target, columns=columns), conversion, used=changed)

@@ -12,7 +12,7 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
-from cratepy.model.plan.expressions import Call, Cast, Column, Expression, conjuncts
+from cratepy.model.plan.expressions import Call, Column, Expression, conjuncts, strip_casts
 from cratepy.model.plan.relations import Filter, Item, OutputColumn, Project, WindowCalculation, output_columns
 from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.sql.analyze.context import Context
@@ -186,6 +186,5 @@ def _expects_version(where: Expression | None) -> bool:
 
 def _column_name_under_casts(expression: Expression) -> str:
     """Return the name of the column under any casts, or "" if the expression is not a column."""
-    while isinstance(expression, Cast):
-        expression = expression.argument
+    expression = strip_casts(expression)
     return expression.name if isinstance(expression, Column) else ""

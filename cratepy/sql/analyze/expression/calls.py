@@ -24,6 +24,7 @@ from cratepy.model.plan.expressions import (
     SortKey,
     Window,
     WindowFrame,
+    is_null_literal,
 )
 from cratepy.model.plan.relations import Item
 from cratepy.model.settings.session_settings import DUMP
@@ -421,7 +422,7 @@ def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode, *, is
     offset = a.analyze(edge.offset)
     if isinstance(offset, Literal) and isinstance(offset.value, int | float) and offset.value < 0:
         raise SQLParseError("Frame offset must not be negative")
-    if isinstance(offset, Literal) and offset.value is None:
+    if is_null_literal(offset):
         raise SQLParseError("Frame offset must not be null")
     if is_time and offset.type.is_numeric:
         offset = a.call("op_*", [Literal(intervals.pack(0, 0, 1_000), INTERVAL), offset], edge.offset)

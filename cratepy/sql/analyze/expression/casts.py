@@ -25,6 +25,7 @@ from cratepy.model.plan.expressions import (
     Expression,
     Literal,
     Parameter,
+    is_null_literal,
 )
 from cratepy.model.plan.walk import has_columns
 from cratepy.protocols.node.capabilities import Capability
@@ -89,7 +90,7 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
 
 def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression, target: DataType) -> Expression:
     """Return the expression for a written cast of an analyzed operand to a resolved type."""
-    if target.kind == TypeKind.UNDEFINED and not (isinstance(operand, Literal) and operand.value is None):
+    if target.kind == TypeKind.UNDEFINED and not is_null_literal(operand):
         # No value has this type, so the operand is unchanged. An untyped parameter is the text that the client sends.
         return cast_to(a.context, operand, TEXT) if operand.type.kind == TypeKind.UNDEFINED else operand
     if (operand.type.kind == TypeKind.UNDEFINED and not isinstance(operand, Literal)) or operand.type == ANY_JSON:

@@ -14,7 +14,7 @@ import msgspec
 from cratepy.errors import ConversionError, CrateError, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.functions.scalar.operators import array_depth
-from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter, is_null_literal
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.session_zone import (
     adjust_common_type,
@@ -479,7 +479,7 @@ def pad_constant(context: Context, constant: Expression, target: DataType) -> Ex
     wanted, given = target, TEXT
     if constant.type.element is not None:
         wanted, given = array_of(target), array_of(TEXT)
-    if isinstance(constant, Literal) and constant.value is None:
+    if is_null_literal(constant):
         return Literal(None, wanted)
     return Call("_filled_up", (cast_to(context, constant, given), Literal(target.length, INTEGER)), wanted)
 

@@ -21,10 +21,10 @@ from cratepy.functions import registry
 from cratepy.model.plan.compile_budget import spend
 from cratepy.model.plan.expressions import (
     Call,
-    Cast,
     Expression,
     Literal,
     Parameter,
+    strip_casts,
 )
 from cratepy.model.plan.relations import Item, Relation
 from cratepy.records import dataclass
@@ -447,9 +447,7 @@ def _analyze_like(a: ExpressionAnalyzer, node: tree.Like) -> Expression:
 
 def _is_literal_or_parameter(expression: Expression) -> bool:
     """Return True if the expression is a literal or a parameter, possibly inside casts."""
-    while isinstance(expression, Cast):
-        expression = expression.argument
-    return isinstance(expression, Literal | Parameter)
+    return isinstance(strip_casts(expression), Literal | Parameter)
 
 
 def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Expression:

@@ -22,7 +22,7 @@ from cratepy.functions.analysis.match_options import check_option_names, match_o
 from cratepy.functions.analysis.snippets import DEFAULT_LENGTH, HIGHLIGHT, Search, Searches
 from cratepy.model.catalog.full_text import IndexedSource, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
-from cratepy.model.plan.expressions import Call, Column, Expression, Literal, OuterColumn
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal, OuterColumn, is_null_literal
 from cratepy.model.plan.relations import (
     NEAREST,
     Apply,
@@ -447,7 +447,7 @@ def _analyze_term(a: ExpressionAnalyzer, node: tree.Node, kind: DataType = TEXT)
     known = {value.id for value in values}
     if any(isinstance(part, Column | OuterColumn) and part.id not in known for part in subexpressions(term)):
         raise UnsupportedFeature(f"The query term of MATCH must not depend on columns: {format_syntax_node(node)}")
-    if isinstance(term, Literal) and term.value is None:
+    if is_null_literal(term):
         raise SQLParseError("cannot use NULL as query term in match predicate")
     return term
 

@@ -23,6 +23,7 @@ from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
 from cratepy.types import intervals
 from cratepy.types.data_types import (
     DOUBLE,
+    FLOAT_KINDS,
     INTERVAL,
     TIMESTAMPTZ,
     DataType,
@@ -34,7 +35,6 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.temporal import FLOAT_SECONDS_MAX, MILLIS, TICKS_PER_DAY
 
-_FLOATS: Final = (TypeKind.REAL, TypeKind.DOUBLE)
 _MIRRORED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _ALMOST_A_MILLISECOND: Final = Literal(intervals.pack(0, 0, MILLIS.micros - 1), INTERVAL)
 
@@ -73,7 +73,7 @@ def cast_to_time(context: Context, number: Expression, other: DataType) -> Expre
     if element.is_integer:
         if has_columns(number) and not other.has_micros:
             return number  # The comparison has the same result either way, and the column needs no cast.
-    elif element.kind not in _FLOATS or _is_computed_from_time(context, number):
+    elif element.kind not in FLOAT_KINDS or _is_computed_from_time(context, number):
         return number
     elif not _is_constant_seconds(number):
         if isinstance(number, Literal) and number.type.element is None and not other.has_micros:
@@ -128,7 +128,7 @@ def find_rounded_bound(node: object) -> tuple[Parameter, int] | None:
 
 def note_milliseconds(context: Context, column_id: int, expression: Expression) -> None:
     """Record the column's id if it is a float computed from a time, so that comparisons read it as milliseconds."""
-    if expression.type.kind in _FLOATS and _is_computed_from_time(context, expression):
+    if expression.type.kind in FLOAT_KINDS and _is_computed_from_time(context, expression):
         context.millisecond_ids.add(column_id)
 
 
@@ -152,7 +152,7 @@ def _is_computed_from_time(context: Context, number: Expression) -> bool:
                 return True
             case Cast() if part.type.is_numeric and _is_time(part.argument.type):
                 return True
-            case Aggregate() | Window() if part.type.kind in _FLOATS and part.arguments:
+            case Aggregate() | Window() if part.type.kind in FLOAT_KINDS and part.arguments:
                 if _is_time(part.arguments[0].type):
                     return True
     return False

@@ -11,7 +11,7 @@ import itertools
 import msgspec
 
 from cratepy.errors import ColumnUnknown, SQLParseError, UnsupportedFeature
-from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, SortKey
+from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, SortKey, is_null_literal
 from cratepy.model.plan.relations import (
     Item,
     Limit,
@@ -328,6 +328,6 @@ def _analyze_limit_value(context: Context, node: tree.Node | None) -> Expression
     expression = cast_to(context, a.analyze(node), BIGINT)
     if a.applies:
         raise UnsupportedFeature("Subqueries are not supported in LIMIT and OFFSET")
-    if isinstance(expression, Literal) and expression.value is None:
+    if is_null_literal(expression):
         return None
     return expression

@@ -21,7 +21,7 @@ from cratepy.functions.restrictions import (
     required_parts,
     restrictions_of,
 )
-from cratepy.model.plan.expressions import Cast, Column, Expression, conjuncts
+from cratepy.model.plan.expressions import Column, Expression, conjuncts, strip_casts
 from cratepy.model.plan.relations import (
     ASOF,
     Aggregation,
@@ -217,8 +217,7 @@ def _find_source_column(expression: Expression, relation: Relation) -> tuple[Sca
     The column is traced down through projections, group keys, filters, sorts, limits and joins. Return None if it is
     computed or comes from any other operator.
     """
-    while isinstance(expression, Cast):
-        expression = expression.argument
+    expression = strip_casts(expression)
     if not isinstance(expression, Column):
         return None
     match relation:

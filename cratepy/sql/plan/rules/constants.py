@@ -31,6 +31,7 @@ from cratepy.model.plan.expressions import (
     Expression,
     InList,
     Literal,
+    is_null_literal,
     operands,
 )
 from cratepy.model.plan.relations import Aggregation, ProjectSet, Relation, TableFunction
@@ -185,11 +186,11 @@ def simplify_node(expression: Expression) -> Expression:
         case Call(function="op_not", arguments=(Call(function="op_not", arguments=(inner,)),)):
             return inner
         case Call(function=name, arguments=(left, right)) if name in _COMPARISONS and (
-            _is_null(left) or _is_null(right)
+            is_null_literal(left) or is_null_literal(right)
         ):
-            other = right if _is_null(left) else left
+            other = right if is_null_literal(left) else left
             return expression if is_volatile(other) else UNKNOWN
-        case Call() if any(map(_is_null, expression.arguments)) and _is_strict(expression):
+        case Call() if any(map(is_null_literal, expression.arguments)) and _is_strict(expression):
             return Literal(None, expression.type)
         case Call(function="coalesce"):
             return _simplify_coalesce(expression)
@@ -223,11 +224,6 @@ def _is_strict(call: Call) -> bool:
     )
 
 
-def _is_null(expression: Expression) -> bool:
-    """Return True if the expression is the literal NULL."""
-    return isinstance(expression, Literal) and expression.value is None
-
-
 def _simplify_and_or(
     whole: Expression, left: Expression, right: Expression, *, neutral: Literal, absorbing: Literal
 ) -> Expression:
@@ -238,7 +234,7 @@ def _simplify_and_or(
         return left
     if absorbing in (left, right):
         return absorbing
-    return UNKNOWN if _is_null(left) and _is_null(right) else whole
+    return UNKNOWN if is_null_literal(left) and is_null_literal(right) else whole
 
 
 def _simplify_coalesce(call: Call) -> Expression:
@@ -247,7 +243,7 @@ def _simplify_coalesce(call: Call) -> Expression:
     # Each FULL JOIN … USING nests one more COALESCE, and the engine plans a flat one much faster.
     is_uniform = all(argument.type == call.type for argument in call.arguments)
     for argument in operands(call, "coalesce") if is_uniform else call.arguments:
-        if _is_null(argument):
+        if is_null_literal(argument):
             continue
         kept.append(argument)
         if isinstance(argument, Literal):
@@ -265,7 +261,7 @@ def _simplify_case(case: Case) -> Expression:
     kept: list[Branch] = []
     default = case.default
     for branch in case.branches:
-        if branch.condition == FALSE or _is_null(branch.condition):
+        if branch.condition == FALSE or is_null_literal(branch.condition):
             continue
         if branch.condition == TRUE:
             default = branch.value

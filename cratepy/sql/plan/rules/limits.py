@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal, is_null_literal
 from cratepy.model.plan.relations import (
     ExternalScan,
     Limit,
@@ -36,7 +36,7 @@ def max_input_rows(limit: Limit) -> Expression | None:
     Returns None if there is no count, or if the sum exceeds the range of bigint.
     """
     count, offset = limit.count, limit.offset
-    if count is None or (isinstance(count, Literal) and count.value is None):
+    if count is None or is_null_literal(count):
         return None
     if offset is None or (isinstance(offset, Literal) and not offset.value):
         return count
