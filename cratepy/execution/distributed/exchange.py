@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from typing import Protocol, TypeVar, assert_never
+from typing import Protocol, assert_never
 
 import pyarrow as pa
 import trio
@@ -26,9 +26,9 @@ from cratepy.execution.batches import batch_bytes, compact, serialize_compressed
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.tasks import run_concurrently
 
 ErrorPair = tuple[str, str]
-_T = TypeVar("_T")
 
 
 class Sender(Protocol):
@@ -223,24 +223,3 @@ async def forward_batches(receivers: Sequence[Receiver], deliver: Callable[[pa.R
 
 class _EnoughError(Exception):
     """Raised inside :func:`forward_batches` to stop reading when no more rows are wanted."""
-
-
-async def run_concurrently(items: Sequence[_T], work: Callable[[_T], Awaitable[None]]) -> None:
-    """Call ``work`` on all items concurrently. The first failure cancels the others and is raised."""
-    if len(items) == 1:
-        await work(items[0])
-        return
-    failures: list[Exception] = []
-
-    async def guarded(item: _T) -> None:
-        try:
-            await work(item)
-        except Exception as failure:
-            failures.append(failure)
-            nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        for item in items:
-            nursery.start_soon(guarded, item)
-    if failures:
-        raise failures[0]

@@ -18,7 +18,6 @@ import trio
 from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.batches import batch_bytes, compact
-from cratepy.execution.distributed.exchange import run_concurrently
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
@@ -46,6 +45,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import has_subquery_or_recursion, identity_items, operators, referenced_column_ids
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.tasks import run_concurrently
 from cratepy.types.data_types import BIGINT, IDENTICAL_KINDS, TypeKind
 
 _STRING_KINDS: Final = frozenset({TypeKind.TEXT, TypeKind.IP})

@@ -7,9 +7,8 @@ would take three times as long, because it has to plan SQL text and build batche
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
-
-import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
@@ -22,6 +21,7 @@ from cratepy.model.plan.relations import Limit, Project, Relation, Scan, Sort
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
 from cratepy.records import dataclass
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.tasks import run_concurrently
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
@@ -105,19 +105,7 @@ class TopKSearch:
 
     async def finish(self, workers: Workers) -> list[tuple[Any, ...]]:
         """Read the remaining shards in parallel and return the merged rows. Raise the first error if a read fails."""
-        errors: list[Exception] = []
-
-        async def read(place: int) -> None:
-            try:
-                await workers.compute(self.read_shard, place)
-            except Exception as error:
-                errors.append(error)
-
-        async with trio.open_nursery() as nursery:
-            for place in self.unread_shards:
-                nursery.start_soon(read, place)
-        if errors:
-            raise errors[0]
+        await run_concurrently(self.unread_shards, partial(workers.compute, self.read_shard))
         return await workers.compute(self.merge_rows)
 
     def merge_rows(self) -> list[tuple[Any, ...]]:

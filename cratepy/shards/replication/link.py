@@ -43,6 +43,7 @@ from cratepy.storage.manifest import Manifest
 from cratepy.storage.segment.segment import files_of
 from cratepy.storage.translog.log_batches import HistoryTrimmed, LogBatch
 from cratepy.storage.translog.log_reader import LogReader
+from cratepy.tasks import run_in_turns
 
 if TYPE_CHECKING:
     import msgspec
@@ -337,22 +338,11 @@ class ReplicaLink:
         sizes = {name: entry.size for name, entry in files_of(manifest)}
         total = sum(sizes[name] for name in reply.wanted)
         logger.info("sending %d bytes of %s to replica %s", total, shard, self.allocation_id)
-        waiting = iter(reply.wanted)
-        failures: list[Exception] = []
-
-        async def send_files(siblings: trio.CancelScope) -> None:
-            try:
-                for name in waiting:
-                    await self._send_file(replica, name, sizes[name])
-            except Exception as error:  # re-raised below, because the nursery would wrap it in a group
-                failures.append(error)
-                siblings.cancel()
-
-        async with trio.open_nursery() as nursery:
-            for _ in range(limits.RECOVERY_FILES_IN_FLIGHT):
-                nursery.start_soon(send_files, nursery.cancel_scope)
-        if failures:
-            raise failures[0]
+        await run_in_turns(
+            reply.wanted,
+            lambda name: self._send_file(replica, name, sizes[name]),
+            tasks=limits.RECOVERY_FILES_IN_FLIGHT,
+        )
         await self._request(FINISH_FILE_TRANSFER, FinishFileTransfer(replica))
 
     async def _send_file(self, replica: ReplicaId, name: str, size: int) -> None:

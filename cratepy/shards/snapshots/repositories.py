@@ -26,6 +26,7 @@ from cratepy.storage.repository.layout import SnapshotLibrary
 from cratepy.storage.repository.object_store import ObjectStore
 from cratepy.storage.repository.remote import RemoteStore
 from cratepy.storage.repository.transfer import Pace
+from cratepy.tasks import run_in_turns
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -131,22 +132,7 @@ class Repositories:
 
         The first error cancels the remaining transfers and is raised.
         """
-        waiting = iter(files)
-        failures: list[Exception] = []
-
-        async def run(siblings: trio.CancelScope) -> None:
-            try:
-                for file in waiting:
-                    await transfer_one(file)
-            except Exception as error:  # re-raised below, because the nursery would wrap it in a group
-                failures.append(error)
-                siblings.cancel()
-
-        async with trio.open_nursery() as nursery:
-            for _ in range(limits.REPOSITORY_THREADS_MAX):
-                nursery.start_soon(run, nursery.cancel_scope)
-        if failures:
-            raise failures[0]
+        await run_in_turns(files, transfer_one, tasks=limits.REPOSITORY_THREADS_MAX)
 
     def make_rate_limiter(self, name: str, direction: Direction) -> Pace:
         """Return a callback that enforces the repository's rate limit on this node. It is for functions run by

@@ -1,0 +1,38 @@
+"""Tests how many tasks run at a time, and what the first error does to the others."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+import trio
+import trio.testing
+
+from cratepy.tasks import run_concurrently, run_in_turns
+
+
+@pytest.mark.parametrize("tasks", [1, 3, 20])
+def test_items_start_in_order_and_only_so_many_run_at_a_time(tasks: int) -> None:
+    started: list[tuple[int, float]] = []
+
+    async def work(item: int) -> None:
+        started.append((item, trio.current_time()))
+        await trio.sleep(1)
+
+    trio.run(partial(run_in_turns, range(10), work, tasks=tasks), clock=trio.testing.MockClock(autojump_threshold=0))
+    assert started == [(item, item // tasks) for item in range(10)]
+
+
+@pytest.mark.parametrize("run", [run_concurrently, partial(run_in_turns, tasks=2)])
+def test_the_first_error_cancels_the_other_tasks_and_is_not_wrapped(run) -> None:
+    finished: list[int] = []
+
+    async def work(item: int) -> None:
+        await trio.sleep(item)
+        if item == 2:
+            raise KeyError(item)
+        finished.append(item)
+
+    with pytest.raises(KeyError):
+        trio.run(run, [1, 2, 3, 4], work, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert finished == [1]
