@@ -47,7 +47,7 @@ from cratepy.execution.writes.rows.program import RowProgramCache, compile_row_i
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
-from cratepy.execution.writes.single_changes import MUST_WAIT, NEEDS_COLUMNS, SingleRowChanges
+from cratepy.execution.writes.single_changes import MUST_WAIT, NEEDS_COLUMNS, SingleRowChanges, count_unless_refused
 from cratepy.model.plan.expressions import Cast, Expression, Literal
 from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext
@@ -111,8 +111,8 @@ class InsertExecutor:
         if insert is None or row is None:
             return NEEDS_COLUMNS
         if insert.change is not None:
-            return self._changes.begin_upsert(insert.change, *row, context)
-        outcome_of = _duplicate_is_skipped if insert.skips_duplicates else _duplicate_is_error
+            return self._changes.begin_change(insert.change, *row, context)
+        outcome_of = count_unless_refused if insert.skips_duplicates else _duplicate_is_error
         shard_key = insert.shard_key_of(self._cluster.state, *row)
         return self._router.write_row_nowait(layout.definition, shard_key, "insert", *row, outcome_of) or MUST_WAIT
 
@@ -261,8 +261,6 @@ class InsertExecutor:
         after the first error are meaningless or omitted. Without it, an unconvertible value or a NULL primary key in a
         one-pass write raises an error before anything is written.
         """
-        if not parameter_rows:
-            return []
         if plan.query is not None:
             return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
         layout = self._layout(plan)
@@ -364,13 +362,6 @@ def _read_given_columns(columns: Sequence[TargetValues], _block: RowBlock) -> Se
 def _duplicate_is_error(is_refused: bool) -> int | CrateError:
     """Return the result of a single-row INSERT: DuplicateKey if the shard rejected it, and otherwise a count of 1."""
     return DuplicateKey(DUPLICATE_KEY_MESSAGE) if is_refused else 1
-
-
-def _duplicate_is_skipped(is_refused: bool) -> int | CrateError:
-    """Return the row count of a single-row INSERT … ON CONFLICT DO NOTHING: 0 if the shard rejected it, and otherwise
-    1.
-    """
-    return 0 if is_refused else 1
 
 
 def _evaluate_values_list(

@@ -10,10 +10,10 @@ from __future__ import annotations
 from cratepy.execution.writes.rows.row_expressions import referenced_columns
 from cratepy.execution.writes.updater import Recheck
 from cratepy.model.catalog.subcolumns import is_subcolumn_source
-from cratepy.model.plan.expressions import Call, Expression
+from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import QueryPlan, key_read
 from cratepy.model.plan.relations import Filter, Item, KeyRead, Project, Relation, Scan
-from cratepy.types.data_types import BOOLEAN
+from cratepy.model.plan.walk import conjunction
 
 
 def extract_recheck(find: QueryPlan) -> Recheck | None:
@@ -53,10 +53,7 @@ def _make_recheck(conditions: list[Expression], sources: dict[int, str]) -> Rech
     """
     if not conditions:
         return None
-    condition = conditions[0]
-    for other in conditions[1:]:
-        condition = Call("op_and", (condition, other), BOOLEAN)
-    item = Item(max(sources, default=0) + 1, "condition", condition)
+    item = Item(max(sources, default=0) + 1, "condition", conjunction(conditions))
     oids: dict[int, int] = {}
     leaves: dict[int, str] = {}
     for key in referenced_columns((item,)):

@@ -18,13 +18,14 @@ from cratepy.errors import PartitionUnknown
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.writes.routing.pending import PendingWrite, pending_local_write, resolve_as_not_written
 from cratepy.execution.writes.routing.router import WriteRouter
-from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import (
     RowChange,
     RowProgramCache,
     compile_row_change,
     update_changes,
 )
+from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.model.cluster.partitions import resolve_shard_key, shard_key_of_id
 from cratepy.model.plan.plans import DeletePlan, StatementContext, UpdatePlan, key_read
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
@@ -39,20 +40,34 @@ class SingleRowChanges:
     """The fast path for single-row updates, upserts and deletes. Updates are compiled once per plan."""
 
     def __init__(
-        self, *, cluster: ClusterService, router: WriteRouter, primary: PrimaryWriter, key_reads: KeyReads
+        self,
+        *,
+        cluster: ClusterService,
+        router: WriteRouter,
+        primary: PrimaryWriter,
+        key_reads: KeyReads,
+        layouts: LayoutCache,
     ) -> None:
         self._cluster = cluster
         self._router = router
         self._primary = primary
         self._key_reads = key_reads
+        self._layouts = layouts
         self._updates = RowProgramCache(_compile_row_update)
 
-    def begin_update(self, plan: UpdatePlan, layout: TableLayout, context: StatementContext) -> PendingWrite | None:
-        """Start a single-row UPDATE on a local primary without waiting. Return None if nothing was done.
+    def begin(self, plan: UpdatePlan | DeletePlan, context: StatementContext) -> PendingWrite | None:
+        """Start a single-row UPDATE on a local primary, or a DELETE on any node, without waiting.
 
-        Raises CrateError, or StaleRouting if nothing was written.
+        Return None if nothing was done. Raises CrateError, or StaleRouting if nothing was written.
         """
-        return run_path(AccessPath.SINGLE_WRITES, context, self._update, plan, layout, context)
+        if isinstance(plan, DeletePlan) and plan.drops_partitions:
+            return None
+        layout = self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
+        if isinstance(plan, UpdatePlan):
+            return run_path(AccessPath.SINGLE_WRITES, context, self._update, plan, layout, context)
+        if not is_by_one_key(plan):
+            return None
+        return run_path(AccessPath.SINGLE_WRITES, context, self._delete, plan, layout, context)
 
     def _update(
         self, plan: UpdatePlan, layout: TableLayout, context: StatementContext
@@ -60,15 +75,9 @@ class SingleRowChanges:
         if (change := self._updates.of(plan, layout)) is None:
             return NEEDS_COLUMNS if is_by_one_key(plan) else None
         row_id = self._key_reads.single_id(plan.find, context)
-        return NEEDS_COLUMNS if row_id is None else self._begin(change, row_id, None, context)
+        return NEEDS_COLUMNS if row_id is None else self.begin_change(change, row_id, None, context)
 
-    def begin_upsert(
-        self, change: RowChange, row_id: str, proposed: TupleRow, context: StatementContext
-    ) -> PendingWrite | Declined:
-        """Start a single-row INSERT … ON CONFLICT DO UPDATE on a local primary without waiting."""
-        return self._begin(change, row_id, proposed, context)
-
-    def _begin(
+    def begin_change(
         self, change: RowChange, row_id: str, proposed: TupleRow | None, context: StatementContext
     ) -> PendingWrite | Declined:
         """Read a row from its local primary and write the changed row, or insert ``proposed`` if it does not exist.
@@ -104,22 +113,13 @@ class SingleRowChanges:
         )
         return pending or MUST_WAIT
 
-    def begin_delete(self, plan: DeletePlan, layout: TableLayout, context: StatementContext) -> PendingWrite | None:
-        """Start a single-row DELETE by key, locally or on another node, without waiting.
-
-        Return None if nothing was done.
-        """
-        if not is_by_one_key(plan):
-            return None
-        return run_path(AccessPath.SINGLE_WRITES, context, self._delete, plan, layout, context)
-
     def _delete(self, plan: DeletePlan, layout: TableLayout, context: StatementContext) -> PendingWrite | Declined:
         is_routed_by_key = layout.routing is None and not layout.partitioned_by
         if not is_routed_by_key or (row_id := self._key_reads.single_id(plan.find, context)) is None:
             return NEEDS_COLUMNS
         shard = layout.shard_of(row_id)
         return (
-            self._router.write_row_nowait(layout.definition, shard, "delete", row_id, None, _delete_rowcount)
+            self._router.write_row_nowait(layout.definition, shard, "delete", row_id, None, count_unless_refused)
             or MUST_WAIT
         )
 
@@ -129,8 +129,8 @@ def _retry_if_rejected(is_refused: bool) -> int | None:
     return None if is_refused else 1
 
 
-def _delete_rowcount(is_refused: bool) -> int:
-    """Return the row count of a single-row DELETE: 0 if the row was missing, and otherwise 1."""
+def count_unless_refused(is_refused: bool) -> int:
+    """Return the row count of a DELETE or an INSERT … ON CONFLICT DO NOTHING of one row."""
     return 0 if is_refused else 1
 
 

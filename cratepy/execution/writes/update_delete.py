@@ -33,7 +33,7 @@ from cratepy.execution.writes.found_rows import (
 from cratepy.execution.writes.inserts import RunQuery, execute_one_by_one
 from cratepy.execution.writes.recheck import extract_recheck
 from cratepy.execution.writes.returning import WrittenRows, returning_result
-from cratepy.execution.writes.routing.pending import PendingWrite, try_single_row_write
+from cratepy.execution.writes.routing.pending import try_single_row_write
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.assignments import is_constant, is_raw_target
@@ -97,7 +97,7 @@ class UpdateDeleteExecutor:
 
         If a row fails, its error is raised, and the rows already changed stay changed.
         """
-        single = await try_single_row_write(lambda: self.update_nowait(plan, context))
+        single = await try_single_row_write(lambda: self._singles.begin(plan, context))
         if single is not None:
             return Result(rowcount=single)
         if has_widened(plan.table_columns, self._layout(plan)):  # An earlier row of a bulk request can cause that.
@@ -132,29 +132,13 @@ class UpdateDeleteExecutor:
         """Return the number of rows that an UPDATE would change."""
         return sum([len(found.ids) async for found in self._find_rows(plan, context)])
 
-    def update_nowait(self, plan: UpdatePlan, context: StatementContext) -> PendingWrite | None:
-        """Start a single-row UPDATE by key without waiting.
-
-        Return None if nothing was done and `update` must be used.
-        """
-        return self._singles.begin_update(plan, self._layout(plan), context)
-
-    def delete_nowait(self, plan: DeletePlan, context: StatementContext) -> PendingWrite | None:
-        """Start a single-row DELETE by key without waiting.
-
-        Return None if nothing was done and `delete` must be used.
-        """
-        if plan.drops_partitions:
-            return None
-        return self._singles.begin_delete(plan, self._layout(plan), context)
-
     async def delete(self, plan: DeletePlan, context: StatementContext) -> Result:
         """Execute a DELETE, and return the number of deleted rows or, with RETURNING, the rows as they were.
 
         The row count is unknown if the plan drops whole partitions. If a row fails, its error is raised, and the rows
         already deleted stay deleted.
         """
-        single = await try_single_row_write(lambda: self.delete_nowait(plan, context))
+        single = await try_single_row_write(lambda: self._singles.begin(plan, context))
         if single is not None:
             return Result(rowcount=single)
         if plan.drops_partitions:

@@ -11,7 +11,7 @@ module wires the components together. A write passes through these layers:
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, assert_never
+from typing import Any
 
 import trio
 
@@ -127,7 +127,9 @@ class WriteService:
             conflicts=self.conflicts,
             sequences=sequences,
         )
-        singles = SingleRowChanges(cluster=cluster, router=router, primary=self._primary, key_reads=key_reads)
+        self._singles = SingleRowChanges(
+            cluster=cluster, router=router, primary=self._primary, key_reads=key_reads, layouts=layouts
+        )
         self.objects = ObjectCache()
         self._inserter = InsertExecutor(
             cluster=cluster,
@@ -137,7 +139,7 @@ class WriteService:
             layouts=layouts,
             run_query=run_query,
             reader=reader,
-            changes=singles,
+            changes=self._singles,
             objects=self.objects,
         )
         self._update_delete = UpdateDeleteExecutor(
@@ -149,7 +151,7 @@ class WriteService:
             key_reads=key_reads,
             layouts=layouts,
             run_query=run_query,
-            singles=singles,
+            singles=self._singles,
         )
         #: COPY FROM and Arrow batches write their rows through this.
         self.blocks = blocks
@@ -178,15 +180,9 @@ class WriteService:
 
         Raises CrateError, or StaleRouting if nothing was written.
         """
-        match plan:
-            case InsertPlan():
-                return self._inserter.insert_nowait(plan, context)
-            case UpdatePlan():
-                return self._update_delete.update_nowait(plan, context)
-            case DeletePlan():
-                return self._update_delete.delete_nowait(plan, context)
-            case _:
-                assert_never(plan)
+        if isinstance(plan, InsertPlan):
+            return self._inserter.insert_nowait(plan, context)
+        return self._singles.begin(plan, context)
 
     async def update(self, plan: UpdatePlan, context: StatementContext) -> Result:
         """Execute an UPDATE, and return the number of changed rows or the rows of RETURNING."""

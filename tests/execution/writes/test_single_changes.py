@@ -61,7 +61,7 @@ class FastPathSwitch:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.is_open = True
         self.taken = 0
-        for name in ("begin_update", "begin_delete", "begin_upsert"):
+        for name in ("begin_change", "_delete"):
             monkeypatch.setattr(SingleRowChanges, name, self._wrapped(getattr(SingleRowChanges, name)))
 
     def _wrapped(self, method: Any) -> Any:
