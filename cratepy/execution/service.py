@@ -244,15 +244,7 @@ class ExecutionService:
         if isinstance(compiled.plan, CopyFromPlan | CopyToPlan) and not compiled.plan.waits:
             return self._copy_in_background(replace(compiled, plan=replace(compiled.plan, waits=True)), context)
         job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
-        try:
-            result = await self.rerouting.run_with_retries(
-                job, compiled, context, lambda current: self._dispatch(job, current.plan, current, context)
-            )
-        except BaseException as raised:
-            error = self._fail_job(job, raised)
-            if error is raised:
-                raise
-            raise error from raised
+        result = await self._run_job(job, compiled, context, partial(self._dispatch, job, context))
         result.late_warnings = job.list_file_warnings
         if not isinstance(compiled.plan, QueryPlan):
             self._jobs.finish(job, error=None, rowcount=result.rowcount)
@@ -358,7 +350,7 @@ class ExecutionService:
                     raise
                 return done + rest if done else rest
 
-        items = await self._run_write(job, compiled, context, write)
+        items = await self._run_job(job, compiled, context, write)
         rowcount = sum(max(item.rowcount, 0) * count for item, count in run_length_encode(items))
         self._jobs.finish(job, error=None, rowcount=rowcount)
         return items
@@ -379,7 +371,7 @@ class ExecutionService:
                 await self._admission.admit(job, current)
                 return await inserter.insert(current.plan, context, batch)
 
-        result = await self._run_write(job, compiled, context, write)
+        result = await self._run_job(job, compiled, context, write)
         self._jobs.finish(job, error=None, rowcount=result.written)
         return result
 
@@ -393,16 +385,16 @@ class ExecutionService:
 
         return BatchInserter(cluster=self._cluster, blocks=self._writes.blocks, objects=self._writes.objects)
 
-    async def _run_write(
+    async def _run_job(
         self,
         job: Job,
         compiled: CompiledStatement,
         context: StatementContext,
-        write: Callable[[CompiledStatement], Awaitable[_T]],
+        run: Callable[[CompiledStatement], Awaitable[_T]],
     ) -> _T:
-        """Call ``write`` with the plan, again while its routing is stale, and fail the job if it raises."""
+        """Call ``run`` with the plan, again while its routing is stale, and fail the job if it raises."""
         try:
-            return await self.rerouting.run_with_retries(job, compiled, context, write)
+            return await self.rerouting.run_with_retries(job, compiled, context, run)
         except BaseException as raised:
             error = self._fail_job(job, raised)
             if error is raised:
@@ -531,12 +523,13 @@ class ExecutionService:
                 return await self._queries.query(
                     job, current.plan, context, state_version=current.state_version, on_end=lambda _error, _rows: None
                 )
-            return await self._dispatch(job, current.plan, current, context)
+            return await self._dispatch(job, context, current)
 
         return await self.rerouting.run_with_retries(job, compiled, context, run)
 
-    async def _dispatch(self, job: Job, plan: Plan, compiled: CompiledStatement, context: StatementContext) -> Result:
+    async def _dispatch(self, job: Job, context: StatementContext, compiled: CompiledStatement) -> Result:
         """Start a query plan, or execute any other plan within the job's cancel scope."""
+        plan = compiled.plan
         if not isinstance(plan, QueryPlan):
             with job.scope():
                 await self._admission.admit(job, compiled)
