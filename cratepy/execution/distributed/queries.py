@@ -37,7 +37,6 @@ from cratepy.execution.distributed.unbinding import inline_bound_operands
 from cratepy.execution.distributed.unroutable import Unroutable, missing_shards_error, shard_failure_error
 from cratepy.execution.jobs import Job
 from cratepy.execution.local_operators import OperatorResult
-from cratepy.execution.local_operators import run_operators as run_operators
 from cratepy.execution.results import Result
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.materialized_rows import MaterializedRows

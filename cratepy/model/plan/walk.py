@@ -341,13 +341,11 @@ def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:
             return _replace_if_changed(
                 relation,
                 keys=relation.keys if _are_same(keys, relation.keys) else keys,
-                key_list=None if relation.key_list is None else change(relation.key_list),
-                filter=None if relation.filter is None else change(relation.filter),
+                key_list=_map_optional(relation.key_list, change),
+                filter=_map_optional(relation.filter, change),
             )
         case SystemScan():
-            return (
-                relation if relation.filter is None else _replace_if_changed(relation, filter=change(relation.filter))
-            )
+            return _replace_if_changed(relation, filter=_map_optional(relation.filter, change))
         case TableFunction():
             return _replace_if_changed(relation, arguments=_map_each(relation.arguments, change))
         case Values():
@@ -363,22 +361,14 @@ def map_expressions(relation: Relation, change: ExpressionMap) -> Relation:
                 relation, keys=map_items(relation.keys, change), aggregates=map_items(relation.aggregates, change)
             )
         case Join():
-            return (
-                relation
-                if relation.condition is None
-                else _replace_if_changed(relation, condition=change(relation.condition))
-            )
+            return _replace_if_changed(relation, condition=_map_optional(relation.condition, change))
         case Apply():
-            return (
-                relation
-                if relation.operand is None
-                else _replace_if_changed(relation, operand=change(relation.operand))
-            )
+            return _replace_if_changed(relation, operand=_map_optional(relation.operand, change))
         case Sort():
             return _replace_if_changed(relation, keys=map_keys(relation.keys, change))
         case Limit():
-            count = None if relation.count is None else change(relation.count)
-            offset = None if relation.offset is None else change(relation.offset)
+            count = _map_optional(relation.count, change)
+            offset = _map_optional(relation.offset, change)
             return _replace_if_changed(relation, count=count, offset=offset)
         case _:
             assert_never(relation)
@@ -397,7 +387,7 @@ def _map_match(match: TextMatch, change: ExpressionMap) -> TextMatch:
     text = change(match.text)
     if match.late_options or match.late_boosts:
         options = tuple((name, change(value)) for name, value in match.late_options)
-        boosts = tuple(None if boost is None else change(boost) for boost in match.late_boosts)
+        boosts = tuple(_map_optional(boost, change) for boost in match.late_boosts)
         return msgspec.structs.replace(match, text=text, late_options=options, late_boosts=boosts)
     return match if text is match.text else msgspec.structs.replace(match, text=text)
 
@@ -412,7 +402,7 @@ def _map_scan(scan: Scan, change: ExpressionMap) -> Relation:
         best = best if count is best.count else msgspec.structs.replace(best, count=count)
     return _replace_if_changed(
         scan,
-        filter=None if scan.filter is None else change(scan.filter),
+        filter=_map_optional(scan.filter, change),
         matches=scan.matches if same else tuple(matches),
         best=best,
     )
@@ -423,6 +413,10 @@ def _replace_if_changed(relation: Relation, **values: object) -> Relation:
     if all(getattr(relation, name) is value for name, value in values.items()):
         return relation
     return msgspec.structs.replace(relation, **values)
+
+
+def _map_optional(expression: Expression | None, change: ExpressionMap) -> Expression | None:
+    return None if expression is None else change(expression)
 
 
 def _map_each(expressions: tuple[Expression, ...], change: ExpressionMap) -> tuple[Expression, ...]:

@@ -18,7 +18,7 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.model.plan.relations import Relation, output_columns
-from cratepy.model.plan.walk import balance_chains, map_expressions, map_relations, unused_ids
+from cratepy.model.plan.walk import balance_chains, map_all_expressions, unused_ids
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
 from cratepy.records import dataclass
 from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
@@ -37,7 +37,7 @@ from cratepy.sql.plan.rules.join_order import order_joins
 from cratepy.sql.plan.rules.limits import push_limits_down, push_sorts_down
 from cratepy.sql.plan.rules.matches import require_matches, take_best_matches
 from cratepy.sql.plan.rules.subcolumns import take_leaves
-from cratepy.sql.plan.subqueries import Subqueries, rewrite_subqueries
+from cratepy.sql.plan.subqueries import Subqueries, Subquery, rewrite_subqueries
 
 Rule = Callable[[Relation], Relation]
 
@@ -84,20 +84,11 @@ class Step:
 
 
 @dataclass(frozen=True, slots=True)
-class OptimizedSubquery:
-    """A :class:`cratepy.sql.plan.subqueries.Subquery` after optimization."""
-
-    slot: int
-    kind: str
-    relation: Relation
-
-
-@dataclass(frozen=True, slots=True)
 class Optimized:
     """An optimized tree, the subqueries that run before it (in order), and the rewrites that produced it."""
 
     relation: Relation
-    subqueries: tuple[OptimizedSubquery, ...]
+    subqueries: tuple[Subquery, ...]
     steps: tuple[Step, ...]
 
 
@@ -113,13 +104,13 @@ def optimize(
     bound: dict[Rule, Rule] = {rule: _as_path(rule, paths) for rule in _PATHS} | {order_joins: by_size}
     rules = tuple([bound.get(rule, rule) for rule in RULES])
     steps: list[Step] = []
-    relation = map_relations(relation, lambda operator: map_expressions(operator, balance_chains))
+    relation = map_all_expressions(relation, balance_chains)
     current = _record_step(relation, fold_constants(relation, fold), "fold_constants", steps)
     current = _record_step(current, split_disjunctions(current), "split_disjunctions", steps)
     subqueries = Subqueries(unused_ids(current).__next__)
     current = _record_step(current, rewrite_subqueries(current, subqueries), "rewrite_subqueries", steps)
     current = apply_rules(current, steps, rules)
-    optimized = [OptimizedSubquery(s.slot, s.kind, apply_rules(s.relation, [], rules)) for s in subqueries.found]
+    optimized = [Subquery(s.slot, s.kind, apply_rules(s.relation, [], rules)) for s in subqueries.found]
     return Optimized(current, tuple(optimized), tuple(steps))
 
 

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterator, Set
-from typing import Final, assert_never
+from typing import Final
 
 import msgspec
 
@@ -41,31 +41,23 @@ from cratepy.model.plan.expressions import (
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
-    ExchangeInput,
     Filter,
     Item,
     Join,
-    KeyRead,
     Limit,
     OutputColumn,
     Project,
-    ProjectSet,
-    RecursiveQuery,
-    RecursiveReference,
     Relation,
-    RowCount,
-    Scan,
-    SetOperation,
     Sort,
-    SystemScan,
-    TableFunction,
-    Values,
-    WindowCalculation,
+    children,
     output_columns,
+    with_children,
 )
 from cratepy.model.plan.walk import (
     conjunction,
     identity_items,
+    is_pass_through,
+    item_reference,
     not_distinct_from,
     operators,
     outer_columns,
@@ -104,25 +96,9 @@ class _Decorrelator:
 
     def rewrite(self, relation: Relation) -> Relation:
         """Return the relation with all its subqueries rewritten as joins."""
-        match relation:
-            case Apply():
-                return self._rewrite_apply(relation)
-            case Join():
-                left = self.rewrite(relation.left)
-                return msgspec.structs.replace(relation, left=left, right=self.rewrite(relation.right))
-            case SetOperation():
-                return msgspec.structs.replace(relation, children=tuple(self.rewrite(c) for c in relation.children))
-            case RecursiveQuery():
-                base = self.rewrite(relation.base)
-                return msgspec.structs.replace(relation, base=base, step=self.rewrite(relation.step))
-            case Filter() | Project() | ProjectSet() | Aggregation() | WindowCalculation() | Sort() | Limit():
-                return msgspec.structs.replace(relation, child=self.rewrite(relation.child))
-            case Scan() | KeyRead() | RowCount() | SystemScan() | TableFunction() | Values():
-                return relation
-            case RecursiveReference() | ExchangeInput():
-                return relation
-            case _:
-                assert_never(relation)
+        if isinstance(relation, Apply):
+            return self._rewrite_apply(relation)
+        return with_children(relation, [self.rewrite(child) for child in children(relation)])
 
     def _new_item(self, name: str, expression: Expression) -> Item:
         return Item(next(self._ids), name, expression)
@@ -191,7 +167,7 @@ class _Decorrelator:
         """Aggregate the subquery's rows to one row per outer value. Return that relation and its fresh key columns."""
         items = {outer: self._new_item(column.name, column) for outer, column in keys.items()}
         grouped = Aggregation(right, tuple(items.values()), aggregates)
-        return grouped, {outer: Column(item.id, item.name, item.expression.type) for outer, item in items.items()}
+        return grouped, {outer: item_reference(item) for outer, item in items.items()}
 
     def _join_back(self, left: Relation, right: Relation, keys: dict[int, Column]) -> Relation:
         """Left-join each left row with the right row for its outer values.
@@ -247,7 +223,7 @@ class _Decorrelator:
             case Sort():
                 items = tuple(self._new_item("key", key.expression) for key in relation.keys)
                 keys = tuple(
-                    SortKey(Column(item.id, item.name, item.expression.type), key.is_descending, key.nulls_first)
+                    SortKey(item_reference(item), key.is_descending, key.nulls_first)
                     for item, key in zip(items, relation.keys, strict=True)
                 )
                 return Sort(Project(relation.child, identity_items(output_columns(relation.child)) + items), keys), keys
@@ -303,9 +279,7 @@ class _Decorrelator:
             Call("op_=", (operand, Column(distinct_value.id, "value", value.type)), BOOLEAN)
         ]
         for outer, item in distinct_keys.items():
-            conditions.append(
-                not_distinct_from(reference(columns[outer]), Column(item.id, item.name, item.expression.type))
-            )
+            conditions.append(not_distinct_from(reference(columns[outer]), item_reference(item)))
         joined = Join("left", joined, marked, conjunction(conditions))
 
         zero = Literal(0, BIGINT)
@@ -328,9 +302,7 @@ class _Decorrelator:
 
 def _preserves_columns(project: Project, ids: Set[int]) -> bool:
     """Return True if the projection outputs all these columns unchanged, under the same ids."""
-    return ids <= {
-        item.id for item in project.items if isinstance(item.expression, Column) and item.expression.id == item.id
-    }
+    return ids <= {item.id for item in project.items if is_pass_through(item)}
 
 
 def _value_column(right: Relation) -> OutputColumn:

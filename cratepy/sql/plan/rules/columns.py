@@ -292,7 +292,7 @@ def remove_redundant_projects(relation: Relation) -> Relation:
     def change(operator: Relation) -> Relation:
         if not isinstance(operator, Project):
             return operator
-        incoming = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in output_columns(operator.child))
+        incoming = output_columns(operator.child)
         same = len(incoming) == len(operator.items) and all(
             isinstance(item.expression, Column) and item.id == item.expression.id == come.id and item.name == come.name
             for item, come in zip(operator.items, incoming, strict=True)

@@ -60,13 +60,7 @@ def fold_constants(relation: Relation, fold: Fold) -> Relation:
     relation = simplify_booleans(relation)
     wanted: list[Expression] = []
 
-    def collect(expression: Expression) -> Expression:
-        return _collect_foldable(expression, wanted)
-
-    map_relations(
-        relation,
-        lambda operator: map_expressions(operator, lambda e: _change_operator_expression(operator, e, collect)),
-    )
+    _map_operands(relation, lambda expression: _collect_foldable(expression, wanted))
     # Keyed by identity: literals may hold lists, so expressions are unhashable.
     values = {id(e): value for e, value in zip(wanted, fold(wanted), strict=True)} if wanted else {}
 
@@ -77,22 +71,21 @@ def fold_constants(relation: Relation, fold: Fold) -> Relation:
             return _fold_lazy(expression, values, fold)
         return map_child_expressions(expression, replaced)
 
-    return simplify_booleans(
-        map_relations(
-            relation,
-            lambda operator: map_expressions(operator, lambda e: _change_operator_expression(operator, e, replaced)),
-        )
-    )
+    return simplify_booleans(_map_operands(relation, replaced))
 
 
-def _change_operator_expression(
-    operator: Relation, expression: Expression, change: Callable[[Expression], Expression]
-) -> Expression:
-    """Apply ``change`` to an operator's expression.
+def _map_operands(relation: Relation, change: Callable[[Expression], Expression]) -> Relation:
+    """Apply ``change`` to the expressions of every operator in the tree.
 
     For a set-returning function, which has no single value, only to its arguments.
     """
-    return map_child_expressions(expression, change) if isinstance(operator, ProjectSet) else change(expression)
+
+    def change_operator(operator: Relation) -> Relation:
+        if isinstance(operator, ProjectSet):
+            return map_expressions(operator, lambda call: map_child_expressions(call, change))
+        return map_expressions(operator, change)
+
+    return map_relations(relation, change_operator)
 
 
 def _collect_foldable(expression: Expression, wanted: list[Expression]) -> Expression:
@@ -139,10 +132,7 @@ def _fold_lazy(expression: Expression, values: dict[int, Expression], fold: Fold
             return _fold_lazy(part, values, fold)
         if not _is_foldable(part):
             return map_child_expressions(part, tried)
-        try:
-            return fold([part])[0]
-        except CrateError:
-            return part  # It may never be evaluated. If it is, the engine raises the same error.
+        return try_fold_call(part, fold)  # It may never be evaluated. If it is, the engine raises the same error.
 
     folded = simplify_node(map_child_expressions(expression, tried))
     arguments_are_literal = isinstance(folded, Call) and all(isinstance(a, Literal) for a in folded.arguments)

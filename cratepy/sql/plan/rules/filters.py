@@ -7,7 +7,7 @@ them. Follows CrateDB's ``MoveFilterBeneath*``, ``MergeFilters`` and ``RewriteFi
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -87,13 +87,20 @@ def _push_predicates(relation: Relation, predicates: Predicates) -> Relation:
                 relation, filter=merge_predicates([*conjuncts(relation.filter), *predicates])
             )
         case Project():
-            return _push_project(relation, predicates)
+            values = {item.id: item.expression for item in relation.items}
+            return _push_below(relation, predicates, lambda p: _rewrite_over(p, values))
         case ProjectSet() | Apply():
             # These only repeat or extend rows, so a predicate on the child's columns has the same result below them.
             below_ids = output_ids(children(relation)[0])
             return _push_into_first_child(relation, predicates, [p for p in predicates if column_ids(p) <= below_ids])
         case Aggregation():
-            return _push_aggregation(relation, predicates)
+            # All rows of a group have the same keys. Without keys there is one row for any input, so nothing may move.
+            keys = {item.id: item.expression for item in relation.keys}
+            return _push_below(
+                relation,
+                predicates,
+                lambda p: _rewrite_over(p, keys) if keys and column_ids(p) <= keys.keys() else None,
+            )
         case WindowCalculation():
             return _push_window(relation, predicates)
         case Sort():
@@ -132,20 +139,13 @@ def _without(predicates: Predicates, removed: Predicates) -> list[Expression]:
     return [predicate for predicate in predicates if id(predicate) not in identities]
 
 
-def _push_project(project: Project, predicates: Predicates) -> Relation:
-    """Push the predicates that can be rewritten over the child below a projection, and keep the rest above."""
-    values = {item.id: item.expression for item in project.items}
-    below: list[Expression] = []
-    above: list[Expression] = []
-    for predicate in predicates:
-        moved = _rewrite_over(predicate, values)
-        if moved is None:
-            above.append(predicate)
-        else:
-            below.append(moved)
-    child = _push_predicates(project.child, below)
-    new = project if child is project.child else msgspec.structs.replace(project, child=child)
-    return _add_filter(new, above)
+def _push_below(
+    operator: Project | Aggregation, predicates: Predicates, rewrite: Callable[[Expression], Expression | None]
+) -> Relation:
+    """Push the predicates that ``rewrite`` can express over the operator's child below it, and keep the rest above."""
+    pairs = [(predicate, rewrite(predicate)) for predicate in predicates]
+    child = _push_predicates(operator.child, [moved for _, moved in pairs if moved is not None])
+    return _add_filter(with_children(operator, [child]), [predicate for predicate, moved in pairs if moved is None])
 
 
 def _rewrite_over(predicate: Expression, values: Mapping[int, Expression]) -> Expression | None:
@@ -165,23 +165,6 @@ def _rewrite_over(predicate: Expression, values: Mapping[int, Expression]) -> Ex
     if computed and depth_of(moved) > limits.MERGED_EXPRESSION_DEPTH_MAX:
         return None
     return moved if _is_movable(moved) else None
-
-
-def _push_aggregation(aggregation: Aggregation, predicates: Predicates) -> Relation:
-    """Push predicates on the grouping keys below an aggregation, and filter by the rest above it."""
-    # All rows of a group have the same keys. Without keys there is one row for any input, so nothing may move.
-    keys = {item.id: item.expression for item in aggregation.keys}
-    movable: list[Expression] = []
-    above: list[Expression] = []
-    for predicate in predicates:
-        moved = _rewrite_over(predicate, keys) if keys and column_ids(predicate) <= keys.keys() else None
-        if moved is not None:
-            movable.append(moved)
-        else:
-            above.append(predicate)
-    child = _push_predicates(aggregation.child, movable)
-    new = aggregation if child is aggregation.child else msgspec.structs.replace(aggregation, child=child)
-    return _add_filter(new, above)
 
 
 def _push_window(window: WindowCalculation, predicates: Predicates) -> Relation:
@@ -244,24 +227,11 @@ def _push_join(join: Join, predicates: Predicates) -> Relation:
         else:
             keep.append(predicate)
     # A restriction on one side of an equality also applies to the other, if only that side's matching rows count.
-    to_left, to_right = (
-        [
-            *to_left,
-            *(
-                _derive_transitive_predicates(to_right, keep, left_ids)
-                if join.kind in ("inner", "cross", "right")
-                else []
-            ),
-        ],
-        [
-            *to_right,
-            *(
-                _derive_transitive_predicates(to_left, keep, right_ids)
-                if join.kind in {*_RIGHT_FILTERABLE, ASOF}
-                else []
-            ),
-        ],
-    )
+    known_left = list(to_left)
+    if join.kind in ("inner", "cross", "right"):
+        to_left += _derive_transitive_predicates(to_right, keep, left_ids)
+    if join.kind in {*_RIGHT_FILTERABLE, ASOF}:
+        to_right += _derive_transitive_predicates(known_left, keep, right_ids)
     condition = merge_predicates(keep)
     kind = join.kind
     if kind in ("inner", "cross"):
