@@ -7,7 +7,6 @@ would take three times as long, because it has to plan SQL text and build batche
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from cratepy import limits
@@ -105,7 +104,7 @@ class TopKSearch:
 
     async def finish(self, workers: Workers) -> list[tuple[Any, ...]]:
         """Read the remaining shards in parallel and return the merged rows. Raise the first error if a read fails."""
-        await run_concurrently(self.unread_shards, partial(workers.compute, self.read_shard))
+        await run_concurrently(self.unread_shards, lambda index: workers.compute(self.read_shard, index))
         return await workers.compute(self.merge_rows)
 
     def merge_rows(self) -> list[tuple[Any, ...]]:
