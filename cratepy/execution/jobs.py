@@ -26,6 +26,7 @@ from cratepy.errors import Condition, CrateError, JobKilled, StatementTimeout, T
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.job_metrics import CompletionEvent, DurationHistogram, PathCounts, PathOutcomes
 from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, OperationLogEntry
+from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.masking import mask_error
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.access_paths import PathNotes, add_notes
@@ -33,7 +34,6 @@ from cratepy.model.settings.access_paths import PathNotes, add_notes
 if TYPE_CHECKING:
     from cratepy.execution.scan.materialized_rows import MaterializedRows
 
-SUPERUSER = "crate"
 _NEVER: Final = float("inf")
 
 #: The classification of subscribers' polling requests. They arrive many times a second, so only failures are logged.
@@ -393,12 +393,7 @@ class JobRegistry:
 
     @contextlib.contextmanager
     def operation(
-        self,
-        job_id: str,
-        name: str,
-        *,
-        context: StatementContext | None = None,
-        stopped_by: Callable[[], CrateError | None] = lambda: None,
+        self, context: StatementContext, name: str, *, stopped_by: Callable[[], CrateError | None] = lambda: None
     ) -> Iterator[Operation]:
         """Register a phase in sys.operations for the duration of the block, and log it afterwards.
 
@@ -406,7 +401,7 @@ class JobRegistry:
         """
         entry = OperationEntry(
             id=str(next(self._operation_numbers)),
-            job_id=job_id,
+            job_id=context.job_id,
             name=name,
             started_ms=self._clock.wall_ms(),
             used_bytes=0,
@@ -418,24 +413,15 @@ class JobRegistry:
             yield operation
         except BaseException as raised:
             error = _operation_error(first_cause(raised), stopped_by)
-            if error is not None and context is not None:
+            if error is not None:
                 error = mask_error(error, context.secrets)
             raise
         finally:
             del self._operations[entry.id]
             ended_ms = self._clock.wall_ms()
-            if context is not None:
-                for listener in self.on_phase:
-                    listener(
-                        CompletionEvent(
-                            context,
-                            name,
-                            ended_ms,
-                            (ended_ms - entry.started_ms) / 1000,
-                            error is not None,
-                            operation.rows_given,
-                        )
-                    )
+            for listener in self.on_phase:
+                took_s = (ended_ms - entry.started_ms) / 1000
+                listener(CompletionEvent(context, name, ended_ms, took_s, error is not None, operation.rows_given))
             self._operations_log.append(
                 OperationLogEntry(operation=operation.snapshot(), ended_ms=ended_ms, error=error)
             )

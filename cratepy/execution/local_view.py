@@ -132,42 +132,6 @@ class JobProgress:
     rows: int
 
 
-def no_recoveries() -> Mapping[tuple[str, int], RecoveryProgress]:
-    """Return an empty mapping. This is the default for nodes that have no replicas to recover."""
-    return {}
-
-
-def no_progress(job_id: str) -> JobProgress | None:
-    """Return None. This is the default, since most jobs report no progress."""
-    return None
-
-
-def no_entries() -> tuple[()]:
-    """Return an empty tuple. This is the default for listings without a provider (tests, tools, a node without a
-    server).
-    """
-    return ()
-
-
-def no_verifications(repository: str) -> dict[str, Verification]:
-    """Return no results. This is the default for nodes that read no repositories."""
-    return {}
-
-
-def no_snapshots(repository: str) -> tuple[()]:
-    """Return an empty tuple. This is the default for nodes that read no repositories."""
-    return ()
-
-
-def no_problem() -> None:
-    """Return None. This is the default for health checks without a provider."""
-
-
-def zero_count() -> int:
-    """Return 0. This is the default for counters without a provider."""
-    return 0
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalView:
     """A node's own state at the time a statement reads a sys table."""
@@ -180,31 +144,31 @@ class LocalView:
     operations_log: Callable[[], Sequence[OperationLogEntry]]
     #: The open shard copies of this node. ``shard.stats()`` has their metrics, and ``state`` has their routing.
     shards: Callable[[], Sequence[Shard]]
-    sessions: Callable[[], Sequence[SessionEntry]] = no_entries
-    load_samples: Callable[[], Sequence[Mapping[str, float]]] = no_entries
-    missing_nodes: Callable[[], Sequence[MissingNode]] = no_entries
-    ingest_counts: Callable[[], Sequence[IngestCount]] = no_entries
-    conflicts: Callable[[], Sequence[ConflictEntry]] = no_entries
+    sessions: Callable[[], Sequence[SessionEntry]]
+    load_samples: Callable[[], Sequence[Mapping[str, float]]]
+    missing_nodes: Callable[[], Sequence[MissingNode]]
+    ingest_counts: Callable[[], Sequence[IngestCount]]
+    conflicts: Callable[[], Sequence[ConflictEntry]]
     #: The directory of the node's shards, used for disk metrics.
-    data_path: str = "/"
+    data_path: str
     #: Maps a job id to its progress, for statements that report it.
-    progress: Callable[[str], JobProgress | None] = no_progress
+    progress: Callable[[str], JobProgress | None]
     #: Maps (table uuid, shard) to the progress of a current or past file-based recovery.
-    recoveries: Callable[[], Mapping[tuple[str, int], RecoveryProgress]] = no_recoveries
+    recoveries: Callable[[], Mapping[tuple[str, int], RecoveryProgress]]
     #: Describes the problem with the node's disk, if there is one.
-    disk_problem: Callable[[], str | None] = no_problem
+    disk_problem: Callable[[], str | None]
     #: The uuids of tables that have files on this node but are not in the cluster state.
-    dangling_tables: Callable[[], Sequence[str]] = no_entries
+    dangling_tables: Callable[[], Sequence[str]]
     #: The number of cluster state changes queued on this node as master.
-    pending_changes: Callable[[], int] = zero_count
+    pending_changes: Callable[[], int]
     #: The number of open connections to and from other nodes.
-    transport_connections: Callable[[], int] = zero_count
+    transport_connections: Callable[[], int]
     #: The disk space reserved for future cluster states.
-    state_reserve_bytes: Callable[[], int] = zero_count
+    state_reserve_bytes: Callable[[], int]
     #: Lists the snapshots of a repository as pairs of a key and either the head or the error from reading it.
-    snapshot_heads: Callable[[str], Iterable[tuple[str, SnapshotHead | CrateError]]] = no_snapshots
+    snapshot_heads: Callable[[str], Iterable[tuple[str, SnapshotHead | CrateError]]]
     #: Returns the latest verification of each snapshot of a repository, by snapshot id.
-    snapshot_verifications: Callable[[str], dict[str, Verification]] = no_verifications
+    snapshot_verifications: Callable[[str], dict[str, Verification]]
     #: True if the statement queries no other node, so this node answers for the whole cluster.
     is_only_node_queried: bool = False
 

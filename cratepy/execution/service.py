@@ -47,7 +47,7 @@ from cratepy.execution.external.service import ExternalData
 from cratepy.execution.fast_path import FastPath
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.execution.jobs import Job, JobRegistry
-from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry, no_entries
+from cratepy.execution.local_view import JobProgress, LocalView, SessionEntry
 from cratepy.execution.pending_jobs import Answer, OnAnswer, Unanswered
 from cratepy.execution.plan_executor import MaterializedViews, PlanExecutor, RollupHistory
 from cratepy.execution.results import BatchResult, BulkItem, Result, run_length_encode
@@ -107,7 +107,6 @@ class ExecutionService:
         outside: ExternalAccessPolicy,
         recompile: Recompile | None = None,
         spill_path: Path | None = None,
-        sessions: Callable[[], Sequence[SessionEntry]] = no_entries,
         sequences: Sequences | None = None,
     ) -> None:
         self._background_copies = 0
@@ -117,7 +116,8 @@ class ExecutionService:
         self._store = store = shards.store
         self._clock = clock
         self.rerouting = RoutingRetrier(cluster=cluster, recompile=recompile)
-        self.sessions = sessions
+        #: Lists the sessions of this node. The server sets it.
+        self.sessions: Callable[[], Sequence[SessionEntry]] = tuple
         self._jobs = JobRegistry(clock=clock)
         self.external = ExternalData(outside=outside, engine=engine, state=lambda: cluster.state, jobs=self._jobs)
         self._runs = running_queries

@@ -60,6 +60,7 @@ from cratepy.storage.store import ShardStore
 from cratepy.types.data_types import BIGINT
 from cratepy.types.fixed_width import to_numpy
 from harness.processes import free_ports
+from tests.execution.local_views import make_local_view
 
 TABLE = RelationName("doc", "t")
 TABLE_UUID = "table-1"
@@ -353,7 +354,7 @@ async def _start_node(node_id: str, nursery: trio.Nursery, tmp_path: Path, excha
     store, engine, jobs, runs = FakeStore(), FakeEngine(), JobRegistry(clock=clock), QueryRegistry()
 
     def view() -> LocalView:
-        return LocalView(
+        return make_local_view(
             node_id=node_id,
             state=cluster.state,
             jobs=jobs.jobs,

@@ -164,7 +164,7 @@ def open_phase(phase: Phase, run: QueryContext, services: NodeServices) -> Itera
     """List a phase in sys.operations for the ``with`` block, and close its streams and buffers afterwards."""
     context, name = run.plan.context, _operation_name(phase.relation)
     with (
-        services.jobs.operation(run.job_id, name, context=context, stopped_by=lambda: run.error) as operation,
+        services.jobs.operation(context, name, stopped_by=lambda: run.error) as operation,
         contextlib.ExitStack() as stack,
     ):
         if context.is_profiled:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cratepy.execution.local_view import JobEntry, JobLogEntry, LocalView, OperationEntry, SessionEntry
+from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, SessionEntry
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import (
     CheckConstraint,
@@ -12,6 +12,7 @@ from cratepy.model.catalog.schema import (
 )
 from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo, ShardCopy, ShardRouting, TableState
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT, Field, numeric, object_of, varchar
+from tests.execution.local_views import make_local_view
 
 TABLE = TableDefinition(
     name=RelationName("doc", "t"),
@@ -57,7 +58,7 @@ STATE = ClusterState(
     views={"doc.v": ViewDefinition(RelationName("doc", "v"), 16_385, "SELECT 1", "crate")},
 )
 JOB = JobEntry(id="j", username="crate", statement="SELECT 1", started_ms=1, session_id=2, classification="SELECT")
-LOCAL = LocalView(
+LOCAL = make_local_view(
     node_id="n1",
     state=STATE,
     jobs=lambda: [JOB],

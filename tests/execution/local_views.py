@@ -1,0 +1,26 @@
+"""Builds the local view of a node that has nothing to report but what a test gives it."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from cratepy.execution.local_view import LocalView
+
+make_local_view = partial(
+    LocalView,
+    sessions=tuple,
+    load_samples=tuple,
+    missing_nodes=tuple,
+    ingest_counts=tuple,
+    conflicts=tuple,
+    data_path="/",
+    progress=lambda _job_id: None,
+    recoveries=dict,
+    disk_problem=lambda: None,
+    dangling_tables=tuple,
+    pending_changes=int,
+    transport_connections=int,
+    state_reserve_bytes=int,
+    snapshot_heads=lambda _repository: (),
+    snapshot_verifications=lambda _repository: {},
+)
