@@ -61,7 +61,7 @@ from cratepy.model.plan.relations import (
     Relation,
     output_columns,
 )
-from cratepy.model.plan.walk import subexpressions, substitute
+from cratepy.model.plan.walk import referenced_columns, substitute
 from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, run_path, take_path
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
 from cratepy.records import dataclass
@@ -333,7 +333,7 @@ class Engine:
         self, items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext
     ) -> pa.RecordBatch:
         """Evaluate the items over a large batch in DataFusion, preserving the row order."""
-        referenced = _referenced_columns(items).values()
+        referenced = referenced_columns(items).values()
         # Renumber the columns: ids become names in the engine's SQL, and those of ``excluded`` are negative.
         columns = tuple(OutputColumn(index, column.name, column.type) for index, column in enumerate(referenced))
         numbered = {old.id: Column(new.id, new.name, new.type) for old, new in zip(referenced, columns, strict=True)}
@@ -494,7 +494,7 @@ def _evaluate_with_kernels(items: tuple[Item, ...], batch: pa.RecordBatch) -> li
 
 def _evaluate_in_python(items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext) -> list[Any]:
     """Evaluate the items row by row in Python, and return one array for each."""
-    columns = _referenced_columns(items)
+    columns = referenced_columns(items)
     values = {i: from_arrow(batch.column(f"c{i}"), column.type) for i, column in columns.items()}
     rows = [{i: column[number] for i, column in values.items()} for number in range(batch.num_rows)]
     kinds = [item.expression.type for item in items]
@@ -503,9 +503,3 @@ def _evaluate_in_python(items: tuple[Item, ...], batch: pa.RecordBatch, context:
         for i, k in zip(items, kinds, strict=True)
     )
     return [encode_values(values, kind) for values, kind in zip(found, kinds, strict=True)]
-
-
-def _referenced_columns(items: Sequence[Item]) -> dict[int, OutputColumn]:
-    """Return the columns that the items refer to, by id."""
-    parts = (part for item in items for part in subexpressions(item.expression))
-    return {part.id: OutputColumn(part.id, part.name, part.type) for part in parts if isinstance(part, Column)}

@@ -7,13 +7,12 @@ then written regardless, as CrateDB does for every search.
 
 from __future__ import annotations
 
-from cratepy.execution.writes.rows.row_expressions import referenced_columns
 from cratepy.execution.writes.updater import Recheck
 from cratepy.model.catalog.subcolumns import is_subcolumn_source
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import QueryPlan, key_read
 from cratepy.model.plan.relations import Filter, Item, KeyRead, Project, Relation, Scan
-from cratepy.model.plan.walk import conjunction
+from cratepy.model.plan.walk import conjunction, referenced_columns
 
 
 def extract_recheck(find: QueryPlan) -> Recheck | None:

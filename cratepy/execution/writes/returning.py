@@ -13,10 +13,11 @@ from cratepy.errors import CrateError
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import Result
 from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.execution.writes.rows.row_expressions import evaluate, referenced_columns
+from cratepy.execution.writes.rows.row_expressions import evaluate
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item, OutputColumn
+from cratepy.model.plan.walk import referenced_columns
 from cratepy.records import dataclass
 from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.casts import to_document_value

@@ -41,7 +41,7 @@ from cratepy.execution.writes.rows.column_changes import column_conflict
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import TargetValues
-from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, evaluate, referenced_columns
+from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, evaluate
 from cratepy.execution.writes.schema_evolution import (
     SchemaEvolution,
     definition_of,
@@ -52,6 +52,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import subcolumns_of
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
+from cratepy.model.plan.walk import referenced_columns
 from cratepy.records import dataclass
 from cratepy.storage.segment.shredding import shred
 

@@ -240,6 +240,11 @@ def column_ids(*expressions: Expression) -> frozenset[int]:
     return frozenset([node.id for node in nodes if type(node) is Column])
 
 
+def referenced_columns(items: Iterable[Item]) -> dict[int, Column]:
+    """Return the columns that the items' expressions read, keyed by id."""
+    return {part.id: part for item in items for part in subexpressions(item.expression) if isinstance(part, Column)}
+
+
 def outer_column_ids(expression: Expression) -> frozenset[int]:
     """Return the ids of the outer query's columns that the expression refers to."""
     return frozenset(node.id for node in subexpressions(expression) if isinstance(node, OuterColumn))

@@ -13,14 +13,13 @@ import pyarrow as pa
 
 from cratepy.errors import CrateError, StaleRouting, VersionConflict
 from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.execution.writes.rows.row_expressions import referenced_columns
 from cratepy.functions.exact_values import ValueChanged, keep_value
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.inferred_types import find_widened
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item
-from cratepy.model.plan.walk import subexpressions
+from cratepy.model.plan.walk import referenced_columns, subexpressions
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import DataType, TypeKind, innermost
 

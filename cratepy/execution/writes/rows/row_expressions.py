@@ -7,7 +7,7 @@ A batch that fails is bisected until the failing rows are isolated, so that each
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import TypeVar, TypeVarTuple
 
 import pyarrow as pa
@@ -21,7 +21,7 @@ from cratepy.functions.registry import declaration_of, is_scalar
 from cratepy.model.plan.expressions import Call, Column, Expression, Parameter
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
-from cratepy.model.plan.walk import replace_subexpressions, subexpressions
+from cratepy.model.plan.walk import referenced_columns, replace_subexpressions, subexpressions
 from cratepy.types.arrow import arrow_type
 from cratepy.types.memory_checks import TooLargeForEventLoop, call_on_event_loop, reserve
 
@@ -41,11 +41,6 @@ async def compute_inline_or_in_thread(
         with contextlib.suppress(TooLargeForEventLoop):
             return call_on_event_loop(compute, *arguments)
     return await trio.to_thread.run_sync(compute, *arguments, abandon_on_cancel=True)
-
-
-def referenced_columns(items: Iterable[Item]) -> dict[int, Column]:
-    """Return the columns that the items' expressions read, keyed by id."""
-    return {part.id: part for item in items for part in subexpressions(item.expression) if isinstance(part, Column)}
 
 
 def is_deterministic(expression: Expression) -> bool:
