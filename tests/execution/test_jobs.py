@@ -13,6 +13,8 @@ from cratepy.execution.pending_jobs import PendingJob
 from tests.execution.fakes import statement
 from tests.fake_clock import FakeClock
 
+CONTEXT = statement("n1")
+
 
 def run(test: Callable[[JobRegistry], Awaitable[None]], *, jobs_max: int = 10) -> None:
     trio.run(test, JobRegistry(clock=FakeClock(), jobs_max=jobs_max))
@@ -116,10 +118,12 @@ def test_cancel_records_the_reason_and_returns_whether_the_job_existed() -> None
 def test_an_operation_is_listed_with_its_peak_memory_and_logged_with_its_error() -> None:
     async def test(jobs: JobRegistry) -> None:
         def work() -> None:
-            with jobs.operation(statement("n1"), "collect") as operation:
+            with jobs.operation(CONTEXT, "collect") as operation:
                 operation.record_memory_use(100)
                 operation.record_memory_use(50)
-                assert [(o.job_id, o.name, o.used_bytes) for o in jobs.operations()] == [("job-1", "collect", 100)]
+                assert [(o.job_id, o.name, o.used_bytes) for o in jobs.operations()] == [
+                    (CONTEXT.job_id, "collect", 100)
+                ]
                 raise JobKilled("stop")
 
         with pytest.raises(JobKilled):
@@ -133,12 +137,12 @@ def test_an_operation_is_listed_with_its_peak_memory_and_logged_with_its_error()
 def test_the_operations_log_hides_python_exception_messages() -> None:
     async def test(jobs: JobRegistry) -> None:
         for raised in (KeyError("secret"), ExceptionGroup("", [KeyError("a"), JobKilled("stop")]), trio.EndOfChannel()):
-            with pytest.raises(type(raised)), jobs.operation(statement("n1"), "collect"):
+            with pytest.raises(type(raised)), jobs.operation(CONTEXT, "collect"):
                 raise raised
         for reason in (None, JobKilled("because")):
             with (
                 trio.CancelScope() as scope,
-                jobs.operation(statement("n1"), "collect", stopped_by=lambda why=reason: why),
+                jobs.operation(CONTEXT, "collect", stopped_by=lambda why=reason: why),
             ):
                 scope.cancel()
                 await trio.sleep_forever()
