@@ -219,6 +219,14 @@ def test_a_grouped_with_query_used_twice_is_computed_once_per_statement(session)
     assert figure(session, sql.format(0), "read") > 500_000
 
 
+def test_a_view_with_sums_of_floats_equals_itself_within_a_statement(session):
+    """Two computations would add the floats in different orders."""
+    session.execute("CREATE VIEW sums AS SELECT k % 100 AS k, sum(x * 0.93) AS total FROM facts GROUP BY 1")
+    sql = "SELECT count(*), count(*) FILTER (WHERE a.total = b.total) FROM sums a JOIN sums b USING (k)"
+    for _ in range(5):
+        assert session.execute(sql).fetchall() == [(199, 199)]
+
+
 def test_a_column_with_index_off_gets_no_column_index(session):
     session.execute("SET force_optimizations = on")
     # Only an index applies a comparison with a fraction before the engine.
