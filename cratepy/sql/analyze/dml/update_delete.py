@@ -12,7 +12,7 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
-from cratepy.model.plan.expressions import Call, Cast, Column, Expression, conjuncts
+from cratepy.model.plan.expressions import Call, Column, Expression, conjuncts, strip_casts
 from cratepy.model.plan.relations import Filter, Item, OutputColumn, Project, WindowCalculation, output_columns
 from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.sql.analyze.context import Context
@@ -54,7 +54,7 @@ def analyze_update(
             raise SQLParseError(f"Target expression repeated: {item.name}")
         assignments.append(item)
     where = analyze_where(context, scope, node.where)
-    returning = returning_items(context, table, node.returning, source)
+    returning = returning_items(context, node.returning, source)
     generated, checks = (
         stored_expressions.analyze_generated(context, table),
         stored_expressions.analyze_checks(context, table),
@@ -88,7 +88,7 @@ def analyze_delete(
     scope, source = stored_expressions.table_scope(context, table, node.alias)
     join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None
     where = analyze_where(context, scope, node.where)
-    returning = returning_items(context, table, node.returning, source)
+    returning = returning_items(context, node.returning, source)
     find = _build_find_query(context, table, source, join, where, None, [item.expression for item in returning])
     return AnalyzedDelete(
         table_uuid=table.uuid,
@@ -186,6 +186,5 @@ def _expects_version(where: Expression | None) -> bool:
 
 def _column_name_under_casts(expression: Expression) -> str:
     """Return the name of the column under any casts, or "" if the expression is not a column."""
-    while isinstance(expression, Cast):
-        expression = expression.argument
+    expression = strip_casts(expression)
     return expression.name if isinstance(expression, Column) else ""

@@ -24,6 +24,7 @@ from cratepy.model.plan.expressions import (
     SortKey,
     Window,
     WindowFrame,
+    is_null_literal,
 )
 from cratepy.model.plan.relations import Item
 from cratepy.model.settings.session_settings import DUMP
@@ -278,7 +279,7 @@ def _resolve_aggregate(
     """
     types = [argument.type for argument in arguments]
     try:
-        return resolve_overload(partial(registry.resolve_aggregate, name, is_distinct=node.is_distinct), arguments)
+        return resolve_overload(partial(registry.resolve_aggregate, name), arguments)
     except FunctionUnknown as error:
         shown = msgspec.structs.replace(node, is_distinct=False, is_star=False, order_by=(), filter=None)
         raise a.unknown_function(error, types, shown) from None
@@ -421,7 +422,7 @@ def _analyze_frame_bound(a: ExpressionAnalyzer, edge: tree.FrameBoundNode, *, is
     offset = a.analyze(edge.offset)
     if isinstance(offset, Literal) and isinstance(offset.value, int | float) and offset.value < 0:
         raise SQLParseError("Frame offset must not be negative")
-    if isinstance(offset, Literal) and offset.value is None:
+    if is_null_literal(offset):
         raise SQLParseError("Frame offset must not be null")
     if is_time and offset.type.is_numeric:
         offset = a.call("op_*", [Literal(intervals.pack(0, 0, 1_000), INTERVAL), offset], edge.offset)

@@ -31,6 +31,7 @@ from cratepy.model.plan.expressions import (
     Expression,
     InList,
     Literal,
+    is_null_literal,
     operands,
 )
 from cratepy.model.plan.relations import Aggregation, ProjectSet, Relation, TableFunction
@@ -59,13 +60,7 @@ def fold_constants(relation: Relation, fold: Fold) -> Relation:
     relation = simplify_booleans(relation)
     wanted: list[Expression] = []
 
-    def collect(expression: Expression) -> Expression:
-        return _collect_foldable(expression, wanted)
-
-    map_relations(
-        relation,
-        lambda operator: map_expressions(operator, lambda e: _change_operator_expression(operator, e, collect)),
-    )
+    _map_operands(relation, lambda expression: _collect_foldable(expression, wanted))
     # Keyed by identity: literals may hold lists, so expressions are unhashable.
     values = {id(e): value for e, value in zip(wanted, fold(wanted), strict=True)} if wanted else {}
 
@@ -76,22 +71,21 @@ def fold_constants(relation: Relation, fold: Fold) -> Relation:
             return _fold_lazy(expression, values, fold)
         return map_child_expressions(expression, replaced)
 
-    return simplify_booleans(
-        map_relations(
-            relation,
-            lambda operator: map_expressions(operator, lambda e: _change_operator_expression(operator, e, replaced)),
-        )
-    )
+    return simplify_booleans(_map_operands(relation, replaced))
 
 
-def _change_operator_expression(
-    operator: Relation, expression: Expression, change: Callable[[Expression], Expression]
-) -> Expression:
-    """Apply ``change`` to an operator's expression.
+def _map_operands(relation: Relation, change: Callable[[Expression], Expression]) -> Relation:
+    """Apply ``change`` to the expressions of every operator in the tree.
 
     For a set-returning function, which has no single value, only to its arguments.
     """
-    return map_child_expressions(expression, change) if isinstance(operator, ProjectSet) else change(expression)
+
+    def change_operator(operator: Relation) -> Relation:
+        if isinstance(operator, ProjectSet):
+            return map_expressions(operator, lambda call: map_child_expressions(call, change))
+        return map_expressions(operator, change)
+
+    return map_relations(relation, change_operator)
 
 
 def _collect_foldable(expression: Expression, wanted: list[Expression]) -> Expression:
@@ -138,10 +132,7 @@ def _fold_lazy(expression: Expression, values: dict[int, Expression], fold: Fold
             return _fold_lazy(part, values, fold)
         if not _is_foldable(part):
             return map_child_expressions(part, tried)
-        try:
-            return fold([part])[0]
-        except CrateError:
-            return part  # It may never be evaluated. If it is, the engine raises the same error.
+        return try_fold_call(part, fold)  # It may never be evaluated. If it is, the engine raises the same error.
 
     folded = simplify_node(map_child_expressions(expression, tried))
     arguments_are_literal = isinstance(folded, Call) and all(isinstance(a, Literal) for a in folded.arguments)
@@ -185,11 +176,11 @@ def simplify_node(expression: Expression) -> Expression:
         case Call(function="op_not", arguments=(Call(function="op_not", arguments=(inner,)),)):
             return inner
         case Call(function=name, arguments=(left, right)) if name in _COMPARISONS and (
-            _is_null(left) or _is_null(right)
+            is_null_literal(left) or is_null_literal(right)
         ):
-            other = right if _is_null(left) else left
+            other = right if is_null_literal(left) else left
             return expression if is_volatile(other) else UNKNOWN
-        case Call() if any(map(_is_null, expression.arguments)) and _is_strict(expression):
+        case Call() if any(map(is_null_literal, expression.arguments)) and _is_strict(expression):
             return Literal(None, expression.type)
         case Call(function="coalesce"):
             return _simplify_coalesce(expression)
@@ -223,11 +214,6 @@ def _is_strict(call: Call) -> bool:
     )
 
 
-def _is_null(expression: Expression) -> bool:
-    """Return True if the expression is the literal NULL."""
-    return isinstance(expression, Literal) and expression.value is None
-
-
 def _simplify_and_or(
     whole: Expression, left: Expression, right: Expression, *, neutral: Literal, absorbing: Literal
 ) -> Expression:
@@ -238,7 +224,7 @@ def _simplify_and_or(
         return left
     if absorbing in (left, right):
         return absorbing
-    return UNKNOWN if _is_null(left) and _is_null(right) else whole
+    return UNKNOWN if is_null_literal(left) and is_null_literal(right) else whole
 
 
 def _simplify_coalesce(call: Call) -> Expression:
@@ -247,7 +233,7 @@ def _simplify_coalesce(call: Call) -> Expression:
     # Each FULL JOIN … USING nests one more COALESCE, and the engine plans a flat one much faster.
     is_uniform = all(argument.type == call.type for argument in call.arguments)
     for argument in operands(call, "coalesce") if is_uniform else call.arguments:
-        if _is_null(argument):
+        if is_null_literal(argument):
             continue
         kept.append(argument)
         if isinstance(argument, Literal):
@@ -265,7 +251,7 @@ def _simplify_case(case: Case) -> Expression:
     kept: list[Branch] = []
     default = case.default
     for branch in case.branches:
-        if branch.condition == FALSE or _is_null(branch.condition):
+        if branch.condition == FALSE or is_null_literal(branch.condition):
             continue
         if branch.condition == TRUE:
             default = branch.value
