@@ -13,6 +13,7 @@ def test_each_node_reports_its_work_and_rows_are_sent_compressed(cluster):
         session.execute("INSERT INTO travelling SELECT repeat('x', 100) || n FROM generate_series(1, 30000) g(n)")
         sql = "SELECT s FROM travelling"
         assert sorted(int(s[100:]) for (s,) in session.execute(sql)) == list(range(1, 30001))
+        session.execute("SET closed_access_paths = 'short_fragments'")  # So few rows would not travel in streams.
         assert figure(session, sql, "read") == 30_000
         assert 0 < figure(session, sql, "sent") < 1_000_000
         session.execute("DROP TABLE travelling")

@@ -229,13 +229,11 @@ def test_a_view_with_sums_of_floats_equals_itself_within_a_statement(session):
 
 def test_a_column_with_index_off_gets_no_column_index(session):
     session.execute("SET force_optimizations = on")
-    # Only an index applies a comparison with a fraction before the engine.
-    sql = "SELECT * FROM facts WHERE {} BETWEEN 43.5 AND 44.5"
-    first_note = re.compile("^Path row_selection: (.*)", re.MULTILINE)
-    for column, note in (("k", "taken"), ("hidden", "declined because no condition is a plain comparison")):
-        assert first_note.search(session.execute(f"EXPLAIN ANALYZE {sql.format(column)}").fetchall()[-1][0])[
-            1
-        ].startswith(note)
+    # Only an index applies a condition that bounds a column without being equivalent to those bounds.
+    sql = "EXPLAIN ANALYZE SELECT * FROM facts WHERE ({0} = 44 AND x > 0) OR ({0} = 45 AND x <= 0)"
+    for column, expected in (("k", "taken"), ("hidden", "declined because no condition is a plain comparison")):
+        notes = re.findall("^Path row_selection: (.*)", session.execute(sql.format(column)).fetchall()[-1][0], re.M)
+        assert notes[0].startswith(expected)
 
 
 def test_statistics_need_no_analyze(session):

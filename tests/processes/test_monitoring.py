@@ -79,6 +79,7 @@ def count_cache(node, name):
 
 
 def test_templates_are_hit_beside_a_view_that_is_refreshed_every_second(node):
+    shards = metrics(node)["cratepy_shards"]
     node.sql("CREATE TABLE ticks (ts timestamptz, v int) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 0)")
     node.sql(
         "CREATE MATERIALIZED VIEW per_hour CLUSTERED INTO 1 SHARDS "
@@ -94,6 +95,7 @@ def test_templates_are_hit_beside_a_view_that_is_refreshed_every_second(node):
     hits, misses = count_cache(node, "plan_templates")
     found = metrics(node)
     node.sql("DROP TABLE ticks CASCADE")
+    assert any(metrics(node)["cratepy_shards"] == shards for _ in polls(30))  # The other tests count the open shards.
     assert 95 <= hits - before[0] <= 98
     assert found["cratepy_cache_hits_total plan_templates entries"] == hits
     assert found["cratepy_cache_misses_total plan_templates entries"] >= misses >= before[1] + 2

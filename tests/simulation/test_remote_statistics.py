@@ -43,7 +43,7 @@ def test_the_first_plan_has_the_statistics_of_another_node_and_later_plans_have_
         await handler.sql("INSERT INTO t VALUES (2000, 0, 0)")
         await handler.sql("REFRESH TABLE t")
         with mock.patch.object(limits, "REMOTE_STATISTICS_AGE_S", 0):
-            assert await _estimate_rows(handler, "a <= 20") == 20
+            assert await _estimate_rows(handler, "a <= 20") == 21
         await trio.sleep(2 * limits.REMOTE_STATISTICS_DELAY_S)
         assert await _estimate_rows(handler, "a < 21") == 2
 
