@@ -71,6 +71,22 @@ def command(*words, **options):
     return subprocess.run([sys.executable, "-m", "cratepy", *words], capture_output=True, text=True, **options)
 
 
+def test_metrics_agree_with_the_system_tables(node):
+    found, here = metrics(node), "WHERE node['name'] = 'node-1'"
+    for name, query in {
+        "shards": f"count(*) FROM sys.shards {here}",
+        "rows": f"sum(num_docs) FROM sys.shards {here}",
+        "translog_bytes": f"sum(translog_stats['size']) FROM sys.shards {here}",
+        "segments": f"count(*) FROM sys.segments {here}",
+        "segment_bytes": f"sum(size) FROM sys.segments {here}",
+        "nodes": "count(*) FROM sys.nodes",
+        "missing_replicas": "underreplicated_shards FROM sys.cluster_health",
+        "statement_seconds_count DDL": f"total_count FROM sys.jobs_metrics {here} AND classification['type'] = 'DDL'",
+        "statement_rows_total INSERT": "count(*) FROM t",
+    }.items():
+        assert [[found[f"cratepy_{name}"]]] == node.sql(f"SELECT {query}")["rows"], name
+
+
 def count_cache(node, name):
     """Return the hits and misses of a cache."""
     query = "SELECT hits, misses FROM sys.caches WHERE name = ? AND node['name'] = ?"
@@ -100,22 +116,6 @@ def test_templates_are_hit_beside_a_view_that_is_refreshed_every_second(node):
     assert found["cratepy_cache_hits_total plan_templates entries"] == hits
     assert found["cratepy_cache_misses_total plan_templates entries"] >= misses >= before[1] + 2
     assert 0 < found["cratepy_cache_size plans entries"] <= found["cratepy_cache_size_limit plans entries"]
-
-
-def test_metrics_agree_with_the_system_tables(node):
-    found, here = metrics(node), "WHERE node['name'] = 'node-1'"
-    for name, query in {
-        "shards": f"count(*) FROM sys.shards {here}",
-        "rows": f"sum(num_docs) FROM sys.shards {here}",
-        "translog_bytes": f"sum(translog_stats['size']) FROM sys.shards {here}",
-        "segments": f"count(*) FROM sys.segments {here}",
-        "segment_bytes": f"sum(size) FROM sys.segments {here}",
-        "nodes": "count(*) FROM sys.nodes",
-        "missing_replicas": "underreplicated_shards FROM sys.cluster_health",
-        "statement_seconds_count DDL": f"total_count FROM sys.jobs_metrics {here} AND classification['type'] = 'DDL'",
-        "statement_rows_total INSERT": "count(*) FROM t",
-    }.items():
-        assert [[found[f"cratepy_{name}"]]] == node.sql(f"SELECT {query}")["rows"], name
 
 
 def test_the_dashboard_the_alert_rules_and_the_manual_name_metrics_that_exist(node):
