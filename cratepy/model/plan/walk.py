@@ -52,6 +52,7 @@ from cratepy.model.plan.relations import (
     Relation,
     RowCount,
     Scan,
+    ScanColumn,
     SetOperation,
     Sort,
     SystemScan,
@@ -475,8 +476,8 @@ def output_ids(relation: Relation) -> frozenset[int]:
     return frozenset(column.id for column in columns)
 
 
-def reference(column: OutputColumn) -> Column:
-    """Return the Column expression that refers to an output column."""
+def reference(column: OutputColumn | ScanColumn) -> Column:
+    """Return the Column expression that refers to an output column or a scanned one."""
     return Column(column.id, column.name, column.type)
 
 

@@ -11,8 +11,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS
-from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
+from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
 from cratepy.model.plan.relations import Item, Project, Relation, Scan, ScanColumn
+from cratepy.model.plan.walk import reference
 from cratepy.sql.plan.rollups.definition import Rollup, cast_if_needed
 from cratepy.types.data_types import TEXT, Field, object_of
 
@@ -31,16 +32,12 @@ def compute_system_columns(
     """Return the rows for a scan of a rollup. ``expand`` returns those for a scan without system columns."""
     pairs = zip(rollup.table.columns, rollup.outputs, strict=False)
     own = tuple(ScanColumn(new_id(), column.name, output.type, f"c{column.oid}") for column, output in pairs)
-    entries = (part for column in own for part in (Literal(column.name, TEXT), _refer_to(column)))
+    entries = (part for column in own for part in (Literal(column.name, TEXT), reference(column)))
     document = Call("_map", tuple(entries), object_of(tuple(Field(one.name, one.type) for one in own), "ignored"))
     digest = Call("md5", (text := Cast(document, TEXT),), TEXT)
     values: dict[str, Expression] = {"_doc": document, "_raw": text, "_id": digest, "_uid": digest}
     values |= {name: Literal(value, SYSTEM_COLUMNS[name]) for name, value in _CONSTANTS.items()}
     wanted = tuple(replace(column, id=new_id()) for column in scan.columns if column.source not in SYSTEM_COLUMNS)
-    values |= {column.source: _refer_to(column) for column in wanted}
+    values |= {column.source: reference(column) for column in wanted}
     items = (Item(to.id, to.name, cast_if_needed(values[to.source], to.type)) for to in scan.columns)
     return Project(expand(replace(scan, columns=(*own, *wanted))), tuple(items))
-
-
-def _refer_to(column: ScanColumn) -> Column:
-    return Column(column.id, column.name, column.type)
