@@ -20,7 +20,7 @@ from cratepy import limits
 from cratepy.errors import DiskFull, ShardFailed
 from cratepy.model.catalog.full_text import IndexedSource, MatchQuery
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT, ColumnDefinition, TableDefinition
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.operations import SearchRequest, WriteBatch
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -65,6 +65,7 @@ class Setup:
         return TableDefinition(
             name=RelationName("doc", "t"),
             uuid="u",
+            segment_format=NEWEST_SEGMENT_FORMAT,
             oid=1,
             columns=tuple(
                 ColumnDefinition(

@@ -10,7 +10,7 @@ from typing import Any, Literal
 import pyarrow as pa
 
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT, ColumnDefinition, TableDefinition
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.replica.follower import PrimaryHistory
@@ -33,7 +33,7 @@ def table(columns: Sequence[tuple[str, DataType]] = COLUMNS, **extra: Any) -> Ta
         columns=tuple(
             ColumnDefinition(oid=oid, name=name, type=data_type) for oid, (name, data_type) in enumerate(columns, 1)
         ),
-        **extra,
+        **{"segment_format": NEWEST_SEGMENT_FORMAT, **extra},
     )
 
 

@@ -38,6 +38,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.refresh_schedule import refresh_interval_ms
 from cratepy.model.catalog.retention import retention_policy
 from cratepy.model.catalog.schema import (
+    NEWEST_SEGMENT_FORMAT,
     ColumnDefinition,
     Keys,
     Partition,
@@ -86,6 +87,7 @@ def create_table(state: ClusterState, command: CreateTable, avoided: Collection[
     columns, next_oid = _assign_oids(definition.columns, max(definition.next_column_oid, 1))
     indexes, next_oid = _assign_oids(definition.indexes, next_oid)
     definition = replace(definition, oid=state.next_oid, columns=columns, indexes=indexes, next_column_oid=next_oid)
+    definition = replace(definition, segment_format=NEWEST_SEGMENT_FORMAT)
     (table,) = allocation.allocate_new_tables(state, (definition,), avoided)
     return replace(state, tables={**state.tables, definition.uuid: table}, next_oid=state.next_oid + 1)
 

@@ -30,6 +30,11 @@ Keys = tuple[str, ...]
 FULL_DISK_BLOCK: Final = "blocks.read_only_allow_delete"
 
 
+#: The segment formats that this version reads and writes. docs/architecture/storage.md specifies them.
+OLDEST_SEGMENT_FORMAT: Final = 2
+NEWEST_SEGMENT_FORMAT: Final = 3
+
+
 class SequenceOptions(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """The type, start, increment and range of a sequence's values."""
 
@@ -224,6 +229,8 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     replacement_uuid: str = ""
     #: The running checks of constraints that apply to writes already, but that older rows may violate.
     unverified: tuple[Verification, ...] = ()
+    #: The format of new segments. The master raises it once every node reads the newer one.
+    segment_format: int = OLDEST_SEGMENT_FORMAT
 
     @property
     def is_hidden(self) -> bool:

@@ -15,7 +15,8 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.errors import StaleRouting
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT, TableDefinition
+from cratepy.model.catalog.sort_keys import find_sort_sources
 from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source, subcolumns_of
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.rows.missing_values import fill_missing, repeat_value, stored_field
@@ -158,6 +159,18 @@ class Layout:
         value = self.definition.settings.get("codec", DEFAULT_CODEC)
         assert isinstance(value, str)
         return value
+
+    @property
+    def segment_format(self) -> int:
+        """Return the format of new segments. It is the oldest one while some node cannot read the newest."""
+        return self.definition.segment_format
+
+    @property
+    def sort_sources(self) -> tuple[str, ...]:
+        """Return the columns and sub-columns by which merges sort rows, or nothing if rows keep their order."""
+        if self.segment_format == OLDEST_SEGMENT_FORMAT:
+            return ()
+        return find_sort_sources(self.definition)
 
     @property
     def key_source(self) -> str | None:

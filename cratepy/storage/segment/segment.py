@@ -33,6 +33,7 @@ from pyroaring import BitMap
 
 from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import ShardFailed
+from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT, OLDEST_SEGMENT_FORMAT
 from cratepy.records import dataclass
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import checksum_of
@@ -48,8 +49,6 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock, S
 from cratepy.types.data_types import TEXT
 from cratepy.types.fixed_width import is_fixed_width
 
-#: The format version, stored in the manifest entry and in the headers of ``columns`` and ``meta``.
-FORMAT: Final = 2
 PREFIX: Final = "seg-"
 COLUMNS: Final = "columns"
 META: Final = "meta"
@@ -503,8 +502,9 @@ def _hash_filter(hashes: np.ndarray) -> tuple[int, bytes]:
 def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache: ColumnCache) -> Segment:
     """Open the segment of a manifest entry. Raises ShardFailed if it is corrupt or has an unsupported format."""
     target = directory / segment_name(entry.number)
-    if entry.format != FORMAT:
-        raise ShardFailed(f"{target} has format {entry.format}; this version reads format {FORMAT}")
+    if not OLDEST_SEGMENT_FORMAT <= entry.format <= NEWEST_SEGMENT_FORMAT:
+        known = f"formats {OLDEST_SEGMENT_FORMAT} to {NEWEST_SEGMENT_FORMAT}"
+        raise ShardFailed(f"{target} has format {entry.format}; this version reads {known}")
     for file in entry.files:
         path = target / file.name
         if not files.exists(path) or files.size(path) != file.size:
@@ -514,8 +514,8 @@ def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache:
     ids = _map_checked(files, target, by_name[IDS])
     encoded = _map_checked(files, target, by_name[META])
     for name, data, magic in ((COLUMNS, columns, COLUMNS_MAGIC), (META, encoded, META_MAGIC)):
-        if data.slice(0, HEADER.size).to_pybytes() != HEADER.pack(magic, FORMAT, 0):
-            raise ShardFailed(f"{target / name} is damaged: it does not begin with {magic!r} and format {FORMAT}")
+        if data.slice(0, HEADER.size).to_pybytes() != HEADER.pack(magic, entry.format, 0):
+            raise ShardFailed(f"{target / name} is damaged: it does not begin with {magic!r} and format {entry.format}")
     try:
         meta = decode_meta(memoryview(encoded)[HEADER.size :])
         segment = Segment(entry, meta, columns=columns, ids=ids, path=target, cache=cache)

@@ -26,7 +26,6 @@ from cratepy.storage.segment.segment import (
     COLUMNS,
     COLUMNS_MAGIC,
     DELETES_PREFIX,
-    FORMAT,
     HEADER,
     IDS,
     IDS_HEADER,
@@ -112,7 +111,7 @@ def write_segment(
     rows = 0
     column_file = _ChecksummedFile(files.create(target / COLUMNS))
     try:
-        column_file.write(HEADER.pack(COLUMNS_MAGIC, FORMAT, 0))
+        column_file.write(HEADER.pack(COLUMNS_MAGIC, layout.segment_format, 0))
         for batch in batches:
             assert 0 < batch.num_rows <= limits.SEGMENT_BLOCK_ROWS
             is_kept = isinstance(batch, EncodedBlock)
@@ -127,10 +126,10 @@ def write_segment(
     sorted_hashes, order = _sorted_with_rows(hashes)
     entries = (
         column_file.entry(COLUMNS),
-        write_file(files, target, META, (HEADER.pack(META_MAGIC, FORMAT, 0), meta)),
+        write_file(files, target, META, (HEADER.pack(META_MAGIC, layout.segment_format, 0), meta)),
         write_file(files, target, IDS, (IDS_HEADER.pack(IDS_MAGIC, rows), sorted_hashes.tobytes(), order.tobytes())),
     )
-    return SegmentEntry(number=number, rows=rows, files=entries, format=FORMAT)
+    return SegmentEntry(number=number, rows=rows, files=entries, format=layout.segment_format)
 
 
 def _sorted_with_rows(hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:

@@ -436,8 +436,7 @@ def test_a_segment_in_another_format_is_refused_with_a_version_error(
     shard = open_shard(tmp_path / "s", definition=table((("n", BIGINT),)))
     write(shard, 0, [pa.array([1])])
     with monkeypatch.context() as patch:
-        patch.setattr("cratepy.storage.segment.segment_writing.FORMAT", 3)
-        patch.setattr("cratepy.storage.segment.segment.FORMAT", 3)
+        patch.setattr("cratepy.storage.segment.segment.NEWEST_SEGMENT_FORMAT", 4)
         shard.flush()
     shard.close()
     with pytest.raises(ShardFailed, match="has format 3; this version reads format 2"):
