@@ -25,7 +25,6 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.storage.io.integer_strings import parse_canonical_integers
 from cratepy.storage.operations import Scalar
 from cratepy.storage.segment.dictionary_arrays import expand, expanded_bytes, is_dictionary
 from cratepy.types import lazy_compute as pc
@@ -143,13 +142,10 @@ class SectionReader:
 # --- encoding --------------------------------------------------------------------------------------------------------
 
 
-def encode(
-    array: pa.Array, minimum: Scalar, maximum: Scalar, *, is_id: bool = False, key: tuple[str, pa.Array] | None = None
-) -> tuple[ColumnChunk, bytes]:
+def encode(array: pa.Array, minimum: Scalar, maximum: Scalar, *, is_id: bool = False) -> tuple[ColumnChunk, bytes]:
     """Encode one column of a block in a compact encoding chosen by heuristics. Return the metadata and bytes.
 
-    The segment writer fills in offset, size and checksum. ``is_id`` marks the ``_id`` column. ``key`` is then the name
-    and values of the column whose string form may equal ``_id``; if it does, only a reference to it is stored.
+    The segment writer fills in offset, size and checksum. ``is_id`` marks the ``_id`` column.
     """
     rows, nulls, arrow_type = len(array), array.null_count, array.type
     head = ColumnChunk(Encoding.NULL, nulls, minimum, maximum)
@@ -161,8 +157,6 @@ def encode(
         return _encode_fixed(array, head)
     if arrow_type == pa.string():
         if is_id:
-            if key is not None and _is_text_of(array, key[1]):
-                return _replace(head, encoding=Encoding.SAME, source=key[0]), b""
             found = _encode_keys(array, head)
             if found is not None:
                 return found
@@ -431,18 +425,6 @@ def _max_group_span(offsets: np.ndarray) -> int:
 
 
 # --- keys ------------------------------------------------------------------------------------------------------------
-
-
-def _is_text_of(texts: pa.Array, key: pa.Array) -> bool:
-    """Return True if ``texts`` equals the values of the ``key`` column converted to strings."""
-    if key.null_count or texts.null_count:
-        return False
-    if pa.types.is_timestamp(key.type):
-        key = key.view(pa.int64())
-    if pa.types.is_integer(key.type):
-        numbers = parse_canonical_integers(texts)
-        return numbers is not None and bool((numbers == key.to_numpy()).all())
-    return bool(key.type == pa.string() and key.equals(texts))
 
 
 def _encode_keys(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, bytes] | None:

@@ -20,8 +20,9 @@ from cratepy.storage.io.filesystem import AppendFile, FileSystem
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, SegmentEntry
 from cratepy.storage.segment.blocks import BEST_COMPRESSION, ID, SYSTEM_TYPES, Layout
+from cratepy.storage.segment.derived_chunks import find_derived_chunks
 from cratepy.storage.segment.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding, encode
+from cratepy.storage.segment.encoding import ColumnChunk, encode
 from cratepy.storage.segment.segment import (
     COLUMNS,
     COLUMNS_MAGIC,
@@ -144,23 +145,10 @@ def _sorted_with_rows(hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 
 def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schema, layout: Layout) -> list[ColumnChunk]:
     """Encode and write each column of a block, and return the metadata of the column chunks."""
-    names = schema.names
-    key = layout.key_source if layout.key_source in names else None
-    has_ids = ID in batch.schema.names
+    derived = find_derived_chunks(batch, schema, layout)
     chunks = []
-    for name in names:
-        if name == ID and not has_ids:
-            assert key is not None
-            chunks.append(_write_chunk(file, ColumnChunk(Encoding.SAME, 0, None, None, source=key), b""))
-            continue
-        array = batch.column(name)
-        if is_dictionary(array):
-            array = expand(array) if name in (ID, key) else drop_unused_values(array)
-        # Ids are looked up by hash. Their min/max would take a seventh of a merge's time and rarely skip a block.
-        minimum, maximum = (None, None) if name == ID else value_bounds(listed_values(array))
-        of_key = (key, expand(batch.column(key))) if name == ID and key is not None else None
-        chunk, data = encode(array, minimum, maximum, is_id=name == ID, key=of_key)
-        sketch = b"" if name in SYSTEM_TYPES else build_sketch(array, chunk, data)
+    for name in schema.names:
+        chunk, data = derived.get(name) or _encode_column(name, batch.column(name))
         raw_size = 0
         # Ids are not compressed: they are read one at a time, and rarely compress well enough.
         if layout.codec == BEST_COMPRESSION and name != ID and data:
@@ -168,9 +156,20 @@ def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schem
             if len(compressed) <= len(data) * _COMPRESSED_WORTH:
                 raw_size, data = len(data), compressed
         checksum = checksum_of(pa.py_buffer(data))
-        chunk = msgspec.structs.replace(chunk, size=len(data), checksum=checksum, raw_size=raw_size, sketch=sketch)
+        chunk = msgspec.structs.replace(chunk, size=len(data), checksum=checksum, raw_size=raw_size)
         chunks.append(_write_chunk(file, chunk, data))
     return chunks
+
+
+def _encode_column(name: str, array: pa.Array) -> tuple[ColumnChunk, bytes]:
+    """Encode the values of a column, and return the chunk's metadata with its statistics and its bytes."""
+    if is_dictionary(array):
+        array = expand(array) if name == ID else drop_unused_values(array)
+    # Ids are looked up by hash. Their min/max would take a seventh of a merge's time and rarely skip a block.
+    minimum, maximum = (None, None) if name == ID else value_bounds(listed_values(array))
+    chunk, data = encode(array, minimum, maximum, is_id=name == ID)
+    sketch = b"" if name in SYSTEM_TYPES else build_sketch(array, chunk, data)
+    return msgspec.structs.replace(chunk, sketch=sketch), data
 
 
 def _copy_block(file: _ChecksummedFile, block: EncodedBlock) -> list[ColumnChunk]:

@@ -8,8 +8,8 @@ not cached.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -19,12 +19,14 @@ from cratepy.errors import ShardFailed
 from cratepy.records import dataclass
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
-from cratepy.storage.segment.column_cache import VIEW_BYTES, ColumnCache, take_string_views
+from cratepy.storage.segment.column_cache import VIEW_BYTES, ColumnCache, take_rows, take_string_views
 from cratepy.storage.segment.decoding import chunk_reader, decode, decode_views, read_dictionary_array
+from cratepy.storage.segment.derived_chunks import DERIVATIONS
+from cratepy.storage.segment.dictionary_arrays import expand, is_dictionary
 from cratepy.storage.segment.dictionary_codes import Codes, has_codes, read_codes
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.types.arrow import arrow_type, stored_type
-from cratepy.types.data_types import BIGINT, BYTE, INTEGER, SMALLINT, TEXT, TIMESTAMPTZ, TIMESTAMPTZ_MICROS, DataType
+from cratepy.types.data_types import DataType
 from cratepy.types.utf8 import escape_invalid_utf8, holds_text, is_utf8
 
 #: Level 3 saves a tenth more than level 1 and takes twice as long (2 µs per row of 31 columns). Higher levels gain
@@ -35,15 +37,8 @@ _FEW_ROWS: Final = 16
 #: The overhead of a cache entry in addition to its buffers.
 _ENTRY_BYTES: Final = 512
 _READER_BYTES: Final = 2_048
-#: The SQL type for reading a key column that ``_id`` is derived from, by storage type.
-_KEY_TYPES: Final[dict[pa.DataType, DataType]] = {
-    pa.int8(): BYTE,
-    pa.int16(): SMALLINT,
-    pa.int32(): INTEGER,
-    pa.int64(): BIGINT,
-    **{one.unit.arrow: one for one in (TIMESTAMPTZ, TIMESTAMPTZ_MICROS)},
-    pa.string(): TEXT,
-}
+
+_T = TypeVar("_T")
 
 
 class SegmentDamaged(ShardFailed):
@@ -138,6 +133,8 @@ class StoredBlock:
             is_kept = storage_type == pa.string() or pa.types.is_floating(storage_type)
             if chunk.encoding is Encoding.DICTIONARY and is_kept and self._is_valid_utf8(column_index):
                 arrays.append(read_dictionary_array(chunk, self._bytes(chunk), self.row_count, storage_type))
+            elif is_kept and (derivation := DERIVATIONS.get(chunk.encoding)) is not None:
+                arrays.append(derivation.values(self, self.schema.field(column_index).name, None))
             else:
                 arrays.append(self._decode_column(column_index))
         return pa.RecordBatch.from_arrays(arrays, names=sources)
@@ -159,17 +156,27 @@ class StoredBlock:
         column_index = self._columns.column_indexes.get(source)
         return None if column_index is None else self._decode_column(column_index)
 
+    def values(self, source: str, positions: np.ndarray | None) -> pa.Array:
+        """Decode the rows at ``positions`` (all if None) of a stored column in storage representation."""
+        column_index = self._columns.column_indexes[source]
+        if (derivation := DERIVATIONS.get(self._verified_chunk(column_index).encoding)) is not None:
+            return expand(derivation.values(self, source, positions))
+        array = self._decode_column(column_index)
+        return array if positions is None else array.take(pa.array(positions))
+
     def execution_column(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[pa.Array, int]:
         """Return a column's rows at the positions ``live`` (all rows if None) in execution representation.
 
         Also return the bytes of memory that they use beyond the mapped file.
         """
         column_index = self._columns.column_indexes[source]
-        chunk = self._resolve_chunk(column_index)
+        chunk = self._verified_chunk(column_index)
+        if chunk.encoding in DERIVATIONS:
+            return self._derived_execution_column(source, data_type, live)
         target, storage_type = arrow_type(data_type), self.schema.field(column_index).type
         is_text = target == pa.string_view() and storage_type == pa.string()
         is_few = live is not None and self.is_sparse_selection(chunk, live)
-        if chunk.encoding is not Encoding.SAME and is_text and self._is_valid_utf8(column_index) and not is_few:
+        if is_text and self._is_valid_utf8(column_index) and not is_few:
             views, made = decode_views(chunk, self._bytes(chunk), self.row_count)
             if live is not None:
                 views = take_string_views(views, live)
@@ -185,6 +192,21 @@ class StoredBlock:
         if array.type != target:
             array, is_map = cast_stored_column(array, target), False
         return array, _ENTRY_BYTES + (0 if is_map else array.get_total_buffer_size())
+
+    def _derived_execution_column(
+        self, source: str, data_type: DataType, live: np.ndarray | None
+    ) -> tuple[pa.Array, int]:
+        derivation = DERIVATIONS[self.chunks[self._columns.column_indexes[source]].encoding]
+        if (equal := derivation.equal_column(self, source)) is not None:
+            return self.execution_column(equal, data_type, live)
+        array, target = derivation.values(self, source, live), arrow_type(data_type)
+        if is_dictionary(array) and target == pa.string_view():
+            # The views of all rows share the characters of the dictionary, whose last entry stands for NULL.
+            distinct = pa.concat_arrays([array.dictionary, pa.nulls(1, pa.string())]).cast(target)
+            array = take_rows(distinct, array.indices.cast(pa.int32()).fill_null(len(distinct) - 1).to_numpy())
+        elif (array := expand(array)).type != target:
+            array = cast_stored_column(array, target)
+        return array, _ENTRY_BYTES + array.get_total_buffer_size()
 
     def is_sparse_selection(self, chunk: ColumnChunk, positions: np.ndarray) -> bool:
         """Return True if so few rows of a PLAIN string chunk are selected that copying them is cheaper than building
@@ -211,31 +233,13 @@ class StoredBlock:
         made = codes.numbers.nbytes if codes.numbers.flags.owndata else 0
         return codes, made + chunk.raw_size + VIEW_BYTES * chunk.count + _ENTRY_BYTES
 
-    def _resolve_chunk(self, column_index: int) -> ColumnChunk:
-        """Return the chunk at a column index after verifying its checksum.
-
-        If it is a SAME reference to a string key column, return that column's verified chunk instead.
-        """
-        chunk = self._verified_chunk(column_index)
-        if chunk.encoding is Encoding.SAME:
-            other = self._columns.column_indexes[chunk.source]
-            if self.schema.field(other).type == pa.string():
-                return self._verified_chunk(other)
-        return chunk
-
     def _decode_column(self, column_index: int) -> pa.Array:
-        """Decode the column at an index in storage representation, escaping any bytes that are invalid UTF-8.
-
-        A SAME chunk, which only refers to the key column, gives that column's values as strings.
-        """
-        chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
-        if chunk.encoding is not Encoding.SAME:
-            array = decode(chunk, self._bytes(chunk), self.row_count, storage_type)
-            return array if self._is_valid_utf8(column_index) else escape_invalid_utf8(array)
-        key = self._decode_column(self._columns.column_indexes[chunk.source])
-        if pa.types.is_timestamp(key.type):
-            key = key.view(pa.int64())
-        return key.cast(pa.string())
+        """Decode the column at an index in storage representation, escaping any bytes that are invalid UTF-8."""
+        chunk, field = self._verified_chunk(column_index), self.schema.field(column_index)
+        if chunk.encoding in DERIVATIONS:
+            return self.values(field.name, None)
+        array = decode(chunk, self._bytes(chunk), self.row_count, field.type)
+        return array if self._is_valid_utf8(column_index) else escape_invalid_utf8(array)
 
     @property
     def has_valid_utf8(self) -> bool:
@@ -251,8 +255,9 @@ class StoredBlock:
         sound = self._valid_utf8.get(column_index)
         if sound is None:
             chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
-            if chunk.encoding is Encoding.SAME:
-                sound = self._is_valid_utf8(self._columns.column_indexes[chunk.source])
+            if (derivation := DERIVATIONS.get(chunk.encoding)) is not None:
+                inputs = derivation.inputs(self, self.schema.field(column_index).name)
+                sound = all(self._is_valid_utf8(self._columns.column_indexes[name]) for name in inputs)
             else:
                 sound = not holds_text(storage_type) or is_utf8(
                     decode(chunk, self._bytes(chunk), self.row_count, storage_type)
@@ -279,6 +284,10 @@ class StoredBlock:
     def check(self, source: str) -> None:
         """Verify the checksum of a column that the block has. Raises SegmentDamaged."""
         self._verified_chunk(self._columns.column_indexes[source])
+
+    def chunk_bytes(self, source: str) -> pa.Buffer:
+        """Return the verified and decompressed bytes of a column's chunk. Raises SegmentDamaged."""
+        return self._bytes(self._verified_chunk(self._columns.column_indexes[source]))
 
     def _bytes(self, chunk: ColumnChunk) -> pa.Buffer:
         """Return a column chunk's encoded bytes, decompressing them if necessary."""
@@ -308,8 +317,12 @@ class StoredBlock:
             self.readers[source] = read_null
             return read_null
         chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
-        if chunk.encoding is Encoding.SAME:
-            reader = self.readers[source] = self._key_reader(chunk)
+        if (derivation := DERIVATIONS.get(chunk.encoding)) is not None:
+            if len(self.readers) >= limits.BLOCK_READERS_MAX:
+                return self.cached(
+                    (source, "cells"), lambda: (derivation.reader(self, source, data_type), _READER_BYTES)
+                )
+            reader = self.readers[source] = derivation.reader(self, source, data_type)
             return reader
         is_sound = self._is_valid_utf8(column_index)
         if is_sound and not chunk.raw_size and len(self.readers) < limits.BLOCK_READERS_MAX:
@@ -330,14 +343,15 @@ class StoredBlock:
         cached: CellReader = self._columns.cache.get((self._columns.key, source, self.index, "cells"), make)
         return cached
 
-    def _key_reader(self, chunk: ColumnChunk) -> CellReader:
-        """Return a cell reader for ``_id`` that reads the key column and converts the value to a string."""
-        source = chunk.source
-        data_type = _KEY_TYPES[self.schema.field(self._columns.column_indexes[source]).type]
-        read, in_place = self.reader, self.reader(source, data_type)
-        if source in self.readers:
-            # This reader works in place, so capturing it pins no memory that the cache should be able to evict.
-            return in_place if data_type is TEXT else lambda row: str(in_place(row))
-        if data_type is TEXT:
-            return lambda row: read(source, data_type)(row)
-        return lambda row: str(read(source, data_type)(row))
+    def lasting_reader(self, source: str, data_type: DataType) -> CellReader:
+        """Return a cell reader like :meth:`reader`, which holds no memory that the cache should be able to evict."""
+        read = self.reader(source, data_type)
+        return read if source in self.readers else lambda row: self.reader(source, data_type)(row)
+
+    def cached(self, name: tuple[str, str], make: Callable[[], tuple[_T, int]]) -> _T:
+        """Return what ``make`` builds from this block, through the node's cache. ``make`` also returns its size.
+
+        ``name`` is a column's name and a word for the kind of entry.
+        """
+        found: _T = self._columns.cache.get((self._columns.key, name[0], self.index, name[1]), make)
+        return found

@@ -234,28 +234,6 @@ def test_generated_ids_mixed_with_another_kind_of_id_round_trip(last: str) -> No
 
 
 @pytest.mark.parametrize(
-    "key",
-    [
-        pa.array([1, -5, 2**63 - 1, -(2**63)]),
-        pa.array([0, 17], pa.int8()),
-        pa.array([0, -1, 1700000000000], pa.timestamp("ms")),
-        pa.array(["a", "", "1"]),
-    ],
-)
-def test_ids_that_equal_the_key_as_a_string_take_no_space(key: pa.Array) -> None:
-    whole = key.view(pa.int64()) if pa.types.is_timestamp(key.type) else key
-    piece, data = encoded(whole.cast(pa.string()), is_id=True, key=("c1", key))
-    assert (piece.encoding, piece.source, data) == (Encoding.SAME, "c1", b"")
-
-
-@pytest.mark.parametrize(
-    ("ids", "key"), [(["1", "3"], [1, 2]), (["01"], [1]), (["+1"], [1]), (["1"], [None]), (["a"], [1]), (["٣"], [3])]
-)
-def test_ids_that_differ_from_the_key_as_a_string_are_stored(ids: list[str], key: list[int | None]) -> None:
-    check(pa.array(ids), TEXT, is_id=True, key=("c1", pa.array(key, pa.int64())))
-
-
-@pytest.mark.parametrize(
     ("values", "encoding", "bytes_max"),
     [
         (np.arange(65_536), Encoding.SEQUENCE, 0),

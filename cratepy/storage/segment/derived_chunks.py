@@ -1,0 +1,27 @@
+"""Lists the encodings whose values are computed from other columns of a block, and finds where they apply."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import pyarrow as pa
+
+from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.derivation import Derivation, DerivedChunk
+from cratepy.storage.segment.derived_ids import KEY_AS_TEXT, derive_ids
+from cratepy.storage.segment.encoding import Encoding
+
+DERIVATIONS: Final[Mapping[Encoding, Derivation]] = {
+    Encoding.SAME: KEY_AS_TEXT,
+}
+
+
+def find_derived_chunks(batch: pa.RecordBatch, schema: pa.Schema, layout: Layout) -> dict[str, DerivedChunk]:
+    """Return the chunks, by column name, of the columns of ``schema`` whose values a block need not store.
+
+    The batch may lack these columns. No column may be derived, directly or not, from itself.
+    """
+    return {
+        **derive_ids(batch, schema, layout),
+    }
