@@ -94,6 +94,8 @@ PLAN_TEMPLATE_NODES_MAX: Final = 4_096
 PLAN_TEMPLATE_FAILURES_MAX: Final = 4
 #: Columns of a table; CrateDB's ``mapping.total_fields.limit``.
 TABLE_COLUMNS_MAX: Final = 1_000
+#: The columns of a declared sort key.
+SORT_KEY_COLUMNS_MAX: Final = 16
 #: Shards of a table; CrateDB's limit.
 TABLE_SHARDS_MAX: Final = 1_024
 #: Bytes of ``schema.table`` and of a column name.

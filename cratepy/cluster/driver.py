@@ -214,7 +214,7 @@ class Driver:
     def _post_packet(self, arrived: QueuedPacket) -> None:
         """Post a packet of a connected node, unless it is the join of a node that would misread the cluster state."""
         packet = arrived.packet
-        if isinstance(packet, JoinRequest):
+        if isinstance(packet, JoinRequest | Join):  # A vote makes its node a member too.
             level = self._transport.message_version(packet.node.id)
             if (feature := find_unknown_feature(self._core.coordination_state.accepted, level)) is not None:
                 logger.warning(

@@ -48,6 +48,7 @@ from cratepy.cluster.coordination.messages import (
 from cratepy.cluster.coordination.outbox import Outbox
 from cratepy.cluster.coordination.settings import CoordinationSettings
 from cratepy.cluster.metadata.commands import apply
+from cratepy.cluster.metadata.segment_formats import SegmentFormatSwitch
 from cratepy.errors import CrateError, TooManyRequests
 from cratepy.model.cluster.commands import Command, ShardsStarted
 from cratepy.model.cluster.state import ClusterState, NodeInfo, TableState
@@ -136,6 +137,7 @@ class Leadership:
         self._batched_tasks = 0
         self._is_batch_due = False
         self._deduplicator = ChangeDeduplicator()
+        self._segment_format = SegmentFormatSwitch()
         self._failures: dict[str, int] = {}
         self._applied: dict[str, int] = {}
         self._lagging: dict[str, int] = {}
@@ -270,7 +272,7 @@ class Leadership:
             config = self._wanted_config(state, coordination.accepted_config)
             if config != coordination.accepted_config:
                 state = replace(state, coordination=replace(state.coordination, accepted_config=config))
-        return state, answers, is_forced
+        return self._segment_format.apply(base, state), answers, is_forced
 
     def _postpone_removals(self, base: ClusterState, staying: Collection[str]) -> dict[str, NodeInfo]:
         """Queue again, and return, the leaving members whose shard copies exceed what one state may reassign.

@@ -44,7 +44,7 @@ from cratepy.errors import (
 from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.model.catalog.names import check_relation_name
 from cratepy.model.catalog.roles import Access
-from cratepy.model.catalog.schema import FULL_DISK_BLOCK, Partition, TableDefinition
+from cratepy.model.catalog.schema import FULL_DISK_BLOCK, OLDEST_SEGMENT_FORMAT, Partition, TableDefinition
 from cratepy.model.cluster.commands import (
     CreateSubscription,
     DropSubscription,
@@ -265,7 +265,9 @@ def _sync_table(
 
 def _build_copy(remote: TableDefinition, subscription: Subscription) -> TableDefinition:
     """Return the definition of a published table as that of a mirror of it."""
-    return replace(remote.make_standalone(), is_closed=False, mirror_of=_build_mirror_source(subscription, remote))
+    source = _build_mirror_source(subscription, remote)
+    # The publisher's segment format says nothing about the nodes of this cluster.
+    return replace(remote.make_standalone(), is_closed=False, mirror_of=source, segment_format=OLDEST_SEGMENT_FORMAT)
 
 
 def _adopt_schema(known: TableDefinition, remote: TableDefinition, subscription: Subscription) -> TableDefinition:
@@ -284,6 +286,7 @@ def _adopt_schema(known: TableDefinition, remote: TableDefinition, subscription:
         is_staging=known.is_staging,
         replacement_uuid=known.replacement_uuid,
         expiry=known.expiry,
+        segment_format=known.segment_format,
         version=known.version,
     )
 

@@ -38,7 +38,6 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.refresh_schedule import refresh_interval_ms
 from cratepy.model.catalog.retention import retention_policy
 from cratepy.model.catalog.schema import (
-    NEWEST_SEGMENT_FORMAT,
     ColumnDefinition,
     Keys,
     Partition,
@@ -47,6 +46,7 @@ from cratepy.model.catalog.schema import (
     check_total_columns,
     column_paths,
 )
+from cratepy.model.catalog.sort_keys import SORT_KEY, parse_sort_key
 from cratepy.model.cluster.commands import (
     AddColumns,
     AlterTableSettings,
@@ -87,7 +87,6 @@ def create_table(state: ClusterState, command: CreateTable, avoided: Collection[
     columns, next_oid = _assign_oids(definition.columns, max(definition.next_column_oid, 1))
     indexes, next_oid = _assign_oids(definition.indexes, next_oid)
     definition = replace(definition, oid=state.next_oid, columns=columns, indexes=indexes, next_column_oid=next_oid)
-    definition = replace(definition, segment_format=NEWEST_SEGMENT_FORMAT)
     (table,) = allocation.allocate_new_tables(state, (definition,), avoided)
     return replace(state, tables={**state.tables, definition.uuid: table}, next_oid=state.next_oid + 1)
 
@@ -374,6 +373,8 @@ def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterS
     table = state.table(command.name)
     if table is None:
         raise RelationUnknown(f"Relation '{command.name}' unknown")
+    if SORT_KEY in command.settings:
+        _check_not_rewritten(state, table.definition.uuid)
     if command.partition:
         partition = state.current(command.partition)
         if partition is None:
@@ -392,7 +393,8 @@ def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterS
 def _with_settings(definition: TableDefinition, given: dict[str, SettingValue]) -> TableDefinition:
     """Return the definition with the given table settings applied. A value of None resets a setting.
 
-    ``number_of_shards`` is ignored unless the table is partitioned, and ``column_policy`` is ignored for a partition.
+    ``number_of_shards`` is ignored unless the table is partitioned, and a partition ignores ``column_policy`` and
+    ``sort_key``.
     """
     settings = dict(given)
     if "number_of_replicas" in settings:
@@ -402,6 +404,10 @@ def _with_settings(definition: TableDefinition, given: dict[str, SettingValue]) 
         policy = settings.pop("column_policy")
         if definition.partition is None:
             definition = replace(definition, column_policy="strict" if policy is None else str(policy))
+    if SORT_KEY in settings:
+        sort_key = settings.pop(SORT_KEY)
+        if definition.partition is None:
+            definition = replace(definition, sort_key=parse_sort_key(definition, sort_key))
     if "number_of_shards" in settings:
         shards = settings.pop("number_of_shards")
         if definition.partitioned_by:

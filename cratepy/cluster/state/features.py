@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from cratepy.cluster.metadata.segment_formats import has_newest_format
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.catalog.schema import has_missing_values
@@ -94,6 +95,7 @@ FEATURES: Final = (
         lambda state: any(one.definition.is_staging and one.definition.subscription for one in state.tables.values()),
     ),
     StateFeature(Capability.SNAPSHOT_POLICIES, "snapshot policies", lambda state: bool(state.snapshot_policies)),
+    StateFeature(Capability.SEGMENT_FORMAT_3, "segments of format 3", has_newest_format),
 )
 
 

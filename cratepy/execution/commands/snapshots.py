@@ -219,6 +219,8 @@ class SnapshotStatements:
         needs_upgrade = lowest_protocol_level(self._cluster) < Capability.MISSING_VALUES
         if needs_upgrade and has_missing_values(table.definition for table in command.tables):
             raise upgrade_needed("The defaults that ADD COLUMN has given to the snapshot's rows")
+        if contents.has_new_segments and lowest_protocol_level(self._cluster) < Capability.SEGMENT_FORMAT_3:
+            raise upgrade_needed("The format of the snapshot's segments")
         await self._cluster.submit(command)
         if plan.waits:
             await self._wait_restored(command)

@@ -33,6 +33,7 @@ def apply_rewrite(table: TableDefinition) -> TableDefinition:
         primary_key=target.primary_key,
         primary_key_name=target.primary_key_name,
         clustered_by=target.clustered_by,
+        sort_key=target.sort_key,
         partitioned_by=target.partitioned_by,
         checks=target.checks,
         required_parts=target.required_parts,

@@ -229,6 +229,8 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     replacement_uuid: str = ""
     #: The running checks of constraints that apply to writes already, but that older rows may violate.
     unverified: tuple[Verification, ...] = ()
+    #: The paths by which merges sort rows. None stands for the primary key, and no path for the order of writing.
+    sort_key: tuple[str, ...] | None = None
     #: The format of new segments. The master raises it once every node reads the newer one.
     segment_format: int = OLDEST_SEGMENT_FORMAT
 

@@ -82,8 +82,11 @@ def _walk_subcolumns(
 
 def _is_subcolumn_type(data_type: DataType) -> bool:
     """Return True if a field of this type, a supported scalar or an array of one, is stored as a sub-column."""
-    if data_type.element is not None:
-        data_type = data_type.element
+    return is_scalar_subcolumn_type(data_type if data_type.element is None else data_type.element)
+
+
+def is_scalar_subcolumn_type(data_type: DataType) -> bool:
+    """Return True for the scalar types that are stored as sub-columns."""
     if data_type.kind == TypeKind.NUMERIC and data_type.precision is None:
         return False
     return data_type.kind in _KINDS

@@ -121,6 +121,11 @@ _DECLARATIONS: Final = (
         "The largest number of this table's shard copies on one node. -1 means no limit.", minimum=-1,
     ),
     _declare(
+        "sort_key", "text", None,
+        "The columns, such as 'device, time', by which merges sort rows. The default is the primary key, and an empty "
+        "text keeps the order of writing.",
+    ),
+    _declare(
         "translog.durability", ("REQUEST", "ASYNC"), "REQUEST",
         "REQUEST syncs the log before a write is acknowledged. With ASYNC, a power failure can lose the latest "
         "writes.",

@@ -28,8 +28,10 @@ FORMAT_WITH_CREDENTIALS: Final = 3
 FORMAT_WITH_MISSING_VALUES: Final = 4
 #: They would also miscount the expired rows of some rollups.
 FORMAT_WITH_HISTORY: Final = 5
+#: They cannot read the segments.
+FORMAT_WITH_NEW_SEGMENTS: Final = 6
 #: The newest format.
-FORMAT: Final = FORMAT_WITH_HISTORY
+FORMAT: Final = FORMAT_WITH_NEW_SEGMENTS
 _HEADER: Final = struct.Struct("<8sIIQ")
 _CHECKSUM: Final = struct.Struct("<I")
 

@@ -29,13 +29,20 @@ from cratepy.model.catalog.catalog_objects import CatalogObject
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Role, has_agent_credentials
-from cratepy.model.catalog.schema import SettingValue, TableDefinition, ViewDefinition, has_missing_values
+from cratepy.model.catalog.schema import (
+    OLDEST_SEGMENT_FORMAT,
+    SettingValue,
+    TableDefinition,
+    ViewDefinition,
+    has_missing_values,
+)
 from cratepy.model.cluster.rollup_sources import has_new_history
 from cratepy.storage.manifest import FileEntry, Manifest
 from cratepy.storage.repository.envelope import (
     FORMAT_WITH_CREDENTIALS,
     FORMAT_WITH_HISTORY,
     FORMAT_WITH_MISSING_VALUES,
+    FORMAT_WITH_NEW_SEGMENTS,
     FORMAT_WITH_VIEWS,
     decode_envelope,
     encode_envelope,
@@ -107,6 +114,12 @@ class SnapshotContents(msgspec.Struct, frozen=True, kw_only=True):
     analyzers: tuple[AnalyzerDefinition, ...] = ()
     settings: dict[str, SettingValue] = {}
     objects: tuple[CatalogObject, ...] = ()
+
+    @property
+    def has_new_segments(self) -> bool:
+        """True if a table has or writes segments that earlier versions cannot read."""
+        formats = {segment.format for shard in self.shards for segment in shard.segments}
+        return bool(formats.union(table.segment_format for table in self.tables) - {OLDEST_SEGMENT_FORMAT})
 
 
 class Verification(msgspec.Struct, frozen=True, kw_only=True):
@@ -264,6 +277,8 @@ class SnapshotLibrary:
             number = FORMAT_WITH_MISSING_VALUES
         if any(map(has_new_history, contents.tables)):
             number = FORMAT_WITH_HISTORY
+        if contents.has_new_segments:
+            number = FORMAT_WITH_NEW_SEGMENTS
         data = encode_envelope(_CONTENTS, contents, is_compressed=self._is_compressed, format_number=number)
         name = f"{CONTENTS}/{snapshot_id}-{attempt}"
         self.store.put(name, [data], len(data))

@@ -12,8 +12,10 @@ from typing import Any, Final
 from cratepy.errors import SQLParseError, UnsupportedFeature, suggest_name
 from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
+from cratepy.model.catalog.sort_keys import SORT_KEY
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.model.settings.table_settings import TABLE_SETTINGS
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.settings import Setting
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.option_values import boolean_value, evaluate_constant, text_value
@@ -47,6 +49,8 @@ def table_settings(context: Context, written: tuple[tuple[str, tree.Node], ...])
     """Validate the settings of CREATE TABLE … WITH or ALTER TABLE … SET, and return them in canonical form."""
     skipped = [name for name, _ in written if _POSTGRES_STORAGE.fullmatch(name)]
     context.notices += (f"{name} has no effect: it is about PostgreSQL's storage" for name in skipped)
+    if any(name == SORT_KEY for name, _ in written):
+        context.require(Capability.SEGMENT_FORMAT_3, f'The setting "{SORT_KEY}"')
     return {
         name: table_setting(name, evaluate_constant(context, node)) for name, node in written if name not in skipped
     }

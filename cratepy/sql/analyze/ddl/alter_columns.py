@@ -26,6 +26,7 @@ from cratepy.model.catalog.schema import (
     primary_key_name,
 )
 from cratepy.model.catalog.sequences import shown_default
+from cratepy.model.catalog.sort_keys import change_sort_key
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.commands import ChangeTable, Command
 from cratepy.model.plan.plans import ConstraintPlan, RewritePlan
@@ -122,6 +123,7 @@ def _drop_columns(node: statement_tree.AlterTableNode, table: TableDefinition) -
         indexes=tuple(index for index in table.indexes if not _is_subcolumn_index(index, gone)),
         required_parts=tuple(path for path in table.required_parts if split_path(path)[0] not in gone),
         part_defaults=tuple(part for part in table.part_defaults if split_path(part.path)[0] not in gone),
+        sort_key=change_sort_key(table, lambda paths: (path for path in paths if split_path(path)[0] not in gone)),
         ordinals=tuple(path for path in table.ordinals if split_path(path)[0] not in gone),
     )
 
@@ -219,6 +221,7 @@ def _rename_column(table: TableDefinition, old: str, new: str) -> TableDefinitio
         columns=columns,
         primary_key=tuple(map(moved, table.primary_key)),
         clustered_by=None if table.clustered_by is None else moved(table.clustered_by),
+        sort_key=change_sort_key(table, lambda paths: map(moved, paths)),
         partitioned_by=tuple(map(moved, table.partitioned_by)),
         checks=tuple(replace(check, sql=text(check.sql)) for check in table.checks),
         required_parts=tuple(map(moved, table.required_parts)),

@@ -22,6 +22,7 @@ from cratepy.model.catalog.schema import (
     ViewDefinition,
     primary_key_name,
 )
+from cratepy.model.catalog.sort_keys import SORT_KEY
 from cratepy.model.catalog.table_blocks import check_blocks, check_replication
 from cratepy.model.cluster.commands import (
     AddColumns,
@@ -133,8 +134,8 @@ def _change_settings(
         check_changeable(name, table)
         if (partition or node.is_only) and name.startswith("retention."):
             raise SQLParseError(f'"{name}" applies to a whole table; use "blocks.read_only" to keep a single partition')
-    if KEEP_CONFLICTS in settings and (partition or node.is_only):
-        raise SQLParseError(f'"{KEEP_CONFLICTS}" applies to a whole table')
+        if (partition or node.is_only) and name in (KEEP_CONFLICTS, SORT_KEY):
+            raise SQLParseError(f'"{name}" applies to a whole table')
     if KEEP_CONFLICTS in node.names and may_hold_conflicts(table):
         settings[KEEP_CONFLICTS] = False
     command = AlterTableSettings(name=table.name, settings=settings, partition=partition, is_for_new=node.is_only)

@@ -48,7 +48,7 @@ def like_definition(
         made = replace(made, primary_key=(), primary_key_name=None, checks=())
     if "storage" not in including:
         plain = TableDefinition(name=name, uuid="", oid=0, columns=())
-        made = replace(made, settings={}, replicas=plain.replicas, column_policy=plain.column_policy)
+        made = replace(made, settings={}, replicas=plain.replicas, column_policy=plain.column_policy, sort_key=None)
     return made
 
 

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from cratepy.errors import UnsupportedFeature
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
+from cratepy.model.catalog.sort_keys import change_sort_key
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.plans import RewritePlan
 from cratepy.model.plan.row_conversions import KeyChange, RowConversion
@@ -97,6 +98,7 @@ def _change_key(table: TableDefinition, path: tuple[str, ...], new_name: str | N
         with_column(table, changed),
         primary_key=move_names(table.primary_key),
         clustered_by=None if table.clustered_by is None else move_names((table.clustered_by,))[0],
+        sort_key=change_sort_key(table, move_names),
         partitioned_by=move_names(table.partitioned_by),
         required_parts=move_names(table.required_parts),
         part_defaults=tuple(

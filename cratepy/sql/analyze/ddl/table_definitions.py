@@ -26,6 +26,7 @@ from cratepy.model.catalog.schema import (
     TableDefinition,
     check_total_columns,
 )
+from cratepy.model.catalog.sort_keys import SORT_KEY, parse_sort_key
 from cratepy.model.catalog.subcolumns import find_key_column, split_path
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateTable
@@ -357,12 +358,14 @@ def _with_layout(
         )
     replicas = str(kept.pop("number_of_replicas", "0-1"))
     policy = str(kept.pop("column_policy", "strict"))
+    sort_key = parse_sort_key(definition, kept.pop(SORT_KEY, None))
     return msgspec.structs.replace(
         definition,
         shards=shards,
         routing_shards=routing_shards,
         replicas=replicas,
         column_policy=policy,
+        sort_key=sort_key,
         settings=kept,
     )
 
