@@ -734,6 +734,13 @@ class Shard:
         self._merger.enforce_segment_limit()
         return is_changed
 
+    def build_segment(self) -> bool:
+        """Refresh, and write all buffered rows as a segment. Return False if nothing was buffered.
+
+        Raises DiskFull, in which case the rows stay in memory. Call on a worker thread.
+        """
+        return self.refresh()
+
     def flush(self) -> None:
         """Refresh, make the segments durable and trim the translog. Raises DiskFull. Call on a worker thread."""
         self._maintainer.flush()
