@@ -7,6 +7,7 @@ what readers see.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -52,7 +53,7 @@ def write_buffer(
     batches: Iterator[pa.RecordBatch] = split_into_blocks(buffer.table(live, schema))
     schema = with_subcolumn_fields(schema, layout.subcolumns)
     batches = shred_batches(batches, schema, layout.subcolumns)
-    hashes = stored_hashes(buffer.hashes()[live])
+    hashes = partial(stored_hashes, buffer.hashes()[live])
     entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
     return open_segment(files, directory, entry, cache)
 
@@ -73,7 +74,7 @@ def write_merged(
     """
     schema = with_subcolumn_fields(merged_schema(plan, layout), layout.subcolumns)
     batches = paced(merged_batches(plan, schema, layout))
-    hashes = merged_hashes(plan)
+    hashes = partial(merged_hashes, plan)
     entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
     return open_segment(files, directory, entry, cache)
 

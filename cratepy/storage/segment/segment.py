@@ -44,6 +44,7 @@ from cratepy.storage.segment.blocks import ID, Layout
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.numeric_take import BlockPositions, NumberColumn
+from cratepy.storage.segment.runs import RunMeta, locate_runs
 from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match, value_bounds
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock, StoredColumns
 from cratepy.types.data_types import TEXT
@@ -81,6 +82,8 @@ class SegmentMeta(msgspec.Struct, frozen=True, array_like=True):
     codec: str
     #: True if the writer guaranteed that all strings are valid UTF-8. Earlier versions did not.
     has_sound_texts: bool = False
+    #: Empty if all rows are in the order of writing.
+    runs: tuple[RunMeta, ...] = ()
 
 
 #: Created at import, because msgspec crashes if two threads first inspect a type concurrently.
@@ -130,6 +133,7 @@ class Segment:
         "key_source",
         "number",
         "rows",
+        "runs",
         "starts",
         "vector_files",
         "vector_indexes",
@@ -171,6 +175,8 @@ class Segment:
         self.blocks = tuple(
             StoredBlock(self._columns, index, block.rows, block.pieces) for index, block in enumerate(meta.blocks)
         )
+        #: The runs of blocks, oldest rows first, each with the order of its rows.
+        self.runs = locate_runs(meta.runs, len(self.blocks))
         starts = [0]
         for block in self.blocks:
             starts.append(starts[-1] + block.row_count)

@@ -6,7 +6,7 @@ Nothing is durable before :func:`sync_segment`, except the deletes files.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -23,6 +23,7 @@ from cratepy.storage.segment.blocks import BEST_COMPRESSION, ID, SYSTEM_TYPES, L
 from cratepy.storage.segment.derived_chunks import find_derived_chunks
 from cratepy.storage.segment.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.segment.encoding import ColumnChunk, encode
+from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.segment import (
     COLUMNS,
     COLUMNS_MAGIC,
@@ -96,13 +97,16 @@ def write_segment(
     number: int,
     schema: pa.Schema,
     batches: Iterable[pa.RecordBatch | EncodedBlock],
-    hashes: np.ndarray,
+    hashes: Callable[[], np.ndarray],
     layout: Layout,
+    runs: Callable[[], Sequence[RunMeta]] = tuple,
 ) -> SegmentEntry:
     """Write a segment's files without syncing them, and return its manifest entry.
 
     Each batch has ``schema`` and at most one block of rows. Its strings and floats may be dictionary arrays, and it may
     omit ``_id`` if that is the table's numeric key as a string.
+
+    ``hashes`` and ``runs`` are called after the last batch, because only then does a merge know the order of its rows.
     """
     target = directory / segment_name(number)
     files.remove_tree(target)  # Remove leftovers of a failed attempt with the same number.
@@ -122,9 +126,11 @@ def write_segment(
         column_file.flush()
     finally:
         column_file.close()
-    assert rows == len(hashes) > 0
-    meta = msgspec.msgpack.encode(SegmentMeta(schema.serialize().to_pybytes(), blocks, layout.codec, True))
-    sorted_hashes, order = _sorted_with_rows(hashes)
+    meta = msgspec.msgpack.encode(
+        SegmentMeta(schema.serialize().to_pybytes(), blocks, layout.codec, True, tuple(runs()))
+    )
+    sorted_hashes, order = _sorted_with_rows(hashes())
+    assert rows == len(order) > 0
     entries = (
         column_file.entry(COLUMNS),
         write_file(files, target, META, (HEADER.pack(META_MAGIC, layout.segment_format, 0), meta)),
