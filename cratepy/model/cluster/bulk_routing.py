@@ -1,10 +1,8 @@
-"""Computes the murmur3 routing hashes of an Arrow array of strings with NumPy, in about 0.1 µs per string.
+"""Computes the murmur3 routing hashes of an Arrow array of strings, in 0.05 to 0.2 µs per string.
 
-The results equal ``mmh3.hash(text.encode("utf-16-le"), 0)``, but need no Python string and two calls for each value;
-for batches of a thousand rows that cost as much as writing their translog. Each round of the hash processes all strings
-together. They are sorted longest first, so finished strings drop off the end. If any string is not ASCII, or the
-strings are too long relative to their number, they are hashed one by one. Source: MurmurHash3_x86_32 (Appleby, public
-domain), seed 0.
+The results equal ``mmh3.hash(text.encode("utf-16-le"), 0)``. Thousands of short ASCII strings are hashed with NumPy:
+each round of the hash processes all strings together. They are sorted longest first, so finished strings drop off the
+end. Other strings take a call of the library each. Source: MurmurHash3_x86_32 (Appleby, public domain), seed 0.
 """
 
 from __future__ import annotations
@@ -15,8 +13,9 @@ import mmh3
 import numpy as np
 import pyarrow as pa
 
-#: A vectorized round takes some µs however few strings there are: per character, as much as hashing this many singly.
-_ROWS_PER_CHARACTER: Final = 16
+#: NumPy is slower for fewer or longer strings.
+_VECTOR_ROWS_MIN: Final = 2_048
+_VECTOR_CHARACTERS_MAX: Final = 12
 _NON_ASCII: Final = 0x80
 
 
@@ -29,11 +28,15 @@ def hash_routing_values(texts: pa.StringArray) -> np.ndarray[Any, np.dtype[np.in
     _, offsets_buffer, data_buffer = texts.buffers()
     offsets = np.frombuffer(offsets_buffer, dtype=np.int32, count=count + 1, offset=4 * texts.offset)
     data = np.frombuffer(data_buffer if data_buffer is not None else b"", dtype=np.uint8)
-    lengths: np.ndarray[Any, np.dtype[np.int32]] = np.diff(offsets)
-    longest = int(lengths.max())
     used = data[int(offsets[0]) : int(offsets[-1])]
-    if longest * _ROWS_PER_CHARACTER > count or (len(used) and int(used.max()) >= _NON_ASCII):
+    if len(used) and int(used.max()) >= _NON_ASCII:
         return np.fromiter((mmh3.hash(text.encode("utf-16-le"), 0) for text in texts.to_pylist()), np.int64, count)
+    lengths = offsets[1:] - offsets[:-1]
+    if count < _VECTOR_ROWS_MIN or (longest := int(lengths.max())) > _VECTOR_CHARACTERS_MAX:
+        # The UTF-16 of an ASCII character is its byte and a zero.
+        buffers = [None, pa.py_buffer((offsets - offsets[0]) * np.int64(2)), pa.py_buffer(used.astype("<u2"))]
+        encoded = pa.Array.from_buffers(pa.large_binary(), count, buffers).to_pylist()
+        return np.fromiter(map(mmh3.hash, encoded), np.int64, count)
     if longest == int(lengths.min()):
         return _murmur3_ascii(used.reshape(count, longest).T, lengths).view(np.int32).astype(np.int64)
     order = np.argsort(-lengths, kind="stable")

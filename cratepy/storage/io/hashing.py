@@ -2,14 +2,14 @@
 
 Segments store only the upper half of each id hash.
 
-:func:`hash_array` computes xxh3-64 with numpy, at 15 to 40 ns per string, because creating a Python string and making a
-call per id took a quarter of a bulk insert. Strings longer than ``_VECTOR_BYTES_MAX`` are hashed one by one. Source:
-xxHash 0.8 ``xxh3.h``, with seed 0 and the default secret.
+:func:`hash_array` hashes thousands of short strings with numpy, at 15 to 40 ns per string. For fewer or longer strings,
+a call of the library for each one is faster, at 0.15 µs. Source: xxHash 0.8 ``xxh3.h``, with seed 0 and the default
+secret.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 import google_crc32c
@@ -22,11 +22,10 @@ from cratepy import limits
 _hash = xxhash.xxh3_64_intdigest
 #: The number of low bits of a hash that segments do not store.
 DROPPED_BITS: Final = 32
-#: From this many ids on, hashing through Arrow is faster: 0.1 µs per id instead of 0.15, or 0.4 if the strings are not
-#: in the CPU cache.
-_ARRAY_IDS_MIN: Final = 256
+#: The calls of numpy take some hundred µs however few strings there are.
+_VECTOR_ROWS_MIN: Final = 2_048
 _CHECKSUM_BYTES: Final = 256 * limits.KIB
-_VECTOR_BYTES_MAX: Final = 128
+_VECTOR_BYTES_MAX: Final = 32
 #: The number of strings hashed at a time, chosen so that the dozen intermediate arrays stay in the CPU cache.
 _SLICE_ROWS: Final = 8_192
 
@@ -39,9 +38,14 @@ def hash_id(id: str) -> int:
 
 def hash_ids(ids: Sequence[str]) -> np.ndarray:
     """Return the xxh3-64 hash of each id (uint64)."""
-    if len(ids) >= _ARRAY_IDS_MIN:
+    if len(ids) >= _VECTOR_ROWS_MIN:
         return hash_array(pa.array(ids, pa.string()))
-    return np.fromiter(map(_hash, map(str.encode, ids)), dtype=np.uint64, count=len(ids))
+    return _hash_each(map(str.encode, ids))
+
+
+def _hash_each(ids: Iterable[bytes]) -> np.ndarray:
+    """Hash the ids one by one. Joining their digests is faster than converting integers."""
+    return np.frombuffer(b"".join(map(xxhash.xxh3_64_digest, ids)), ">u8").astype(np.uint64)
 
 
 def stored_hashes(hashes: np.ndarray) -> np.ndarray:
@@ -97,11 +101,15 @@ def hash_array(ids: pa.StringArray) -> np.ndarray:
 
 def _hash_slice(ids: pa.StringArray) -> np.ndarray:
     """Return the xxh3-64 hash of each id in a non-empty array, computed in groups by length."""
+    if len(ids) < _VECTOR_ROWS_MIN:
+        return _hash_each(ids.view(pa.binary()).to_pylist())
     _, offsets_buffer, data_buffer = ids.buffers()
     offsets = np.frombuffer(offsets_buffer, dtype=np.int32, count=len(ids) + 1, offset=4 * ids.offset)
     data = np.frombuffer(data_buffer if data_buffer is not None else b"", dtype=np.uint8)
     lengths = np.diff(offsets)
     shortest, longest = int(lengths.min()), int(lengths.max())
+    if longest > _VECTOR_BYTES_MAX:
+        return _hash_each(ids.view(pa.binary()).to_pylist())
     if shortest == longest:
         return _hash_function_for(longest)(_FixedLengthStrings(data, int(offsets[0]), longest, len(ids)))
     starts, lengths = offsets[:-1].astype(np.int64), lengths.astype(np.int64)
@@ -143,20 +151,10 @@ class _VariableLengthStrings:
         """Return the middle byte of each string."""
         return self._data[self._starts + (self._lengths >> 1)]
 
-    def longer_than(self, length: int) -> tuple[Any, _VariableLengthStrings]:
-        """Return the indexes of the strings longer than ``length``, and those strings."""
-        chosen = np.flatnonzero(self._lengths > length)
-        return chosen, _VariableLengthStrings(self._data, self._starts[chosen], self._lengths[chosen])
-
     def _numbers(self, kind: str) -> np.ndarray:
         """Return a view of the data with an integer of numpy type ``kind`` starting at every byte offset."""
         places = len(self._data) + 1 - np.dtype(kind).itemsize
         return np.ndarray((max(places, 0),), dtype=kind, buffer=self._data, strides=(1,))
-
-    def iter_bytes(self) -> Iterator[bytes]:
-        """Yield each string as bytes."""
-        for start, length in zip(self._starts.tolist(), self._lengths.tolist(), strict=True):
-            yield self._data[start : start + length].tobytes()
 
 
 class _FixedLengthStrings:
@@ -187,16 +185,6 @@ class _FixedLengthStrings:
     def middle(self) -> np.ndarray:
         """Return the middle byte of each string."""
         return self.after_start("u1", self._length >> 1)
-
-    def longer_than(self, length: int) -> tuple[Any, _FixedLengthStrings]:
-        """Return a full slice as the index, and the strings longer than ``length`` bytes: all of them or none."""
-        is_longer = self._length > length
-        return slice(None), self if is_longer else _FixedLengthStrings(self._data, self._first, self._length, 0)
-
-    def iter_bytes(self) -> Iterator[bytes]:
-        """Yield each string as bytes."""
-        for start in range(self._first, self._first + self._length * self.count, self._length):
-            yield self._data[start : start + self._length].tobytes()
 
 
 _Strings = _VariableLengthStrings | _FixedLengthStrings
@@ -242,19 +230,12 @@ def _hash_16(texts: _Strings) -> np.ndarray:
     return _avalanche(texts.lengths + low.byteswap() + high + _folded_product(low, high))
 
 
-def _hash_128(texts: _Strings) -> np.ndarray:
-    """Return the xxh3-64 hashes of strings of 17 to 128 bytes."""
+def _hash_32(texts: _Strings) -> np.ndarray:
+    """Return the xxh3-64 hashes of strings of 17 to 32 bytes."""
     hashes: np.ndarray = np.full(texts.count, texts.lengths)
     hashes *= _PRIME64_1
-    for turn in range(4):
-        # Each round consumes 16 bytes from both ends, so longer strings take more rounds.
-        chosen, longer = texts.longer_than(32 * turn) if turn else (slice(None), texts)
-        if not longer.count:
-            break
-        front = _mix_16(longer.after_start("<u8", 16 * turn), longer.after_start("<u8", 16 * turn + 8), 32 * turn)
-        end = 16 * (turn + 1)
-        back = _mix_16(longer.before_end("<u8", end), longer.before_end("<u8", end - 8), 32 * turn + 16)
-        hashes[chosen] += front + back
+    hashes += _mix_16(texts.after_start("<u8", 0), texts.after_start("<u8", 8), 0)
+    hashes += _mix_16(texts.before_end("<u8", 16), texts.before_end("<u8", 8), 16)
     return _avalanche(hashes)
 
 
@@ -263,19 +244,13 @@ def _mix_16(first: np.ndarray, second: np.ndarray, secret: int) -> np.ndarray:
     return _folded_product(first ^ _secret(secret), second ^ _secret(secret + 8))
 
 
-def _hash_long(texts: _Strings) -> np.ndarray:
-    """Hash the strings one by one with the xxhash library, for lengths without a vectorized implementation."""
-    return np.fromiter(map(xxhash.xxh3_64_intdigest, texts.iter_bytes()), dtype=np.uint64, count=texts.count)
-
-
 #: (minimum length, maximum length, hash function) for each length range that xxh3 distinguishes.
 _HASH_BY_LENGTH: Final = (
     (0, 0, _hash_0),
     (1, 3, _hash_3),
     (4, 8, _hash_8),
     (9, 16, _hash_16),
-    (17, _VECTOR_BYTES_MAX, _hash_128),
-    (_VECTOR_BYTES_MAX + 1, 1 << 31, _hash_long),
+    (17, _VECTOR_BYTES_MAX, _hash_32),
 )
 
 

@@ -11,16 +11,19 @@ import xxhash
 from cratepy.storage.io.hashing import hash_array, hash_id, hash_ids
 
 
-@pytest.mark.parametrize("length", [*range(140), 200, 240, 241, 1_000])
+@pytest.mark.parametrize("length", [*range(35), 128, 129, 240, 241, 1_000])
 def test_strings_of_equal_length_hash_the_same_as_with_xxhash(length: int) -> None:
     chance = random.Random(length)
     texts = ["".join(chance.choice("abcxyz0189-_") for _ in range(length)) for _ in range(9)]
-    assert hash_array(pa.array(texts, pa.string())).tolist() == [xxhash.xxh3_64_intdigest(t.encode()) for t in texts]
+    expected = [xxhash.xxh3_64_intdigest(text.encode()) for text in texts]
+    for times in (1, 250):
+        assert hash_array(pa.array(texts * times, pa.string())).tolist() == expected * times
 
 
-def test_mixed_lengths_slices_and_large_arrays_hash_the_same_as_single_strings() -> None:
+@pytest.mark.parametrize("letters", [14, 90])
+def test_mixed_lengths_slices_and_large_arrays_hash_the_same_as_single_strings(letters: int) -> None:
     chance = random.Random(7)
-    texts = ["é" * chance.randrange(90) + str(i) for i in range(20_000)]
+    texts = ["é" * chance.randrange(letters) + str(i) for i in range(20_000)]
     array = pa.array(texts, pa.string())
     expected = [hash_id(text) for text in texts]
     assert hash_array(array).tolist() == expected
