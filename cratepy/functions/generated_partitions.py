@@ -1,6 +1,7 @@
 """Describes how a generated partition column, such as ``date_trunc('day', ts)``, follows from another column.
 
-Partition pruning uses this to turn a condition on that column into one on the partition values.
+Partition pruning uses this to turn a condition on that column into one on the partition values, and a write to
+see from the least and the greatest value that all its rows belong to one partition.
 """
 
 from __future__ import annotations
@@ -66,8 +67,11 @@ _described: Final = Cache[bytes, GeneratedPartition | None](
 
 def describe_generated(partition: PartitionColumn) -> GeneratedPartition | None:
     """Describe a partition column, or return None unless it is generated from exactly one column."""
-    if (generated := partition.generated) is None:
-        return None
+    return None if partition.generated is None else describe_expression(partition.generated)
+
+
+def describe_expression(generated: Expression) -> GeneratedPartition | None:
+    """Describe the expression of a partition column, or return None unless it reads exactly one column."""
     return _described.get_or_build(expression_key(generated), lambda: (_describe(generated), 1))
 
 

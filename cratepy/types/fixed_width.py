@@ -37,6 +37,16 @@ def view_numbers(array: pa.Array) -> np.ndarray:
     return numbers
 
 
+def is_constant(array: pa.Array) -> bool:
+    """Return True for a fixed-width array that has rows and no NULL, and whose values all have the same bits."""
+    if array.type.id not in _NUMPY_TYPES or array.null_count or not len(array):
+        return False
+    width = _NUMPY_TYPES[array.type.id].itemsize
+    values = memoryview(array.buffers()[1])[array.offset * width : (array.offset + len(array)) * width]
+    first = values[:width].tobytes()
+    return first == values[-width:].tobytes() and values.tobytes() == first * len(array)
+
+
 def to_numpy(array: pa.Array) -> tuple[np.ndarray, np.ndarray | None]:
     """Return a fixed-width array's values, and a mask of those that are not NULL (None if all are)."""
     return view_numbers(array), array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else None

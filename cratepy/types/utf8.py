@@ -8,16 +8,18 @@ byte.
 
 from __future__ import annotations
 
+import struct
 from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 
-#: For fewer rows, Arrow's own validation is faster than NumPy's startup cost.
-_MANY_ROWS: Final = 256
+#: Up to this size, copying the characters for Python's check is faster than starting NumPy.
+_COPIED_BYTES_MAX: Final = 256 * 1024
 #: Arrow's type ids. Asking the type itself takes ten times as long, for each column of each batch.
 _LIST: Final = pa.list_(pa.null()).id
 _TEXTS: Final = frozenset([pa.string().id, pa.string_view().id, pa.large_string().id])
+_read_offset: Final = struct.Struct("=i").unpack_from
 
 
 def holds_text(arrow_type: pa.DataType) -> bool:
@@ -29,7 +31,7 @@ def holds_text(arrow_type: pa.DataType) -> bool:
 
 def is_utf8(array: pa.Array) -> bool:
     """Return True if every string in the array is valid UTF-8, or if it has no strings."""
-    if not holds_text(array.type) or (len(array) >= _MANY_ROWS and _is_ascii(array)):
+    if not holds_text(array.type) or _is_ascii(array):
         return True
     try:
         array.validate(full=True)
@@ -43,10 +45,12 @@ def _is_ascii(array: pa.Array) -> bool:
     if not pa.types.is_string(array.type):
         return False
     _, offsets, characters = array.buffers()
-    if characters is None:
+    if characters is None or not len(array):
         return True
-    first, end = np.frombuffer(offsets, np.int32, len(array) + 1, 4 * array.offset)[[0, -1]].tolist()
-    return first == end or bool(np.frombuffer(characters, np.uint8, end - first, first).max() < 0x80)
+    (first,), (end,) = _read_offset(offsets, 4 * array.offset), _read_offset(offsets, 4 * (array.offset + len(array)))
+    if end - first <= _COPIED_BYTES_MAX:
+        return memoryview(characters)[first:end].tobytes().isascii()
+    return bool(np.frombuffer(characters, np.uint8, end - first, first).max() < 0x80)
 
 
 def find_invalid_utf8(array: pa.Array) -> dict[int, str]:

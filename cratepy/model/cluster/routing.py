@@ -14,6 +14,7 @@ Sources: CrateDB's ``Id`` and ``OperationRouting``, and Elasticsearch's ``Murmur
 from __future__ import annotations
 
 import base64
+import binascii
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Final
@@ -27,11 +28,15 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
 from cratepy.model.cluster.bulk_routing import hash_routing_values
 from cratepy.types import lazy_compute as pc
-from cratepy.types.arrow import from_arrow
+from cratepy.types.arrow import JSON_KINDS, TEXT_KINDS, from_arrow
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.fixed_width import is_constant
 
 #: Below this many rows a Python loop is faster than the array operations.
 _VECTOR_ROWS_MIN: Final = 256
+#: The kinds whose stored string is their key string.
+_STRING_KINDS: Final = TEXT_KINDS - JSON_KINDS
+_NO_SEPARATOR: Final = pa.scalar("", pa.string())
 
 
 # --- key values as strings -------------------------------------------------------------------------------------------
@@ -77,14 +82,25 @@ def key_texts(array: pa.Array, data_type: DataType) -> list[str]:
 
 def key_array(array: pa.Array, data_type: DataType) -> pa.StringArray:
     """Convert a column of key values to an Arrow array of key strings. NULLs stay NULL."""
+    if data_type.kind in _STRING_KINDS:
+        return array if array.type == pa.string() else array.cast(pa.string())
+    if len(array) > 1 and is_constant(array):
+        return _repeat_text(key_text(from_arrow(array[:1], data_type)[0], data_type).encode(), len(array))
     if data_type.is_integer:
         return array.cast(pa.string())
     if data_type.is_timestamp:
-        return array.cast(pa.int64()).cast(pa.string())
-    if data_type.kind == TypeKind.TEXT and array.type == pa.string():
-        return array
-    values = from_arrow(array, data_type)
-    return pa.array([None if value is None else key_text(value, data_type) for value in values], pa.string())
+        return array.view(pa.int64()).cast(pa.string())
+    # Each distinct value is formatted once. Floats are compared by their bits, because 0.0 and -0.0 are different keys.
+    is_float = pa.types.is_floating(array.type)
+    encoded = (array.view(pa.binary(array.type.byte_width)) if is_float else array).dictionary_encode()
+    values = from_arrow(encoded.dictionary.view(array.type), data_type)
+    return pa.array([key_text(value, data_type) for value in values], pa.string()).take(encoded.indices)
+
+
+def _repeat_text(text: bytes, count: int) -> pa.StringArray:
+    """Return an array that has a text, which is not empty, ``count`` times."""
+    offsets: np.ndarray = np.arange(0, len(text) * count + 1, len(text), dtype=np.int32)
+    return pa.StringArray.from_buffers(count, pa.py_buffer(offsets), pa.py_buffer(text * count))
 
 
 # --- document ids ----------------------------------------------------------------------------------------------------
@@ -120,25 +136,54 @@ def composite_id(texts: Sequence[str], clustered_position: int | None) -> str:
 
 def composite_ids(columns: Sequence[pa.StringArray], clustered_position: int | None) -> pa.StringArray:
     """Return :func:`composite_id` of each row of key strings, which must not be NULL."""
-    ordered = [column.view(pa.binary()) for column in columns]
+    ordered = list(columns)
     if clustered_position:
         ordered.insert(0, ordered.pop(clustered_position))
-    parts, sizes = [vint(len(ordered))], np.full(len(ordered[0]), len(vint(len(ordered))))
+    if not (count := len(ordered[0])):
+        return pa.array([], pa.string())
+    head = vint(len(ordered))
+    parts, sizes = [_repeat_text(head, count)], np.full(count, len(head))
     for column in ordered:
-        lengths = pc.binary_length(column)
-        distinct = lengths.dictionary_encode()
-        prefixes = pa.array(map(vint, distinct.dictionary.to_pylist()), pa.binary()).take(distinct.indices)
+        lengths = _byte_lengths(column)
+        prefixes, prefix_lengths = _encode_vints(lengths)
         parts += [prefixes, column]
-        sizes += lengths.to_numpy() + pc.binary_length(prefixes).to_numpy()
+        sizes += lengths + prefix_lengths
     # With each row filled up to whole groups of three bytes, one call encodes all rows.
     fill: np.ndarray = -sizes % 3
-    joined = pc.binary_join_element_wise(*parts, pa.array([b"", b"\0", b"\0\0"]).take(fill), b"")
-    ends = np.cumsum(sizes + fill) // 3 * 4
-    size = int(ends[-1]) // 4 * 3 if len(ends) else 0
-    characters = np.frombuffer(bytearray(base64.b64encode(memoryview(joined.buffers()[2])[:size])), np.uint8)
+    parts.append(_make_strings(fill, bytes(2 * count)))
+    joined = pc.binary_join_element_wise(*parts, _NO_SEPARATOR)
+    ends = (sizes + fill).cumsum()
+    encoded = binascii.b2a_base64(memoryview(joined.buffers()[2])[: int(ends[-1])], newline=False)
+    characters = np.frombuffer(bytearray(encoded), np.uint8)
+    ends += ends // 3
     characters[ends[fill > 0] - 1] = characters[ends[fill > 1] - 2] = ord("=")
-    offsets = pa.py_buffer(np.concatenate(([0], ends)))
-    return pa.LargeStringArray.from_buffers(len(ends), offsets, pa.py_buffer(characters)).cast(pa.string())
+    return _make_strings((sizes + fill) // 3 * 4, characters)
+
+
+def _byte_lengths(texts: pa.StringArray) -> np.ndarray:
+    """Return the length of each string in bytes."""
+    assert texts.type == pa.string()
+    offsets = np.frombuffer(texts.buffers()[1], np.int32, len(texts) + 1, 4 * texts.offset)
+    return offsets[1:] - offsets[:-1]
+
+
+def _encode_vints(numbers: np.ndarray) -> tuple[pa.StringArray, np.ndarray | int]:
+    """Return :func:`vint` of each number, as strings that need not be UTF-8, and their lengths."""
+    if numbers.max() < 0x80:
+        offsets = pa.py_buffer(np.arange(len(numbers) + 1, dtype=np.int32))
+        return pa.StringArray.from_buffers(len(numbers), offsets, pa.py_buffer(numbers.astype(np.uint8))), 1
+    distinct, indices = np.unique(numbers, return_inverse=True)
+    encoded = pa.array(map(vint, distinct.tolist()), pa.binary()).view(pa.string()).take(indices)
+    return encoded, _byte_lengths(encoded)
+
+
+def _make_strings(lengths: np.ndarray, data: bytes | np.ndarray) -> pa.StringArray:
+    """Cut consecutive strings of the given lengths from the start of ``data``."""
+    if len(data) >= 2**31:
+        raise pa.ArrowInvalid("the ids of one batch take more than 2 GiB")
+    offsets: np.ndarray = np.zeros(len(lengths) + 1, np.int32)
+    lengths.cumsum(out=offsets[1:])
+    return pa.StringArray.from_buffers(len(lengths), pa.py_buffer(offsets), pa.py_buffer(data))
 
 
 def clustered_position(definition: TableDefinition) -> int | None:

@@ -14,6 +14,7 @@ import pyarrow as pa
 
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.types.arrow import stored_type
+from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 
 #: The key of the missing value in a field's metadata.
 _KEY: Final = b"missing"
@@ -47,4 +48,6 @@ def fill_missing(field: pa.Field, count: int) -> pa.Array:
 
 def repeat_value(value: pa.Array, count: int) -> pa.Array:
     """Return an array that has the only value of a stored array ``count`` times."""
+    if is_fixed_width(value.type) and not value.null_count:
+        return from_numpy(view_numbers(value).repeat(count), value.type)
     return value.take(pa.array(np.zeros(count, dtype=np.int32)))

@@ -94,15 +94,17 @@ def split_by_shard(writes: RowWrites) -> list[ShardBatch]:
     if count == 1:
         return [ShardBatch(int(writes.shards[0]), None, writes)]
     shards = np.asarray(writes.shards, dtype=np.int64)
-    if (shards[0] == shards).all():
-        positions = np.arange(count)
+    lowest = shards.min()
+    spread = shards.max() - lowest
+    if not spread:
+        if count <= limits.WRITE_BATCH_ROWS:
+            return [ShardBatch(int(lowest), None, writes)]
         return [
-            _take_shard_batch(
-                writes, int(shards[0]), positions[start : start + limits.WRITE_BATCH_ROWS], total_rows=count
-            )
+            _take_shard_batch(writes, int(lowest), np.arange(start, min(count, start + limits.WRITE_BATCH_ROWS)))
             for start in range(0, count, limits.WRITE_BATCH_ROWS)
         ]
-    order = np.argsort(shards, kind="stable")
+    # NumPy sorts 16-bit numbers by radix, which is five times as fast.
+    order = ((shards - lowest).astype(np.uint16) if spread < 2**16 else shards).argsort(kind="stable")
     bounds: np.ndarray[Any, Any] = np.flatnonzero(np.diff(shards[order])) + 1
     starts = [0, *bounds.tolist(), count]
     ordered = _reorder_for_slicing(writes, order, smallest=min(map(sub, starts[1:], starts)))
@@ -113,7 +115,7 @@ def split_by_shard(writes: RowWrites) -> list[ShardBatch]:
             positions = order[start:stop]
             shard = int(shards[positions[0]])
             if ordered is None:
-                shard_batches.append(_take_shard_batch(writes, shard, positions, total_rows=0))
+                shard_batches.append(_take_shard_batch(writes, shard, positions))
             else:
                 ids, rows = ordered
                 shard_batches.append(
@@ -141,10 +143,8 @@ def _reorder_for_slicing(
     return ids_at(ids, order), writes.rows.take(pa.array(order))
 
 
-def _take_shard_batch(writes: RowWrites, shard: int, positions: np.ndarray[Any, Any], *, total_rows: int) -> ShardBatch:
-    """Build a shard's batch by copying the rows at ``positions``, or reuse ``writes`` if they number ``total_rows``."""
-    if total_rows == len(positions):
-        return ShardBatch(shard, None, writes)
+def _take_shard_batch(writes: RowWrites, shard: int, positions: np.ndarray[Any, Any]) -> ShardBatch:
+    """Build a shard's batch by copying the rows at ``positions``."""
     assert not isinstance(writes.rows, TupleRow), "a single row is not split"
     rows = None if writes.rows is None else writes.rows.take(pa.array(positions))
     return _make_shard_batch(writes, shard, positions, ids_at(writes.ids, positions), rows)

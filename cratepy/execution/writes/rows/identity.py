@@ -34,6 +34,7 @@ from cratepy.storage.segment.shredding import shred
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import DataType
+from cratepy.types.fixed_width import is_constant
 
 #: Generates the given number of new row ids.
 TakeIds = Callable[[int], list[str]]
@@ -121,9 +122,11 @@ def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
         block.ids = IdArray.of(block.ids)
     hashes = block.routing_hashes
     if layout.partitioned_by:
-        block.partitioned = _group_by_partition(
-            block, routing_hashes(_routing_values(block)) if hashes is None else hashes
-        )
+        if hashes is None and layout.definition.shards > 1:
+            hashes = routing_hashes(_routing_values(block))
+        block.partitioned = _group_by_partition(block, hashes)
+    elif layout.definition.shards == 1:
+        block.shards = np.zeros(block.count, dtype=np.int64)
     elif hashes is None:
         block.shards = shards_of(_routing_values(block), layout.definition)
     else:
@@ -148,7 +151,7 @@ def _routing_values(block: RowBlock) -> Sequence[str] | pa.StringArray:
     return [text if is_valid else row_id for text, row_id, is_valid in zip(texts, block.ids, valid, strict=True)]
 
 
-def _group_by_partition(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int64]]) -> PartitionedRows:
+def _group_by_partition(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int64]] | None) -> PartitionedRows:
     """Group a block's valid rows by their partition values.
 
     Failed rows are ignored, so that they create no partition.
@@ -162,6 +165,10 @@ def _group_by_partition(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int
         array = key_column(block, part.oid, part.subcolumn)
         if array is None:
             values = [(*known, None) for known in values]
+            continue
+        if is_constant(array):
+            (text,) = _key_strings_or_nulls(array[:1], part.type)
+            values = [(*known, text) for known in values]
             continue
         encoded = (array if good is None else array.take(pa.array(good))).dictionary_encode("encode")
         texts = _key_strings_or_nulls(encoded.dictionary, part.type)
@@ -191,21 +198,18 @@ def assign_partition_shards(block: RowBlock, state: ClusterState) -> list[Partit
     found = [known.get(values) for values in partitioned.values]
     # Rows whose partition does not exist get the shard key NOWHERE.
     definitions = [None if uuid is None else state.tables[uuid].definition for uuid in found]
-    layouts = np.array(
-        [
-            (NO_SHARD, 1, 1)
-            if partition is None
-            else (
-                make_shard_key(partition.oid, 0),
-                partition.routing_shards,
-                partition.routing_shards // partition.shards,
-            )
-            for partition in definitions
-        ],
-        dtype=np.int64,
-    )
-    first, routing_shards, factors = layouts[partitioned.codes].T
-    block.shards = first + partitioned.hashes % routing_shards // factors
+    layouts = [
+        (NO_SHARD, 1, 1)
+        if partition is None
+        else (make_shard_key(partition.oid, 0), partition.routing_shards, partition.routing_shards // partition.shards)
+        for partition in definitions
+    ]
+    first, routing_shards, factors = layouts[0] if len(layouts) == 1 else np.array(layouts)[partitioned.codes].T
+    if all(partition is None or partition.shards == 1 for partition in definitions):
+        block.shards = np.full(block.count, first, dtype=np.int64)
+    else:
+        hashes = routing_hashes(_routing_values(block)) if partitioned.hashes is None else partitioned.hashes
+        block.shards = first + hashes % routing_shards // factors
     if None not in found:
         return []
     good = block.good_rows()

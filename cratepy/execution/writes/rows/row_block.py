@@ -37,7 +37,8 @@ class PartitionedRows:
 
     values: list[PartitionValues]
     codes: np.ndarray[Any, np.dtype[np.int64]]
-    hashes: np.ndarray[Any, np.dtype[np.int64]]
+    #: None if the table's new partitions have one shard, so that the hashes are usually not needed.
+    hashes: np.ndarray[Any, np.dtype[np.int64]] | None
 
 
 @dataclass(slots=True)

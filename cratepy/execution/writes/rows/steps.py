@@ -30,6 +30,7 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_block import RowBlock, encode_json_column
 from cratepy.execution.writes.rows.row_expressions import evaluate, is_deterministic
 from cratepy.functions.evaluate import evaluate_expression
+from cratepy.functions.generated_partitions import describe_expression
 from cratepy.functions.scalar.json_documents import to_document
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.stored_compatibility import without_mark
@@ -38,12 +39,14 @@ from cratepy.model.plan.expressions import Column, Expression, Literal, Subquery
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import subexpressions
+from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
 from cratepy.storage.rows.missing_values import repeat_value
 from cratepy.storage.text.fields import refused_rows
 from cratepy.types import lazy_compute as pc
-from cratepy.types.arrow import from_arrow
+from cratepy.types.arrow import from_arrow, stored_type
 from cratepy.types.casts import format_for_message, to_json_value
 from cratepy.types.data_types import BOOLEAN, JSON, DataType, innermost
+from cratepy.types.fixed_width import view_numbers
 from cratepy.types.utf8 import escape_invalid_utf8, find_invalid_utf8
 
 #: A single-row step. It modifies the row's values, which are in table column order, and raises ValueError or CrateError
@@ -205,15 +208,41 @@ def add_generated(
     """
     layout = block.layout
     wanted = [item for item in items if item.name not in given or is_deterministic(item.expression)]
-    if not wanted:
-        return
-    arrays = evaluate(engine, tuple(wanted), block.columns, block.count, context, block.errors)
-    for item, array in zip(wanted, arrays, strict=True):
+    found = [_compute_common_partition(block, item, context) for item in wanted]
+    others = tuple(item for item, array in zip(wanted, found, strict=True) if array is None)
+    arrays = iter(evaluate(engine, others, block.columns, block.count, context, block.errors))
+    for item, common in zip(wanted, found, strict=True):
         column = layout.column(item.name)
-        computed = to_storage_array(array, column.type)
+        computed = to_storage_array(next(arrays), column.type) if common is None else common
         if item.name in given:
             _compare_generated(block, column, block.columns[column.oid], computed)
         block.columns[column.oid] = computed
+
+
+def _compute_common_partition(block: RowBlock, item: Item, context: StatementContext) -> pa.Array | None:
+    """Return the stored array of a generated partition column if all rows have the same value, or None if in doubt.
+
+    An expression that never decreases has one value between two arguments for which it gives the same result.
+    """
+    column = block.layout.column(item.name)
+    if item.name not in block.layout.definition.partitioned_by or block.count < 2:
+        return None
+    generated = describe_expression(item.expression)
+    if generated is None or not generated.is_stable or not generated.is_monotone or generated.zones:
+        return None
+    source, array = generated.column.type, block.columns.get(generated.column.id)
+    if array is None or array.null_count or not (source.is_integer or source.is_timestamp):
+        return None
+    if array.type != stored_type(source) or stored_type(item.expression.type) != stored_type(column.type):
+        return None
+    if not may_try(AccessPath.SMALL_BATCHES, context):
+        return None
+    numbers = view_numbers(array)
+    least = generated.evaluate(int(numbers.min()))
+    if least is None or least[0] is None or least != generated.evaluate(int(numbers.max())):
+        return None
+    note_path(AccessPath.SMALL_BATCHES, context)
+    return _repeat_value(least[0], column, block.count)
 
 
 def _compare_generated(block: RowBlock, column: ColumnDefinition, given: pa.Array, computed: pa.Array) -> None:

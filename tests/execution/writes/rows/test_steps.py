@@ -6,6 +6,7 @@ import random
 import string
 from typing import Any, Final
 
+import msgspec
 import pyarrow as pa
 import pytest
 
@@ -16,7 +17,12 @@ from cratepy.execution.writes.rows.identity import make_row_id_function, set_ids
 from cratepy.execution.writes.rows.layout import make_layout
 from cratepy.execution.writes.rows.objects import fit_objects
 from cratepy.execution.writes.rows.row_block import RowBlock
+from cratepy.execution.writes.rows.steps import add_generated
+from cratepy.functions.evaluate import evaluate_expression
 from cratepy.limits import WRITE_ARRAY_IDS_ROWS
+from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.plan.relations import Item
 from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.data_types import (
     BIGINT,
@@ -37,7 +43,7 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.input_casts import convert_parameter
 from tests import effort
-from tests.execution.writes.fakes import column, table
+from tests.execution.writes.fakes import column, context, table
 
 #: Each type, with the minimum number of the edge values below that the single-row path must accept. A step that
 #: accepted none would agree trivially.
@@ -152,6 +158,62 @@ def test_a_row_has_the_same_id_and_shard_on_the_single_row_and_columnar_paths(
         assert list(block.ids) == ids * times
         if len(key) == 1:
             assert block.shards.tolist() == [layout.shard_of(row_id) for row_id in ids] * times
+    for value in values:
+        same = {
+            1: pa.array([7] * 3, pa.int64()),
+            2: to_arrow([values[0], *[value] * 3], data_type, for_storage=True)[1:],
+        }
+        set_ids(block := RowBlock(layout, 3, same), _new_ids)
+        assert list(block.ids) == [make_row_id_function(layout)((7, value), _new_ids)] * 3
+
+
+class _RowEngine:
+    """Evaluates expressions over column 1 row by row, and counts its calls."""
+
+    calls = 0
+
+    def evaluate(self, items: tuple[Item, ...], batch: pa.RecordBatch, scope: StatementContext) -> pa.RecordBatch:
+        self.calls += 1
+        (item,), times = items, from_arrow(batch.column(0), _TIME.type)
+        values = [evaluate_expression(item.expression, {1: time}, scope) for time in times]
+        return pa.record_batch([to_arrow(values, item.expression.type)], names=["c2"])
+
+
+_TIME: Final = Column(1, "time", TIMESTAMPTZ)
+_DAY: Final = Literal("day", TEXT)
+
+
+@pytest.mark.parametrize(
+    ("expression", "never_decreases"),
+    [
+        (Call("date_trunc", (_DAY, _TIME), TIMESTAMPTZ), True),
+        (Call("date_trunc", (Literal("month", TEXT), _TIME), TIMESTAMPTZ), True),
+        (Cast(_TIME, DATE), True),
+        (Call("extract_year", (_TIME,), INTEGER), True),
+        (Call("extract_hour", (_TIME,), INTEGER), False),
+        (Call("date_trunc", (_DAY, Literal("America/Havana", TEXT), _TIME), TIMESTAMPTZ), False),
+    ],
+)
+def test_a_generated_partition_column_of_a_batch_has_the_value_of_each_row(
+    expression: Expression, never_decreases: bool
+) -> None:
+    definition = table((column(1, "time", TIMESTAMPTZ), column(2, "part", expression.type)), key=())
+    layout = make_layout(msgspec.structs.replace(definition, partitioned_by=("part",)))
+    chance, day_ms, rounds = random.Random(effort.seed(3)), 86_400_000, 60
+    engine: Any = _RowEngine()
+    for _ in range(rounds):
+        first = chance.choice([-1, 0, 1_793_404_800_000]) + chance.randint(-2, 2) * day_ms // 2
+        span = chance.choice([0, 1, day_ms // 2, day_ms, 40 * day_ms])
+        times = [
+            first + span,
+            *(first + chance.randint(0, span) for _ in range(5)),
+            chance.choice([first] * 9 + [None]),
+        ]
+        block = RowBlock(layout, len(times), {1: to_arrow(times, TIMESTAMPTZ)})
+        add_generated(block, [Item(2, "part", expression)], {"time"}, engine, context())
+        expected = [evaluate_expression(expression, {1: time}, context()) for time in times]
+        assert from_arrow(block.columns[2], expression.type) == expected
+    assert (engine.calls < rounds) == never_decreases
 
 
 def _new_ids(count: int) -> list[str]:
