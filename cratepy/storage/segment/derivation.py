@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -16,26 +16,36 @@ from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.encoding import ColumnChunk
 from cratepy.types.data_types import DataType
 
-if TYPE_CHECKING:
-    from cratepy.storage.segment.stored_blocks import StoredBlock
+_T = TypeVar("_T")
 
 #: The metadata and the uncompressed bytes of a derived chunk. The bytes are empty if the metadata says everything.
 DerivedChunk = tuple[ColumnChunk, bytes]
 
 
+class SourceBlock(Protocol):
+    """What a derivation may use of its block. ``StoredBlock`` implements and documents it."""
+
+    @property
+    def row_count(self) -> int: ...
+    @property
+    def schema(self) -> pa.Schema: ...
+    def chunk_metadata(self, source: str) -> ColumnChunk | None: ...
+    def chunk_bytes(self, source: str) -> pa.Buffer: ...
+    def values(self, source: str, positions: np.ndarray | None) -> pa.Array: ...
+    def batch_with_dictionaries(self, sources: Sequence[str]) -> pa.RecordBatch: ...
+    def lasting_reader(self, source: str, data_type: DataType) -> CellReader: ...
+    def cached(self, name: tuple[str, str], make: Callable[[], tuple[_T, int]]) -> _T: ...
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Derivation:
-    """The functions that read the chunks of one derived encoding. Each takes the block and the derived column's name.
-
-    They read other columns with ``block.values`` and ``block.lasting_reader``, and the chunk itself with
-    ``block.chunk_metadata`` and ``block.chunk_bytes``.
-    """
+    """The functions that read the chunks of one derived encoding. Each takes the block and the column name."""
 
     #: Returns the values at the given positions, or all for None, in storage representation or as a dictionary array.
-    values: Callable[[StoredBlock, str, np.ndarray | None], pa.Array]
+    values: Callable[[SourceBlock, str, np.ndarray | None], pa.Array]
     #: Returns a cell reader. The block may keep it for ever, so it must not hold on to decoded data.
-    reader: Callable[[StoredBlock, str, DataType], CellReader]
+    reader: Callable[[SourceBlock, str, DataType], CellReader]
     #: Returns the names of the columns that the values are computed from.
-    inputs: Callable[[StoredBlock, str], Sequence[str]]
+    inputs: Callable[[SourceBlock, str], Sequence[str]]
     #: Returns the name of a column that has the same type and values and can be read instead, or None.
-    equal_column: Callable[[StoredBlock, str], str | None] = lambda _block, _source: None
+    equal_column: Callable[[SourceBlock, str], str | None] = lambda _block, _source: None

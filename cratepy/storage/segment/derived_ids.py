@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -11,13 +11,10 @@ import pyarrow as pa
 from cratepy.storage.io.integer_strings import parse_canonical_integers
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.blocks import ID, Layout
-from cratepy.storage.segment.derivation import Derivation, DerivedChunk
+from cratepy.storage.segment.derivation import Derivation, DerivedChunk, SourceBlock
 from cratepy.storage.segment.dictionary_arrays import expand
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.types.data_types import BIGINT, BYTE, INTEGER, SMALLINT, TEXT, TIMESTAMPTZ, TIMESTAMPTZ_MICROS, DataType
-
-if TYPE_CHECKING:
-    from cratepy.storage.segment.stored_blocks import StoredBlock
 
 #: The SQL type for reading a key column that ``_id`` is derived from, by storage type.
 _KEY_TYPES: Final[dict[pa.DataType, DataType]] = {
@@ -52,27 +49,27 @@ def is_text_of(texts: pa.Array, key: pa.Array) -> bool:
     return bool(key.type == pa.string() and key.equals(texts))
 
 
-def _key_of(block: StoredBlock, source: str) -> str:
+def _key_of(block: SourceBlock, source: str) -> str:
     chunk = block.chunk_metadata(source)
     assert chunk is not None
     return chunk.source
 
 
-def _key_inputs(block: StoredBlock, source: str) -> Sequence[str]:
+def _key_inputs(block: SourceBlock, source: str) -> Sequence[str]:
     return (_key_of(block, source),)
 
 
-def _text_key(block: StoredBlock, source: str) -> str | None:
+def _text_key(block: SourceBlock, source: str) -> str | None:
     key = _key_of(block, source)
     return key if block.schema.field(key).type == pa.string() else None
 
 
-def _key_texts(block: StoredBlock, source: str, positions: np.ndarray | None) -> pa.Array:
+def _key_texts(block: SourceBlock, source: str, positions: np.ndarray | None) -> pa.Array:
     key = block.values(_key_of(block, source), positions)
     return (key.view(pa.int64()) if pa.types.is_timestamp(key.type) else key).cast(pa.string())
 
 
-def _key_text_reader(block: StoredBlock, source: str, _data_type: DataType) -> CellReader:
+def _key_text_reader(block: SourceBlock, source: str, _data_type: DataType) -> CellReader:
     key = _key_of(block, source)
     data_type = _KEY_TYPES[block.schema.field(key).type]
     read = block.lasting_reader(key, data_type)
