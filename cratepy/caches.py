@@ -33,6 +33,7 @@ class CacheName(StrEnum):
     REMOTE_STATISTICS = auto()
     COLUMNS = auto()
     COLUMN_INDEXES = auto()
+    UNPACKED_CHUNKS = auto()
     TEXT_QUERIES = auto()
     PATTERNS = auto()
     TABLE_LAYOUTS = auto()
@@ -43,7 +44,8 @@ class CacheName(StrEnum):
     @property
     def unit(self) -> str:
         """What the size of such a cache counts."""
-        return "bytes" if self in (CacheName.COLUMNS, CacheName.COLUMN_INDEXES, CacheName.PATTERNS) else "entries"
+        of_columns = (CacheName.COLUMNS, CacheName.COLUMN_INDEXES, CacheName.UNPACKED_CHUNKS)
+        return "bytes" if self in (*of_columns, CacheName.PATTERNS) else "entries"
 
 
 @dataclass(slots=True)

@@ -741,7 +741,8 @@ MANIFEST_BYTES_MAX: Final = 64 * MIB
 SHARD_BUFFER_BYTES_MAX: Final = 128 * MIB
 #: The least buffer that a shard gets, however many shards there are.
 SHARD_BUFFER_BYTES_MIN: Final = 1 * MIB
-#: Bytes of string views and filtered columns kept for scans, over all shards of a node.
+#: Bytes of string views and filtered columns kept for scans, over all shards of a node. The cache of unpacked column
+#: chunks has the same size.
 COLUMN_CACHE_BYTES_MAX: Final = 512 * MIB
 #: The tantivy queries, and their costs, that are cached for one group of segments.
 TEXT_QUERIES_CACHED_MAX: Final = 256

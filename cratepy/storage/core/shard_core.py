@@ -248,7 +248,7 @@ class ShardCore:
 
     def evict_columns(self, keys: set[object]) -> None:
         """Evict the cached columns and column indexes of the segments with these keys."""
-        for cache in (self.cache, self.cache.indexes):
+        for cache in (self.cache, self.cache.indexes, self.cache.unpacked):
             cache.drop(lambda key: key[0] in keys)
 
     def raise_if_unusable(self) -> None:

@@ -33,6 +33,8 @@ VERSION: Final = "_version"
 #: Values of the table setting ``codec``.
 DEFAULT_CODEC: Final = "default"
 BEST_COMPRESSION: Final = "best_compression"
+#: The codec of the segments that merges write in format 3 for a table with the default codec.
+COMPACT: Final = "compact"
 
 #: The system columns of every stored row, in file order.
 SYSTEM_TYPES: Final[dict[str, DataType]] = {ID: TEXT, SEQ_NO: BIGINT, PRIMARY_TERM: BIGINT, VERSION: BIGINT}
@@ -159,6 +161,12 @@ class Layout:
         value = self.definition.settings.get("codec", DEFAULT_CODEC)
         assert isinstance(value, str)
         return value
+
+    @property
+    def merge_codec(self) -> str:
+        """Return the codec for the segments that merges write. From format 3 on it packs their column chunks."""
+        codec = self.codec
+        return COMPACT if codec == DEFAULT_CODEC and self.segment_format > OLDEST_SEGMENT_FORMAT else codec
 
     @property
     def segment_format(self) -> int:

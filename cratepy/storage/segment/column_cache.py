@@ -35,6 +35,7 @@ class ColumnCache:
         self._entries: Cache[Any, Any] = Cache(name, bytes_max)
         self.get = self._entries.get_or_build
         self.find: Callable[[Any], Any] = self._entries.get
+        self.peek: Callable[[Any], Any] = self._entries.peek
         self._lock = threading.Lock()
         self._scheduled_builds: dict[Any, Callable[[], tuple[Any, int]]] = {}
         #: Called on any thread when a build is scheduled and the queue was empty.
@@ -44,6 +45,11 @@ class ColumnCache:
     def indexes(self) -> ColumnCache:
         """Return a separate cache for column indexes, a third of the size, so that a large scan does not evict them."""
         return ColumnCache(self.bytes_max // 3, CacheName.COLUMN_INDEXES)
+
+    @functools.cached_property
+    def unpacked(self) -> ColumnCache:
+        """Return a separate cache for unpacked chunks, so that decoding a column again seldom unpacks it again."""
+        return ColumnCache(self.bytes_max, CacheName.UNPACKED_CHUNKS)
 
     @property
     def cached_bytes(self) -> int:

@@ -190,8 +190,7 @@ def chunk_reader(
     encoding = chunk.encoding
     if encoding is Encoding.NULL:
         return read_null
-    is_encoded_number = data_type.kind == TypeKind.NUMERIC and storage_type == pa.string()
-    if storage_type != stored_type(data_type) or is_encoded_number:
+    if not is_read_in_place(storage_type, data_type):
         return None
     if encoding is Encoding.ARROW or (encoding is Encoding.PLAIN and storage_type != pa.string()):
         return cell_reader(decode(chunk, data, rows, storage_type), data_type)
@@ -210,6 +209,12 @@ def chunk_reader(
         return read
     is_valid = bit_reader(validity, 0)
     return lambda row: read(row) if is_valid(row) else None
+
+
+def is_read_in_place(storage_type: pa.DataType, data_type: DataType) -> bool:
+    """Return True if cells of this storage type need no conversion, so that :func:`chunk_reader` can read them."""
+    is_encoded_number = data_type.kind == TypeKind.NUMERIC and storage_type == pa.string()
+    return storage_type == stored_type(data_type) and not is_encoded_number
 
 
 def _read_unsigned_view(parts: SectionReader, count: int, width: int) -> memoryview:

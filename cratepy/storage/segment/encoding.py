@@ -84,7 +84,7 @@ class ColumnChunk(msgspec.Struct, frozen=True, array_like=True):
     offset: int = 0
     size: int = 0
     checksum: int = 0
-    #: The size after zstd decompression, or 0 if the bytes are not compressed.
+    #: The size after unpacking, or 0 if the bytes are not packed; see :mod:`cratepy.storage.segment.packing`.
     raw_size: int = 0
     #: The distinct-count sketch; see :mod:`cratepy.storage.segment.sketches`. Earlier versions do not write it and
     #: ignore it.
@@ -250,7 +250,7 @@ def _constant_step(values: np.ndarray) -> int:
     return step
 
 
-def _width_of(span: int) -> int:
+def width_of(span: int) -> int:
     """Return the byte width (0, 1, 2, 4 or 8) needed for integers from 0 to ``span``."""
     return 0 if span == 0 else 1 if span < 1 << 8 else 2 if span < 1 << 16 else 4 if span < 1 << 32 else 8
 
@@ -263,16 +263,16 @@ def _choose_frame(
     Return the metadata, any per-group bases, and the size in bytes.
     """
     rows, width = len(values), values.dtype.itemsize
-    frame = _width_of(high - low)
+    frame = width_of(high - low)
     chunk, bases, size = _replace(head, encoding=Encoding.PLAIN, width=width), None, rows * width
     if frame < width:
         chunk, size = _replace(head, encoding=Encoding.FRAME, base=low, width=frame), rows * frame
     first = values[:GROUP_ROWS]
-    if frame >= 2 and rows >= 2 * GROUP_ROWS and _width_of(int(first.max()) - int(first.min())) < frame:
+    if frame >= 2 and rows >= 2 * GROUP_ROWS and width_of(int(first.max()) - int(first.min())) < frame:
         starts = np.arange(0, rows, GROUP_ROWS)
         lows, highs = np.minimum.reduceat(values, starts).astype(np.int64), np.maximum.reduceat(values, starts)
         # Modulo 2⁶⁴ the difference is correct even if it overflows a signed integer.
-        grouped = _width_of(int((highs.astype(np.int64) - lows).view(np.uint64).max()))
+        grouped = width_of(int((highs.astype(np.int64) - lows).view(np.uint64).max()))
         if rows * grouped + lows.nbytes <= size * _SIZE_RATIO_MAX:
             chunk = _replace(head, encoding=Encoding.FRAME, step=GROUP_ROWS, width=grouped)
             bases, size = lows, rows * grouped + lows.nbytes
@@ -295,7 +295,7 @@ def _add_frame(body: SectionWriter, values: np.ndarray, chunk: ColumnChunk, base
 def _encode_dictionary_array(array: pa.DictionaryArray, head: ColumnChunk) -> tuple[ColumnChunk, bytes] | None:
     """Encode a dictionary array with its own dictionary, or return None if that may not be the smallest encoding."""
     distinct, rows = array.dictionary, len(array)
-    index_width = _width_of(len(distinct) - 1)
+    index_width = width_of(len(distinct) - 1)
     # Strings of equal length are stored without their offsets.
     plain_size = expanded_bytes(array) - (4 * rows if distinct.type == pa.string() else 0)
     if rows * index_width + distinct.nbytes > plain_size * _SIZE_RATIO_MAX:
@@ -330,7 +330,7 @@ def _build_dictionary(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | Non
     if not 0 < len(distinct) <= _DICTIONARY_VALUES_MAX:
         return None
     indices = encoded.indices.fill_null(0) if array.null_count else encoded.indices
-    return view_numbers(indices), distinct, _width_of(len(distinct) - 1)
+    return view_numbers(indices), distinct, width_of(len(distinct) - 1)
 
 
 def _build_dictionary_if_repetitive(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | None:
@@ -374,6 +374,11 @@ def _is_diverse(sample: np.ndarray) -> bool:
 
 
 # --- strings ---
+
+
+def string_sections(array: pa.Array) -> tuple[np.ndarray, np.ndarray]:
+    """Return the int32 offsets of strings, which start at 0, and their bytes."""
+    return _offsets(array), _string_bytes(array)
 
 
 def _offsets(array: pa.Array) -> np.ndarray:
@@ -447,7 +452,7 @@ def _encode_keys(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, bytes
     starts = np.arange(0, len(array), GROUP_ROWS)
     lows = np.minimum.reduceat(tails, starts)
     relative = tails - np.repeat(lows, GROUP_ROWS)[: len(array)]
-    width = max(1, _width_of(int(relative.max())))
+    width = max(1, width_of(int(relative.max())))
     body = SectionWriter()
     if index_width:
         body.add(indices.astype(_UNSIGNED[index_width]))

@@ -1,14 +1,14 @@
 """Reads a numeric column for many rows of a segment with one numpy take across all blocks.
 
 A thousand keys of a large table hit only a few rows in each block, where even creating an array per block costs more
-than reading the rows one by one. If a column chunk must be decompressed first, the result is None and the caller reads
-cell by cell. The blocks must verify their checksums before anything is read here. See
+than reading the rows one by one. Packed column chunks do not lie in one buffer, so they need a take for each block.
+The blocks must verify their checksums before anything is read here. See
 :mod:`cratepy.storage.segment.encoding` for the encodings.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -46,26 +46,32 @@ class NumberColumn:
     __slots__ = (
         "_base",
         "_bases_at",
-        "_bytes",
+        "_chunks",
         "_data",
         "_dtype",
         "_is_bool",
+        "_is_packed",
         "_method",
         "_methods",
         "_step",
+        "_unpack",
         "_valid_at",
         "_x_at",
     )
 
-    def __init__(self, data: pa.Buffer, chunks: Sequence[tuple[ColumnChunk, int]], storage_type: pa.DataType) -> None:
-        """Prepare the column from the mapped file and the (column chunk, row count) of each block."""
-        self._data = data
-        self._bytes = np.frombuffer(data, np.uint8)
+    def __init__(self, data: pa.Buffer, chunks: Sequence[tuple[ColumnChunk, int]], storage_type: pa.DataType, unpack: Callable[[ColumnChunk], pa.Buffer]) -> None:
+        """Prepare the column from the mapped file and the (column chunk, row count) of each block.
+
+        ``unpack`` returns the bytes of a packed chunk.
+        """
+        self._data, self._unpack = data, unpack
+        self._chunks = [chunk for chunk, _ in chunks]
+        self._is_packed = any(chunk.raw_size for chunk in self._chunks)
         self._is_bool = pa.types.is_boolean(storage_type)
         kind = "f" if pa.types.is_floating(storage_type) else "i"
         self._dtype = np.dtype(np.int64 if self._is_bool else f"{kind}{storage_type.bit_width // 8}")
-        #: Per block: its read method (an index into ``_methods``, or -1 if it has none) and that method's parameters.
-        #: Offsets are in bytes.
+        #: Per block: its read method (an index into ``_methods``) and that method's parameters. Offsets are in bytes,
+        #: from the start of the file or of the unpacked chunk.
         self._methods: list[_ReadMethod] = []
         self._method, self._valid_at, self._base, self._step, self._x_at, self._bases_at = (
             np.array(numbers, dtype=np.int64)
@@ -83,9 +89,7 @@ class NumberColumn:
         """
         if chunk.encoding is Encoding.NULL:
             return self._method_index((_LINEAR, 0)), _ALL_NULL, 0, 0, 0, 0
-        if chunk.raw_size:
-            return -1, _NO_NULLS, 0, 0, 0, 0
-        at, valid_at = chunk.offset, _NO_NULLS
+        at, valid_at = 0 if chunk.raw_size else chunk.offset, _NO_NULLS
         if chunk.null_count:
             at, valid_at = at + _align_to_8((rows + 7) // 8), at
         method, bases_at = (_LINEAR, 0), 0
@@ -110,36 +114,31 @@ class NumberColumn:
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
-    def numbers(self, rows: BlockPositions) -> np.ndarray | None:
-        """Return the rows' stored numbers as int64 or float64, or None if one of their blocks is compressed.
+    def numbers(self, rows: BlockPositions) -> np.ndarray:
+        """Return the rows' stored numbers as int64 or float64.
 
         A NULL row gives an arbitrary number. :meth:`values` handles NULLs.
         """
         methods = self._method[rows.blocks]
         if len(methods) and (methods == methods[0]).all():
-            return None if methods[0] < 0 else self._read(self._methods[methods[0]], rows)
+            return self._read(self._methods[methods[0]], rows)
         result: np.ndarray = np.empty(len(rows), dtype=np.float64 if self._dtype.kind == "f" else np.int64)
         for number in np.unique(methods).tolist():
-            if number < 0:
-                return None
             chosen = np.flatnonzero(methods == number)
             result[chosen] = self._read(self._methods[number], BlockPositions(rows.blocks[chosen], rows.at[chosen]))
         return result
 
-    def values(self, rows: BlockPositions, *, factor: int) -> list[Any] | None:
-        """Return the rows' SQL values, with numbers multiplied by ``factor``, or None if a block cannot be read in
-        place.
-        """
+    def values(self, rows: BlockPositions, *, factor: int) -> list[Any]:
+        """Return the rows' SQL values, with numbers multiplied by ``factor``."""
         numbers = self.numbers(rows)
-        if numbers is None:
-            return None
         if factor != 1:
             numbers = numbers * factor
         values: list[Any] = (numbers.astype(bool) if self._is_bool else numbers).tolist()
         valid_at = self._valid_at[rows.blocks]
         if (valid_at != _NO_NULLS).any():
-            bits = self._bytes[np.maximum(valid_at, 0) + (rows.at >> 3)] >> (rows.at & 7).astype(np.uint8) & 1
-            for row in np.flatnonzero((valid_at == _ALL_NULL) | ((valid_at >= 0) & (bits == 0))).tolist():
+            is_null, mixed = valid_at == _ALL_NULL, np.flatnonzero(valid_at >= 0)
+            is_null[mixed] = self._read_bits(self._valid_at, rows.blocks[mixed], rows.at[mixed]) == 0
+            for row in np.flatnonzero(is_null).tolist():
                 values[row] = None
         return values
 
@@ -151,26 +150,37 @@ class NumberColumn:
             linear: np.ndarray = self._base[blocks] + self._step[blocks] * at
             return linear
         if kind == _BITS:
-            bits: np.ndarray = self._bytes[self._x_at[blocks] + (at >> 3)] >> (at & 7).astype(np.uint8) & 1
-            return bits.astype(np.int64)
+            return self._read_bits(self._x_at, blocks, at)
         if kind == _VALUES:
-            return self._read_words(self._dtype, self._x_at[blocks], at)
-        near: Any = self._read_words(f"u{width}", self._x_at[blocks], at) if width else 0
+            return self._read_words(self._dtype, self._x_at, blocks, at)
+        near: Any = self._read_words(f"u{width}", self._x_at, blocks, at) if width else 0
         if kind == _FRAME:
             framed: np.ndarray = self._base[blocks] + near
             return framed
         if kind == _GROUPS:
-            return self._read_words("i8", self._bases_at[blocks], at // GROUP_ROWS) + near
+            return self._read_words("i8", self._bases_at, blocks, at // GROUP_ROWS) + near
         assert kind == _DICTIONARY
-        return self._read_words(self._dtype, self._bases_at[blocks], near)
+        return self._read_words(self._dtype, self._bases_at, blocks, near)
 
-    def _read_words(self, dtype: Any, first: np.ndarray, at: Any) -> np.ndarray:
-        """Read element ``at`` of the arrays that start at the 8-aligned byte offsets ``first`` of the file, as int64 or
-        float64.
-        """
+    def _read_bits(self, offsets: np.ndarray, blocks: np.ndarray, at: np.ndarray) -> np.ndarray:
+        """Read bit ``at`` of the bitmaps that start at each block's byte offset, as int64."""
+        bits: np.ndarray = self._read_words("u1", offsets, blocks, at >> 3) >> (at & 7) & 1
+        return bits
+
+    def _read_words(self, dtype: Any, offsets: np.ndarray, blocks: np.ndarray, at: Any) -> np.ndarray:
+        """Read element ``at`` of the arrays that start at each block's 8-aligned byte offset, as int64 or float64."""
         dtype = np.dtype(dtype)
         words = np.frombuffer(self._data, dtype, self._data.size // dtype.itemsize)
-        chosen: np.ndarray = words[first // dtype.itemsize + at]
+        places = offsets[blocks] // dtype.itemsize + at
+        if self._is_packed and len(blocks):
+            ends, parts, start = ((blocks[1:] != blocks[:-1]).nonzero()[0] + 1).tolist(), [], 0
+            for end in (*ends, len(blocks)):
+                chunk = self._chunks[blocks[start]]
+                parts.append((np.frombuffer(self._unpack(chunk), dtype) if chunk.raw_size else words)[places[start:end]])
+                start = end
+            chosen: np.ndarray = np.concatenate(parts)
+        else:
+            chosen = words[places]
         return chosen.astype(np.float64 if dtype.kind == "f" else np.int64)
 
 

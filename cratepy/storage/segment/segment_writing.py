@@ -16,14 +16,16 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
+from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT
 from cratepy.storage.io.filesystem import AppendFile, FileSystem
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, SegmentEntry
-from cratepy.storage.segment.blocks import BEST_COMPRESSION, ID, SYSTEM_TYPES, Layout
+from cratepy.storage.segment.blocks import BEST_COMPRESSION, DEFAULT_CODEC, ID, SYSTEM_TYPES, Layout
 from cratepy.storage.segment.derived_chunks import find_derived_chunks
 from cratepy.storage.segment.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.segment.encoding import ColumnChunk, encode
 from cratepy.storage.segment.runs import RunMeta
+from cratepy.storage.segment.packing import BALANCED, SMALLEST, compress_whole, find_series, is_packed, pack_chunk
 from cratepy.storage.segment.segment import (
     COLUMNS,
     COLUMNS_MAGIC,
@@ -40,13 +42,11 @@ from cratepy.storage.segment.segment import (
 )
 from cratepy.storage.segment.sketches import build_sketch
 from cratepy.storage.segment.statistics import value_bounds
-from cratepy.storage.segment.stored_blocks import ZSTD, EncodedBlock
+from cratepy.storage.segment.stored_blocks import EncodedBlock
 
 _CHUNK_ALIGNMENT: Final = 64
 #: Small writes are buffered up to this size before a system call.
 _WRITE_BYTES: Final = 256 * limits.KIB
-#: A chunk is stored compressed only if that saves an eighth of its size.
-_COMPRESSED_WORTH: Final = 7 / 8
 
 
 class _ChecksummedFile:
@@ -100,6 +100,7 @@ def write_segment(
     hashes: Callable[[], np.ndarray],
     layout: Layout,
     runs: Callable[[], Sequence[RunMeta]] = tuple,
+    codec: str | None = None,
 ) -> SegmentEntry:
     """Write a segment's files without syncing them, and return its manifest entry.
 
@@ -107,7 +108,9 @@ def write_segment(
     omit ``_id`` if that is the table's numeric key as a string.
 
     ``hashes`` and ``runs`` are called after the last batch, because only then does a merge know the order of its rows.
+    ``codec`` replaces ``layout.codec``; a merge passes ``layout.merge_codec``.
     """
+    codec = codec or layout.codec
     target = directory / segment_name(number)
     files.remove_tree(target)  # Remove leftovers of a failed attempt with the same number.
     # A flush syncs the shard's directory before its manifest lists the segment, so a refresh need not.
@@ -119,15 +122,17 @@ def write_segment(
         column_file.write(HEADER.pack(COLUMNS_MAGIC, layout.segment_format, 0))
         for batch in batches:
             assert 0 < batch.num_rows <= limits.SEGMENT_BLOCK_ROWS
-            is_kept = isinstance(batch, EncodedBlock)
-            chunks = _copy_block(column_file, batch) if is_kept else _write_block(column_file, batch, schema, layout)
+            if isinstance(batch, EncodedBlock):
+                chunks = _copy_block(column_file, batch)
+            else:
+                chunks = _write_block(column_file, batch, schema, layout, codec)
             blocks.append(BlockMeta(batch.num_rows, chunks))
             rows += batch.num_rows
         column_file.flush()
     finally:
         column_file.close()
     meta = msgspec.msgpack.encode(
-        SegmentMeta(schema.serialize().to_pybytes(), blocks, layout.codec, True, tuple(runs()))
+        SegmentMeta(schema.serialize().to_pybytes(), blocks, codec, True, tuple(runs()))
     )
     sorted_hashes, order = _sorted_with_rows(hashes())
     assert rows == len(order) > 0
@@ -149,22 +154,32 @@ def _sorted_with_rows(hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     return (pairs >> np.uint64(32)).astype(np.uint32), pairs.astype(np.uint32)
 
 
-def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schema, layout: Layout) -> list[ColumnChunk]:
+def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schema, layout: Layout, codec: str) -> list[ColumnChunk]:
     """Encode and write each column of a block, and return the metadata of the column chunks."""
     derived = find_derived_chunks(batch, schema, layout)
+    pack = _choose_packing(batch, layout, codec)
     chunks = []
-    for name in schema.names:
-        chunk, data = derived.get(name) or _encode_column(name, batch.column(name))
-        raw_size = 0
-        # Ids are not compressed: they are read one at a time, and rarely compress well enough.
-        if layout.codec == BEST_COMPRESSION and name != ID and data:
-            compressed = ZSTD.compress(data, asbytes=True)
-            if len(compressed) <= len(data) * _COMPRESSED_WORTH:
-                raw_size, data = len(data), compressed
-        checksum = checksum_of(pa.py_buffer(data))
-        chunk = msgspec.structs.replace(chunk, size=len(data), checksum=checksum, raw_size=raw_size)
+    for field in schema:
+        chunk, data = pack(field, *(derived.get(field.name) or _encode_column(field.name, batch.column(field.name))))
+        chunk = msgspec.structs.replace(chunk, size=len(data), checksum=checksum_of(pa.py_buffer(data)))
         chunks.append(_write_chunk(file, chunk, data))
     return chunks
+
+
+def _choose_packing(
+    batch: pa.RecordBatch, layout: Layout, codec: str
+) -> Callable[[pa.Field, ColumnChunk, bytes], tuple[ColumnChunk, bytes]]:
+    """Return the function that gives each encoded chunk of a block the form in which the codec stores it."""
+    if codec == DEFAULT_CODEC:
+        return lambda _field, chunk, data: (chunk, data)
+    if layout.segment_format == OLDEST_SEGMENT_FORMAT:
+        # Ids are read one at a time, and a single frame would have to be decompressed as a whole.
+        return lambda field, chunk, data: (chunk, data) if field.name == ID else compress_whole(chunk, data)
+    names, effort = batch.schema.names, SMALLEST if codec == BEST_COMPRESSION else BALANCED
+    series = find_series(batch.column(source) for source in layout.sort_sources if source in names)
+    return lambda field, chunk, data: pack_chunk(
+        chunk, data, rows=batch.num_rows, storage_type=field.type, series=series, effort=effort
+    )
 
 
 def _encode_column(name: str, array: pa.Array) -> tuple[ColumnChunk, bytes]:
@@ -184,8 +199,8 @@ def _copy_block(file: _ChecksummedFile, block: EncodedBlock) -> list[ColumnChunk
 
 
 def _write_chunk(file: _ChecksummedFile, chunk: ColumnChunk, data: bytes) -> ColumnChunk:
-    """Write a column chunk's bytes at the next aligned offset, and return its metadata with that offset."""
-    if data:
+    """Write a column chunk's bytes at the next offset, aligned unless they are packed, and return its metadata."""
+    if data and not is_packed(chunk, data):
         file.write(bytes(-file.size % _CHUNK_ALIGNMENT))
     offset = file.size
     file.write(data)

@@ -2,8 +2,8 @@
 
 A column chunk's checksum is verified before its first use, so corruption raises :class:`SegmentDamaged` and never
 produces a wrong result. Segments from earlier versions may contain invalid UTF-8, which is repaired on read and
-permanently by the next merge. Decompressed data is kept in the node's bounded cache; data that can be read in place is
-not cached.
+permanently by the next merge. Unpacked and decoded data is kept in the node's bounded caches; data that can be read in
+place is not cached.
 """
 
 from __future__ import annotations
@@ -25,13 +25,11 @@ from cratepy.storage.segment.derived_chunks import DERIVATIONS
 from cratepy.storage.segment.dictionary_arrays import expand, is_dictionary
 from cratepy.storage.segment.dictionary_codes import Codes, has_codes, read_codes
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
+from cratepy.storage.segment.unpacked_chunks import UnpackedChunks
 from cratepy.types.arrow import arrow_type, stored_type
 from cratepy.types.data_types import DataType
 from cratepy.types.utf8 import escape_invalid_utf8, holds_text, is_utf8
 
-#: Level 3 saves a tenth more than level 1 and takes twice as long (2 µs per row of 31 columns). Higher levels gain
-#: little.
-ZSTD: Final = pa.Codec("zstd", compression_level=3)
 #: If fewer than one row in this many is selected, strings are copied, because building views would read all of them.
 _FEW_ROWS: Final = 16
 #: The overhead of a cache entry in addition to its buffers.
@@ -48,7 +46,7 @@ class SegmentDamaged(ShardFailed):
 class StoredColumns:
     """The mapped ``columns`` file of a segment and its schema, shared by all its blocks."""
 
-    __slots__ = ("cache", "column_indexes", "data", "has_valid_utf8", "key", "path", "schema")
+    __slots__ = ("cache", "column_indexes", "data", "has_valid_utf8", "key", "path", "schema", "unpacked")
 
     def __init__(
         self,
@@ -65,6 +63,7 @@ class StoredColumns:
         self.path = path
         self.cache = cache
         self.key = key
+        self.unpacked = UnpackedChunks(data, cache, key)
         self.has_valid_utf8 = has_sound_texts
         #: The index of each source among a block's column chunks.
         self.column_indexes: Mapping[str, int] = {name: column_index for column_index, name in enumerate(schema.names)}
@@ -99,7 +98,7 @@ class StoredBlock:
         self.row_count = rows
         self.chunks = chunks
         #: The cell readers that read in place, by source. Beyond ``BLOCK_READERS_MAX``, readers go into the node's
-        #: cache.
+        #: cache. The reader of a packed chunk is here only while the chunk is cached.
         self.readers: dict[str, CellReader] = {}
         #: 1 for each column chunk whose checksum has been verified.
         self._checked = bytearray(len(chunks))
@@ -122,7 +121,7 @@ class StoredBlock:
 
     def batch_of(self, schema: pa.Schema) -> pa.RecordBatch:
         """Decode the columns of ``schema`` in storage representation, without caching."""
-        arrays = [self._decode_column(self._columns.column_indexes[name]) for name in schema.names]
+        arrays = [self._decode_column(self._columns.column_indexes[name], is_once=True) for name in schema.names]
         return pa.RecordBatch.from_arrays(arrays, schema=schema)
 
     def batch_with_dictionaries(self, sources: Sequence[str]) -> pa.RecordBatch:
@@ -132,11 +131,12 @@ class StoredBlock:
             chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
             is_kept = storage_type == pa.string() or pa.types.is_floating(storage_type)
             if chunk.encoding is Encoding.DICTIONARY and is_kept and self._is_valid_utf8(column_index):
-                arrays.append(read_dictionary_array(chunk, self._bytes(chunk), self.row_count, storage_type))
+                data = self._bytes(chunk, is_once=True)
+                arrays.append(read_dictionary_array(chunk, data, self.row_count, storage_type))
             elif is_kept and (derivation := DERIVATIONS.get(chunk.encoding)) is not None:
                 arrays.append(derivation.values(self, self.schema.field(column_index).name, None))
             else:
-                arrays.append(self._decode_column(column_index))
+                arrays.append(self._decode_column(column_index, is_once=True))
         return pa.RecordBatch.from_arrays(arrays, names=sources)
 
     def has(self, source: str) -> bool:
@@ -149,18 +149,20 @@ class StoredBlock:
         return None if column_index is None else self.chunks[column_index]
 
     def column(self, source: str) -> pa.Array | None:
-        """Decode a column in storage representation, without caching.
-
-        Return None if it was added later.
-        """
+        """Decode a column in storage representation, or return None if it was added later."""
         column_index = self._columns.column_indexes.get(source)
         return None if column_index is None else self._decode_column(column_index)
 
     def values(self, source: str, positions: np.ndarray | None) -> pa.Array:
         """Decode the rows at ``positions`` (all if None) of a stored column in storage representation."""
         column_index = self._columns.column_indexes[source]
-        if (derivation := DERIVATIONS.get(self._verified_chunk(column_index).encoding)) is not None:
+        chunk = self._verified_chunk(column_index)
+        if (derivation := DERIVATIONS.get(chunk.encoding)) is not None:
             return expand(derivation.values(self, source, positions))
+        if positions is not None and chunk.encoding is Encoding.DICTIONARY and self._is_valid_utf8(column_index):
+            storage_type = self.schema.field(column_index).type
+            listed = read_dictionary_array(chunk, self._bytes(chunk), self.row_count, storage_type)
+            return expand(listed.take(pa.array(positions)))
         array = self._decode_column(column_index)
         return array if positions is None else array.take(pa.array(positions))
 
@@ -233,12 +235,12 @@ class StoredBlock:
         made = codes.numbers.nbytes if codes.numbers.flags.owndata else 0
         return codes, made + chunk.raw_size + VIEW_BYTES * chunk.count + _ENTRY_BYTES
 
-    def _decode_column(self, column_index: int) -> pa.Array:
+    def _decode_column(self, column_index: int, *, is_once: bool = False) -> pa.Array:
         """Decode the column at an index in storage representation, escaping any bytes that are invalid UTF-8."""
         chunk, field = self._verified_chunk(column_index), self.schema.field(column_index)
         if chunk.encoding in DERIVATIONS:
             return self.values(field.name, None)
-        array = decode(chunk, self._bytes(chunk), self.row_count, field.type)
+        array = decode(chunk, self._bytes(chunk, is_once=is_once), self.row_count, field.type)
         return array if self._is_valid_utf8(column_index) else escape_invalid_utf8(array)
 
     @property
@@ -286,15 +288,14 @@ class StoredBlock:
         self._verified_chunk(self._columns.column_indexes[source])
 
     def chunk_bytes(self, source: str) -> pa.Buffer:
-        """Return the verified and decompressed bytes of a column's chunk. Raises SegmentDamaged."""
+        """Return the verified and unpacked bytes of a column's chunk. Raises SegmentDamaged."""
         return self._bytes(self._verified_chunk(self._columns.column_indexes[source]))
 
-    def _bytes(self, chunk: ColumnChunk) -> pa.Buffer:
-        """Return a column chunk's encoded bytes, decompressing them if necessary."""
-        data = self._columns.data.slice(chunk.offset, chunk.size)
+    def _bytes(self, chunk: ColumnChunk, *, is_once: bool = False) -> pa.Buffer:
+        """Return a column chunk's encoded bytes. What has to be unpacked is cached, unless it is read just once."""
         if chunk.raw_size:
-            return ZSTD.decompress(data, decompressed_size=chunk.raw_size)
-        return data
+            return self._columns.unpacked.get_once(chunk) if is_once else self._columns.unpacked.get(chunk)
+        return self._columns.data.slice(chunk.offset, chunk.size)
 
     def as_encoded(self) -> EncodedBlock:
         """Return the block's verified on-disk bytes, for copying into another segment with the same
@@ -325,7 +326,17 @@ class StoredBlock:
             reader = self.readers[source] = derivation.reader(self, source, data_type)
             return reader
         is_sound = self._is_valid_utf8(column_index)
-        if is_sound and not chunk.raw_size and len(self.readers) < limits.BLOCK_READERS_MAX:
+        if is_sound and chunk.raw_size:
+            unpacked = self._columns.unpacked.reader(
+                chunk,
+                rows=self.row_count,
+                storage_type=storage_type,
+                data_type=data_type,
+                borrower=(self.readers, source),
+            )
+            if unpacked is not None:
+                return unpacked
+        elif is_sound and len(self.readers) < limits.BLOCK_READERS_MAX:
             in_place = chunk_reader(chunk, self._bytes(chunk), self.row_count, storage_type, data_type)
             if in_place is not None:
                 self.readers[source] = in_place
@@ -336,7 +347,7 @@ class StoredBlock:
             if is_sound:
                 made = chunk_reader(chunk, self._bytes(chunk), self.row_count, storage_type, data_type)
             if made is not None:
-                return made, _READER_BYTES + chunk.raw_size
+                return made, _READER_BYTES
             array = self._decode_column(column_index)
             return cell_reader(array, data_type), array.get_total_buffer_size() + _ENTRY_BYTES
 
@@ -345,8 +356,12 @@ class StoredBlock:
 
     def lasting_reader(self, source: str, data_type: DataType) -> CellReader:
         """Return a cell reader like :meth:`reader`, which holds no memory that the cache should be able to evict."""
-        read = self.reader(source, data_type)
-        return read if source in self.readers else lambda row: self.reader(source, data_type)(row)
+        chunk, readers = self.chunk_metadata(source), self.readers
+        if chunk is None or not chunk.raw_size:
+            read = self.reader(source, data_type)
+            if source in readers:
+                return read
+        return lambda row: (readers.get(source) or self.reader(source, data_type))(row)
 
     def cached(self, name: tuple[str, str], make: Callable[[], tuple[_T, int]]) -> _T:
         """Return what ``make`` builds from this block, through the node's cache. ``make`` also returns its size.

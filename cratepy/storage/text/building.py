@@ -78,8 +78,8 @@ def build_text_index(
 
 
 def _text_bytes(segment: Segment, fields: Sequence[TextField]) -> int:
-    """Estimate the bytes of text to index from the size of the segment's files."""
-    size = sum(entry.size for entry in segment.entry.files)
+    """Estimate the bytes of text to index from the size of the segment's unpacked columns."""
+    size = sum(block.raw_bytes for block in segment.blocks)
     return size * (2 if len(fields) == 1 else len(fields))
 
 

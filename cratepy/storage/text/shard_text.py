@@ -22,7 +22,7 @@ from cratepy import limits
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.operations import SearchRequest
-from cratepy.storage.segment.blocks import DEFAULT_CODEC, Layout
+from cratepy.storage.segment.blocks import BEST_COMPRESSION, Layout
 from cratepy.storage.segment.segment import LiveSegment, Segment, segment_name
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.building import build_text_index
@@ -164,13 +164,13 @@ class ShardText:
     ) -> ShortSearch | None:
         """Prepare a top-k search that is cheap to start and of known cost, or return None if this one is not.
 
-        The text index must already be open for exactly these segments and this layout, every segment must have the
-        default codec, and the request must qualify for :func:`top_k_query`. See :meth:`Shard.short_search`.
+        The text index must already be open for exactly these segments and this layout, no segment may have the codec
+        ``best_compression``, and the request must qualify for :func:`top_k_query`. See :meth:`Shard.short_search`.
         """
         made = self._cached_builders
         if made is None or made[0].segments is not segments or made[1] is not layout:
             return None
-        if any(live.segment.codec != DEFAULT_CODEC for live in segments):
+        if any(live.segment.codec == BEST_COMPRESSION for live in segments):
             return None  # reading one row would decompress a whole block
         with translating_errors("the index cannot be asked"):
             cost = made[2][0][1].cost(request.queries[0])

@@ -1,0 +1,306 @@
+"""Packs arrays of integers and floats into few bytes, and restores every bit of them.
+
+  Planes    base + factor · u for each value, or for each difference; each byte of u has a zstd frame of its own
+  Runs      differences, less a slope and divided by a factor that each run of rows has for itself
+  Decimals  floats as Runs of integers with a power of ten for each run, and corrections where that is not exact
+
+All integer arithmetic wraps around, so no input overflows. The estimates in here decide only how small the result is.
+docs/architecture/storage.md specifies the format.
+
+Sources: Afroozeh, Kuffó and Boncz, "ALP: Adaptive Lossless floating-Point Compression", 2023, for decimals; Parquet's
+BYTE_STREAM_SPLIT for the planes.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+#: The exponent of a run whose integers are the bits of its floats.
+_BITS: Final = 19
+#: The powers of ten for each exponent. A double holds them exactly.
+_POWERS: Final = np.array([float(10**exponent) for exponent in range(_BITS)] + [1.0])
+_BITS_PER_DIGIT: Final = 3.33
+#: How many values of an array, and of each run, are looked at to choose a parameter.
+_SAMPLE_VALUES: Final = 256
+_RUN_SAMPLE_VALUES: Final = 8
+#: Values and differences are compared by compressing this many of them.
+_TRIAL_VALUES: Final = 4_096
+#: Below this many bytes, a zstd frame is hardly ever smaller than its contents.
+_FRAME_BYTES_MIN: Final = 32
+#: Decompression does not depend on the level.
+_ZSTD: Final = pa.Codec("zstd", compression_level=1)
+
+
+class Planes(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """Integers ``base + factor · u``. If ``first`` is set, it is the first value and those are the differences."""
+
+    count: int
+    first: int | None
+    base: int
+    factor: int
+    #: The lowest byte of each u, then the next byte of each, and so on.
+    planes: list[memoryview]
+
+
+class Runs(msgspec.Struct, frozen=True, array_like=True, tag=2):
+    """Integers in runs. After a run's first value, each is the one before it + ``slope + factor · residual``."""
+
+    lengths: Planes
+    firsts: Planes
+    slopes: Planes
+    factors: Planes
+    #: One for each value. That of a run's first value is not used.
+    residuals: Planes
+
+
+class Decimals(msgspec.Struct, frozen=True, array_like=True, tag=3):
+    """Floats ``integer / 10^exponent``, with an exponent for each run. Corrections are added to their bits."""
+
+    integers: Runs
+    exponents: Planes
+    positions: Planes
+    corrections: Planes
+
+
+PackedNumbers = Planes | Runs | Decimals
+
+
+# --- packing ---------------------------------------------------------------------------------------------------------
+
+
+def compress(data: Any, zstd: pa.Codec) -> memoryview:
+    """Return a zstd frame of contiguous bytes, or the bytes themselves if the frame would not be shorter."""
+    plain = memoryview(data)
+    if len(plain) < _FRAME_BYTES_MIN:
+        return plain
+    frame = zstd.compress(plain, asbytes=True)
+    return memoryview(frame) if len(frame) < len(plain) else plain
+
+
+def packed_size(packed: msgspec.Struct) -> int:
+    return len(msgspec.msgpack.encode(packed))
+
+
+def pack_integers(values: np.ndarray, zstd: pa.Codec) -> Planes:
+    """Pack integers of any width as they are or as differences, whichever a trial finds to be smaller."""
+    values = values.view(f"i{values.itemsize}")
+    if len(values) <= _TRIAL_VALUES:
+        return min(_pack_values(values, zstd), _pack_differences(values, zstd), key=packed_size)
+    trial = values[(len(values) - _TRIAL_VALUES) // 2 :][:_TRIAL_VALUES]
+    # Differences take longer to read, so they have to save a little.
+    is_smooth = packed_size(_pack_differences(trial, _ZSTD)) * 1.05 < packed_size(_pack_values(trial, _ZSTD))
+    return _pack_differences(values, zstd) if is_smooth else _pack_values(values, zstd)
+
+
+def _pack_differences(values: np.ndarray, zstd: pa.Codec) -> Planes:
+    if not len(values):
+        return _pack_values(values, zstd)
+    differences = _pack_values(values[1:] - values[:-1], zstd)
+    return msgspec.structs.replace(differences, count=len(values), first=int(values[0]))
+
+
+def _pack_values(values: np.ndarray, zstd: pa.Codec) -> Planes:
+    """Pack signed integers without taking differences."""
+    count, width = len(values), values.itemsize
+    low, high = (int(values.min()), int(values.max())) if count else (0, 0)
+    if low == high:
+        return Planes(count, None, low, 1, [])
+    sample = np.sort(values[:: count // _SAMPLE_VALUES | 1])
+    middle, factor = int(sample[len(sample) // 2]), 1
+    numbers = (values - values.dtype.type(low)).view(f"u{width}")
+    if high - low > 255 and (common := int(np.gcd.reduce(numbers[:: count // _SAMPLE_VALUES | 1]))) > 1:
+        quotients = numbers // common
+        if (quotients * common == numbers).all():
+            numbers, factor = quotients, common
+    span = (high - low) // factor
+    planes = (span.bit_length() + 7) // 8
+    # A value near the median must differ from it in the lowest byte only, so the median moves to the middle of that
+    # byte's range, and of as many further bytes as have room.
+    median = (middle - low) // factor
+    shifts = ((int.from_bytes(b"\x80" * size, "little") - median) % 256**size for size in range(planes - 1, 0, -1))
+    shift = next((shift for shift in shifts if span + shift < 256**planes), 0)
+    if shift:
+        numbers += shift
+    by_byte = numbers.view(np.uint8).reshape(count, width)
+    packed = [compress(np.ascontiguousarray(by_byte[:, plane]), zstd) for plane in range(planes)]
+    return Planes(count, None, (low - shift * factor + 2**63) % 2**64 - 2**63, factor, packed)
+
+
+def pack_runs(values: np.ndarray, starts: np.ndarray, zstd: pa.Codec) -> Runs:
+    """Pack int64 values in runs that begin at the ascending positions ``starts``, of which the first is 0."""
+    lengths = np.diff(starts, append=len(values))
+    steps: np.ndarray = np.empty_like(values)
+    np.subtract(values[1:], values[:-1], out=steps[1:])
+    steps[starts] = 0
+    sampled = steps[_spread(starts + (lengths > 1), np.maximum(lengths - 1, 1))]
+    slopes = np.sort(sampled, axis=1)[:, _RUN_SAMPLE_VALUES // 2]
+    steps -= np.repeat(slopes, lengths)
+    steps[starts] = 0
+    factors = _divide_runs(steps, starts, lengths)
+    parameters = (pack_integers(numbers, zstd) for numbers in (lengths, values[starts], slopes, factors))
+    return Runs(*parameters, _pack_values(steps, zstd))  # type: ignore[call-arg]
+
+
+def _spread(starts: np.ndarray, lengths: np.ndarray) -> np.ndarray:
+    """Return evenly spread positions in each of the ranges, none of which is empty (ranges × samples)."""
+    places = 2 * np.arange(_RUN_SAMPLE_VALUES) + 1
+    spread: np.ndarray = starts[:, None] + lengths[:, None] * places // (2 * _RUN_SAMPLE_VALUES)
+    return spread
+
+
+def _divide_runs(steps: np.ndarray, starts: np.ndarray, lengths: np.ndarray) -> np.ndarray:
+    """Divide each run in place by a common factor, such as the page size of a memory gauge. Return the factors."""
+    factors: np.ndarray = np.ones(len(starts), np.int64)
+    changed = np.flatnonzero(steps)
+    firsts = changed.searchsorted(starts)
+    counts = np.diff(firsts, append=len(changed))
+    runs = np.flatnonzero(counts > 1)
+    # The divisor of the smallest int64 is negative.
+    factors[runs] = np.maximum(np.gcd.reduce(steps[changed[_spread(firsts[runs], counts[runs])]], axis=1), 1)
+    runs = np.flatnonzero(factors > 1)
+    if len(runs):
+        rows = changed[np.repeat(factors > 1, counts)]
+        run_of_row = np.repeat(runs, counts[runs])
+        factors[run_of_row[steps[rows] % factors[run_of_row] != 0]] = 1
+        steps[rows] //= factors[run_of_row]
+    return factors
+
+
+def pack_floats(values: np.ndarray, starts: np.ndarray, zstd: pa.Codec) -> Decimals:
+    """Pack float32 or float64 values in runs that begin at the ascending positions ``starts``; the first is 0."""
+    bits, lengths = values.view(f"i{values.itemsize}"), np.diff(starts, append=len(values))
+    with np.errstate(all="ignore"):
+        exponents = _choose_exponents(values, starts)
+        scaled = np.rint(values * np.repeat(_POWERS[exponents], lengths))
+        integers, fits = scaled.astype(np.int64), np.abs(scaled) < 2.0**62
+    if (exponents == _BITS).any():
+        is_bits = np.repeat(exponents == _BITS, lengths)
+        integers, fits = np.where(is_bits, bits, integers), fits | is_bits
+    if not fits.all():
+        # NaN and the like repeat the integer before them, so that they do not disturb the differences.
+        integers[0] *= fits[0]
+        integers = integers[np.maximum.accumulate(np.where(fits, np.arange(len(values)), 0))]
+    corrections = bits - _float_bits(integers, exponents, lengths, values.itemsize)
+    positions = np.flatnonzero(corrections)
+    return Decimals(
+        pack_runs(integers, starts, zstd),
+        pack_integers(exponents, zstd),
+        _pack_differences(positions, zstd),
+        _pack_values(corrections[positions].astype(np.int64), zstd),
+    )
+
+
+def _choose_exponents(values: np.ndarray, starts: np.ndarray) -> np.ndarray:
+    """Return the exponent with which each run is estimated to be smallest, from a sample of its changes."""
+    bits = values.view(f"i{values.itemsize}")
+    is_new: np.ndarray = np.empty(len(values), bool)
+    np.not_equal(bits[1:], bits[:-1], out=is_new[1:])
+    is_new[starts] = True
+    changed = np.flatnonzero(is_new)
+    firsts = changed.searchsorted(starts)
+    sample = values[changed[_spread(firsts, np.diff(firsts, append=len(changed)))]]
+    needed = _find_exponents(sample.ravel()).reshape(sample.shape)
+    needed.sort(axis=1)
+    # With the exponent of the n-th sample, all pay for its digits, and the samples after it need corrections.
+    precision = np.finfo(values.dtype).nmant
+    digits = np.where(needed == _BITS, precision, np.minimum(needed * _BITS_PER_DIGIT, precision - 1))
+    costs = digits * _RUN_SAMPLE_VALUES + np.arange(_RUN_SAMPLE_VALUES)[::-1] * 2 * precision
+    chosen: np.ndarray = needed[np.arange(len(starts)), costs.argmin(axis=1)]
+    return chosen
+
+
+def _find_exponents(values: np.ndarray) -> np.ndarray:
+    """Return the fewest digits after the point that give each float, or nearly so. ``_BITS`` means too many."""
+    exponents: np.ndarray = np.where(np.isfinite(values), _BITS, 0)
+    left = np.flatnonzero(exponents)
+    integer_max = 2.0 ** (np.finfo(values.dtype).nmant - 2)
+    # Arithmetic on decimals leaves doubles such as 0.30000000000000004, whose corrections are small.
+    tolerance = 2 * np.finfo(np.float64).eps
+    for exponent, power in enumerate(_POWERS[:_BITS]):
+        if not len(left):
+            break
+        wanted = values[left]
+        integers = np.rint(wanted * power)
+        fits = np.abs(integers) < integer_max
+        is_found = fits & (np.abs((integers / power).astype(values.dtype) - wanted) <= np.abs(wanted) * tolerance)
+        exponents[left[is_found]] = exponent
+        left = left[fits & ~is_found]
+    return exponents
+
+
+# --- unpacking -------------------------------------------------------------------------------------------------------
+
+
+def decompress(stored: memoryview, size: int) -> memoryview:
+    """Return the ``size`` bytes that :func:`compress` was given."""
+    return stored if len(stored) == size else memoryview(_ZSTD.decompress(stored, size)).cast("B")
+
+
+def unpack_numbers(packed: PackedNumbers, width: int) -> np.ndarray:
+    """Return the bits of the numbers as signed integers of ``width`` bytes."""
+    if isinstance(packed, Planes):
+        return _unpack_planes(packed, width)
+    if isinstance(packed, Runs):
+        return _unpack_runs(packed)[0].astype(f"i{width}", copy=False)
+    integers, lengths = _unpack_runs(packed.integers)
+    bits = _float_bits(integers, _unpack_planes(packed.exponents), lengths, width)
+    if packed.positions.count:
+        bits[_unpack_planes(packed.positions)] += _unpack_planes(packed.corrections, width)
+    return bits
+
+
+def _unpack_planes(packed: Planes, width: int = 8) -> np.ndarray:
+    values: np.ndarray = np.empty(packed.count, f"u{width}")
+    numbers, modulus = values if packed.first is None else values[1:], 256**width
+    planes = [np.frombuffer(decompress(plane, len(numbers)), np.uint8) for plane in packed.planes[:width]]
+    numbers[:] = _join_planes(planes) if planes else 0
+    if packed.factor != 1:
+        numbers *= packed.factor % modulus
+    if packed.base:
+        numbers += packed.base % modulus
+    if packed.first is not None:
+        values[0] = packed.first % modulus
+        np.cumsum(values, dtype=values.dtype, out=values)
+    return values.view(f"i{width}")
+
+
+def _join_planes(planes: list[np.ndarray]) -> np.ndarray:
+    """Return the unsigned integers that have these bytes. Shifting narrow arrays is faster than strided copies."""
+    while len(planes) > 1:
+        wider, joined = f"u{2 * planes[0].itemsize}", []
+        for low, high in zip(planes[::2], planes[1::2], strict=False):
+            both = high.astype(wider)
+            both <<= 8 * low.itemsize
+            both |= low
+            joined.append(both)
+        planes = joined + [planes[-1].astype(wider)] if len(planes) % 2 else joined
+    return planes[0]
+
+
+def _unpack_runs(packed: Runs) -> tuple[np.ndarray, np.ndarray]:
+    """Return the values and the length of each run (both int64)."""
+    lengths, values = _unpack_planes(packed.lengths), _unpack_planes(packed.residuals)
+    if ((factors := _unpack_planes(packed.factors)) != 1).any():
+        values *= np.repeat(factors, lengths)
+    if (slopes := _unpack_planes(packed.slopes)).any():
+        values += np.repeat(slopes, lengths)
+    starts, firsts = np.cumsum(lengths) - lengths, _unpack_planes(packed.firsts)
+    values[starts] = firsts
+    # Each run starts with the step from the last value of the run before it, so that one sum restores them all.
+    values[starts[1:]] -= np.add.reduceat(values, starts)[:-1]
+    return np.cumsum(values, out=values), lengths
+
+
+def _float_bits(integers: np.ndarray, exponents: np.ndarray, lengths: np.ndarray, width: int) -> np.ndarray:
+    """Return the bits of the floats before their corrections. IEEE 754 makes them the same on every machine."""
+    floats = integers.astype(np.float64)
+    if exponents.any():
+        floats /= np.repeat(_POWERS[exponents], lengths)
+    bits = floats.astype(f"f{width}", copy=False).view(f"i{width}")
+    if (exponents == _BITS).any():
+        np.copyto(bits, integers, casting="unsafe", where=np.repeat(exponents == _BITS, lengths))
+    return bits

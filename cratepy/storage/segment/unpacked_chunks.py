@@ -1,0 +1,156 @@
+"""Keeps packed column chunks unpacked in a cache of their own, which is to them what the page cache is to the others.
+
+A lookup by key must not pay for a cache access in every column. The reader of an unpacked chunk is therefore lent to
+its block, and is taken back when the cache evicts the chunk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.storage.rows.cells import CellReader, bit_reader
+from cratepy.storage.segment.column_cache import ColumnCache
+from cratepy.storage.segment.decoding import chunk_reader, is_read_in_place
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding, SectionReader
+from cratepy.storage.segment.packing import Pages, read_sections, unpack_chunk, unpack_sections
+from cratepy.types.arrow import JSON_KINDS
+from cratepy.types.data_types import DataType
+
+#: The memory of a cache entry and its reader, in addition to the chunk's bytes.
+_ENTRY_BYTES: Final = 2_048
+#: Strings are unpacked as a whole once single reads have cost one part in this many of that work.
+_WHOLE_PARTS: Final = 4
+
+
+class _Unpacked:
+    """The cache entry of an unpacked chunk. Only the cache may keep it."""
+
+    __slots__ = ("borrower", "data", "reader")
+
+    def __init__(self, data: pa.Buffer) -> None:
+        self.data = data
+        self.reader: CellReader | None = None
+        #: The readers of the block that ``reader`` is lent to, and its key there.
+        self.borrower: tuple[dict[str, CellReader], str] | None = None
+
+    def __del__(self) -> None:
+        if self.borrower is not None:
+            readers, source = self.borrower
+            readers.pop(source, None)
+
+
+class UnpackedChunks:
+    """The packed chunks of one segment, whose checksums the caller must have verified. Thread-safe."""
+
+    __slots__ = ("_cache", "_file", "_key")
+
+    def __init__(self, file: pa.Buffer, cache: ColumnCache, key: object) -> None:
+        self._file, self._cache, self._key = file, cache.unpacked, key
+
+    def get(self, chunk: ColumnChunk) -> pa.Buffer:
+        """Return the unpacked bytes of a chunk, and keep them in the cache."""
+        return self._entry(chunk).data
+
+    def get_once(self, chunk: ColumnChunk) -> pa.Buffer:
+        """Return the unpacked bytes of a chunk without adding them to the cache, as a merge needs them."""
+        entry: _Unpacked | None = self._cache.peek((self._key, chunk.offset))
+        return unpack_chunk(chunk, self._stored(chunk)) if entry is None else entry.data
+
+    def reader(
+        self,
+        chunk: ColumnChunk,
+        *,
+        rows: int,
+        storage_type: pa.DataType,
+        data_type: DataType,
+        borrower: tuple[dict[str, CellReader], str],
+    ) -> CellReader | None:
+        """Return a cell reader like :func:`chunk_reader`. ``borrower`` is a block's readers and the chunk's name."""
+        if not is_read_in_place(storage_type, data_type):
+            return None
+
+        def read_whole() -> CellReader:
+            entry = self._entry(chunk)
+            reader = entry.reader = entry.reader or chunk_reader(chunk, entry.data, rows, storage_type, data_type)
+            assert reader is not None
+            readers, source = borrower
+            if len(readers) < limits.BLOCK_READERS_MAX:
+                entry.borrower, readers[source] = borrower, reader
+            return reader
+
+        def make() -> tuple[CellReader | None, int]:
+            return self._page_reader(chunk, rows, read_whole, is_json=data_type.kind in JSON_KINDS)
+
+        has_strings = storage_type == pa.string() and chunk.encoding in (Encoding.PLAIN, Encoding.DICTIONARY)
+        if has_strings and self._cache.peek((self._key, chunk.offset)) is None:
+            by_page: CellReader | None = self._cache.get((self._key, chunk.offset, "pages"), make)
+            return by_page or read_whole()
+        return read_whole()
+
+    def _entry(self, chunk: ColumnChunk) -> _Unpacked:
+        def make() -> tuple[_Unpacked, int]:
+            return _Unpacked(unpack_chunk(chunk, self._stored(chunk))), chunk.raw_size + _ENTRY_BYTES
+
+        entry: _Unpacked = self._cache.get((self._key, chunk.offset), make)
+        return entry
+
+    def _stored(self, chunk: ColumnChunk) -> pa.Buffer:
+        return self._file.slice(chunk.offset, chunk.size)
+
+    def _page_reader(
+        self, chunk: ColumnChunk, rows: int, read_whole: Callable[[], CellReader], *, is_json: bool
+    ) -> tuple[CellReader | None, int]:
+        """Return a reader that decompresses only the pages of each string, and its size.
+
+        The reader turns to ``read_whole`` when it is used often. It is None if the chunk has few pages.
+        """
+        sections = read_sections(self._stored(chunk)) or []
+        characters = sections[-1] if sections else None
+        if not isinstance(characters, Pages) or len(characters.pages) <= _WHOLE_PARTS:
+            return None, _ENTRY_BYTES
+        data = unpack_sections(sections[:-1])
+        locate, key = _string_locator(chunk, data, rows), (self._key, chunk.offset)
+        fits, reads = _WHOLE_PARTS * chunk.raw_size <= self._cache.bytes_max, 0
+
+        def read(row: int) -> object:
+            nonlocal reads
+            reads += 1
+            if (fits and reads * _WHOLE_PARTS > len(characters.pages)) or self._cache.peek(key) is not None:
+                reads = 0
+                return read_whole()(row)
+            if (span := locate(row)) is None:
+                return None
+            text = characters.read(*span)
+            return msgspec.json.decode(text) if is_json else text.decode()
+
+        return read, data.size + _ENTRY_BYTES
+
+
+def _string_locator(chunk: ColumnChunk, head: pa.Buffer, rows: int) -> Callable[[int], tuple[int, int] | None]:
+    """Return a function from a row to the range of its characters, or to None for NULL.
+
+    ``head`` has the sections of a packed string chunk without the characters.
+    """
+    parts = SectionReader(head)
+    validity = parts.validity(chunk, rows)
+    is_valid = None if validity is None else bit_reader(validity, 0)
+    indices = offsets = None
+    if chunk.encoding is Encoding.DICTIONARY:
+        indices = parts.unsigned(rows, chunk.width) if chunk.width else np.zeros(rows, np.uint8)
+        offsets = parts.unsigned(chunk.count + 1, 4)
+    elif chunk.width:
+        offsets = parts.unsigned(rows + 1, 4)
+
+    def locate(row: int) -> tuple[int, int] | None:
+        if is_valid is not None and not is_valid(row):
+            return None
+        at = row if indices is None else int(indices[row])
+        return (at * chunk.step, (at + 1) * chunk.step) if offsets is None else (int(offsets[at]), int(offsets[at + 1]))
+
+    return locate
