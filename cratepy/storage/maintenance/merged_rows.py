@@ -82,6 +82,7 @@ def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout) -> Iterat
     count = size = 0
     for source in plan.sources:
         is_alike = source.segment.codec == layout.merge_codec and source.segment.schema.equals(kept_schema)
+        is_alike = is_alike and source.segment.entry.format == layout.segment_format
         for index, block in enumerate(source.segment.blocks):
             live = None if source.deletes is None else live_rows(source.segment, index, source.deletes)
             is_keepable = is_alike and live is None and _fills_half_a_block(block.row_count, block.raw_bytes)

@@ -75,7 +75,16 @@ def write_merged(
     schema = with_subcolumn_fields(merged_schema(plan, layout), layout.subcolumns)
     batches = paced(merged_batches(plan, schema, layout))
     hashes = partial(merged_hashes, plan)
-    entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
+    entry = write_segment(
+        files,
+        directory,
+        number=number,
+        schema=schema,
+        batches=batches,
+        hashes=hashes,
+        layout=layout,
+        codec=layout.merge_codec,
+    )
     return open_segment(files, directory, entry, cache)
 
 

@@ -59,7 +59,13 @@ class NumberColumn:
         "_x_at",
     )
 
-    def __init__(self, data: pa.Buffer, chunks: Sequence[tuple[ColumnChunk, int]], storage_type: pa.DataType, unpack: Callable[[ColumnChunk], pa.Buffer]) -> None:
+    def __init__(
+        self,
+        data: pa.Buffer,
+        chunks: Sequence[tuple[ColumnChunk, int]],
+        storage_type: pa.DataType,
+        unpack: Callable[[ColumnChunk], pa.Buffer],
+    ) -> None:
         """Prepare the column from the mapped file and the (column chunk, row count) of each block.
 
         ``unpack`` returns the bytes of a packed chunk.
@@ -176,7 +182,9 @@ class NumberColumn:
             ends, parts, start = ((blocks[1:] != blocks[:-1]).nonzero()[0] + 1).tolist(), [], 0
             for end in (*ends, len(blocks)):
                 chunk = self._chunks[blocks[start]]
-                parts.append((np.frombuffer(self._unpack(chunk), dtype) if chunk.raw_size else words)[places[start:end]])
+                parts.append(
+                    (np.frombuffer(self._unpack(chunk), dtype) if chunk.raw_size else words)[places[start:end]]
+                )
                 start = end
             chosen: np.ndarray = np.concatenate(parts)
         else:

@@ -277,7 +277,7 @@ def _join_planes(planes: list[np.ndarray]) -> np.ndarray:
             both <<= 8 * low.itemsize
             both |= low
             joined.append(both)
-        planes = joined + [planes[-1].astype(wider)] if len(planes) % 2 else joined
+        planes = [*joined, planes[-1].astype(wider)] if len(planes) % 2 else joined
     return planes[0]
 
 

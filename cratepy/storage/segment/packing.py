@@ -254,7 +254,9 @@ class _Packer:
         frame = width_of(int(values.max()) - low)
         if frame < width:
             values, width = (values - values.dtype.type(low)).astype(f"u{frame or 1}"), frame
-            chunk = msgspec.structs.replace(self._chunk, encoding=Encoding.FRAME, base=low, step=0, width=frame, count=0)
+            chunk = msgspec.structs.replace(
+                self._chunk, encoding=Encoding.FRAME, base=low, step=0, width=frame, count=0
+            )
         else:
             chunk = self._as_plain()
         if not width:

@@ -409,7 +409,9 @@ class Segment:
         if not NumberColumn.supports(storage_type):
             return None
         chunks = [(block.chunks[position], block.row_count) for block in self.blocks]
-        return NumberColumn(self._columns.data, chunks, storage_type, self._columns.unpacked.get), np.zeros(len(self.blocks), dtype=bool)
+        return NumberColumn(self._columns.data, chunks, storage_type, self._columns.unpacked.get), np.zeros(
+            len(self.blocks), dtype=bool
+        )
 
     def _key_source(self) -> str | None:
         """Return the storage name of the numeric key column from which ``_id`` is derived in every block.

@@ -24,8 +24,8 @@ from cratepy.storage.segment.blocks import BEST_COMPRESSION, DEFAULT_CODEC, ID, 
 from cratepy.storage.segment.derived_chunks import find_derived_chunks
 from cratepy.storage.segment.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.segment.encoding import ColumnChunk, encode
-from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.packing import BALANCED, SMALLEST, compress_whole, find_series, is_packed, pack_chunk
+from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.segment import (
     COLUMNS,
     COLUMNS_MAGIC,
@@ -131,9 +131,7 @@ def write_segment(
         column_file.flush()
     finally:
         column_file.close()
-    meta = msgspec.msgpack.encode(
-        SegmentMeta(schema.serialize().to_pybytes(), blocks, codec, True, tuple(runs()))
-    )
+    meta = msgspec.msgpack.encode(SegmentMeta(schema.serialize().to_pybytes(), blocks, codec, True, tuple(runs())))
     sorted_hashes, order = _sorted_with_rows(hashes())
     assert rows == len(order) > 0
     entries = (
@@ -154,7 +152,9 @@ def _sorted_with_rows(hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     return (pairs >> np.uint64(32)).astype(np.uint32), pairs.astype(np.uint32)
 
 
-def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schema, layout: Layout, codec: str) -> list[ColumnChunk]:
+def _write_block(
+    file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schema, layout: Layout, codec: str
+) -> list[ColumnChunk]:
     """Encode and write each column of a block, and return the metadata of the column chunks."""
     derived = find_derived_chunks(batch, schema, layout)
     pack = _choose_packing(batch, layout, codec)
