@@ -1,6 +1,6 @@
-"""Provides the bounded cache that all parts of a node use, and the counters behind ``sys.caches``.
+"""Provides the bounded caches that all parts of a node use, and the counters behind ``sys.caches``.
 
-A hit takes no lock and reorders nothing; it only marks its entry. Eviction removes the oldest entry, except that a
+In a `Cache`, a hit takes no lock and only marks its entry. Eviction removes the oldest entry, except that a
 marked one loses its mark and moves to the end (the second-chance, or CLOCK, algorithm).
 """
 
@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import threading
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum, auto
+from itertools import compress, islice
+from operator import not_
 from typing import Final, Generic, TypeVar
+from zlib import crc32
 
 from cratepy import limits
 from cratepy.records import dataclass
@@ -18,6 +21,8 @@ from cratepy.records import dataclass
 _K = TypeVar("_K")
 _V = TypeVar("_V")
 _T = TypeVar("_T")
+#: The memory of an entry of a `BulkCache` apart from its bytes: two objects, and a slot of a dictionary with gaps.
+_BULK_ENTRY_BYTES: Final = 160
 
 
 class CacheName(StrEnum):
@@ -39,11 +44,13 @@ class CacheName(StrEnum):
     ARROW_SCHEMAS = auto()
     ID_POOLS = auto()
     PASSWORDS = auto()
+    SERIES = auto()
 
     @property
     def unit(self) -> str:
         """What the size of such a cache counts."""
-        return "bytes" if self in (CacheName.COLUMNS, CacheName.COLUMN_INDEXES, CacheName.PATTERNS) else "entries"
+        in_bytes = CacheName.COLUMNS, CacheName.COLUMN_INDEXES, CacheName.PATTERNS, CacheName.SERIES
+        return "bytes" if self in in_bytes else "entries"
 
 
 @dataclass(slots=True)
@@ -145,6 +152,77 @@ class Cache(Generic[_K, _V]):
         """Remove the entries whose keys satisfy ``is_dead``. They do not count as evicted."""
         with self._lock:
             self._grow(-sum(self._entries.pop(key).size for key in list(filter(is_dead, self._entries))))
+
+    def _grow(self, size: int) -> None:
+        self.size += size
+        self._counters.size += size
+
+
+class BulkCache:
+    """Remembers the results of pure functions from bytes to bytes, for callers that look up thousands of keys at once.
+
+    A hit costs one dictionary lookup and marks nothing. Its callers go through their keys in cycles, and a cache that
+    admits every miss has no hit at all once a cycle is larger than it is. A full cache therefore admits only one in
+    ``BULK_CACHE_ADMISSION_STEP`` misses, and evicts its oldest entries for them. The share of hits then approaches the
+    share of the cycle that fits, and keys that are no longer used still leave. Any thread may use the cache.
+    """
+
+    __slots__ = ("_counters", "_entries", "_has_filled", "_lock", "_misses", "size", "size_limit")
+
+    def __init__(self, name: CacheName, size_limit: int) -> None:
+        self.size, self.size_limit = 0, size_limit
+        self._entries: dict[Callable[[bytes], bytes | None], dict[bytes, bytes]] = {}
+        self._has_filled, self._misses = False, 0
+        self._lock = threading.Lock()
+        self._counters = COUNTERS[name]
+        self._counters.size_limit += size_limit
+
+    def __del__(self) -> None:
+        self._counters.size -= self.size
+        self._counters.size_limit -= self.size_limit
+
+    def map(self, function: Callable[[bytes], bytes | None], keys: Sequence[bytes]) -> list[bytes | None]:
+        """Return the function's result for each key. A result that is None or empty is not kept.
+
+        The function itself is part of the key, so it has to be the same object in every call.
+        """
+        values = list(map(self._entries.get(function, {}).get, keys))
+        if all(values):
+            self._counters.hits += len(keys)
+            return values
+        built = {key: function(key) for key in dict.fromkeys(compress(keys, map(not_, values)))}
+        self._counters.hits += len(keys) - len(built)
+        self._counters.misses += len(built)
+        with self._lock:
+            self._admit(self._entries.setdefault(function, {}), built)
+        return list(map(built.get, keys, values))
+
+    def _admit(self, entries: dict[bytes, bytes], built: dict[bytes, bytes | None]) -> None:
+        """Store the new results, or a sample of them if the cache has been full."""
+        offered: Iterable[tuple[bytes, bytes | None]] = built.items()
+        if self._has_filled:
+            # The offset is irregular, so that a cycle of any length offers each of its keys sooner or later.
+            self._misses += 1
+            step = limits.BULK_CACHE_ADMISSION_STEP
+            offered = islice(offered, crc32(self._misses.to_bytes(8, "little")) % step, None, step)
+        for key, value in offered:
+            if not value or key in entries:
+                continue
+            size = _BULK_ENTRY_BYTES + len(key) + len(value)
+            if size > self.size_limit // limits.BULK_CACHE_EVICTED_FRACTION:
+                continue
+            while self.size + size > self.size_limit:
+                self._evict()
+            entries[key] = value
+            self._grow(size)
+
+    def _evict(self) -> None:
+        """Remove the oldest entries of each function. A dictionary is slow at giving up its first keys one by one."""
+        self._has_filled = True
+        for entries in self._entries.values():
+            oldest = list(islice(entries, len(entries) // limits.BULK_CACHE_EVICTED_FRACTION + 1))
+            self._grow(-sum(_BULK_ENTRY_BYTES + len(key) + len(entries.pop(key)) for key in oldest))
+            self._counters.evictions += len(oldest)
 
     def _grow(self, size: int) -> None:
         self.size += size

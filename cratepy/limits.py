@@ -68,6 +68,9 @@ MERGED_EXPRESSION_DEPTH_MAX: Final = 32
 PARAMETERS_MAX: Final = 65_535
 #: The recently used entries that a full cache passes over to make room for one, which bounds the time that it takes.
 CACHE_SECOND_CHANCES_MAX: Final = 256
+#: A full BulkCache admits one in this many new entries, and makes room by evicting its entries divided by this.
+BULK_CACHE_ADMISSION_STEP: Final = 8
+BULK_CACHE_EVICTED_FRACTION: Final = 128
 #: The versions of the catalog whose lookup tables are cached. Nearly all statements use the newest.
 CATALOGS_CACHED_MAX: Final = 2
 #: Statements in a node's plan cache.
@@ -600,9 +603,14 @@ INGEST_TYPE_VARIANTS_MAX: Final = 16
 INGEST_NAME_VARIANTS_MAX: Final = 256
 #: The further statements that look for the wrong row among rows of one key that were merged together and refused.
 INGEST_MERGE_RETRIES_MAX: Final = 64
-#: The parsed series keys that a node keeps, and the longest that it keeps.
-INGEST_CACHED_SERIES_MAX: Final = 32_768
-INGEST_CACHED_SERIES_BYTES_MAX: Final = 512
+#: The node's memory is divided by this for the identities of agents' series, up to a number of bytes.
+INGEST_SERIES_MEMORY_FRACTION: Final = 12
+INGEST_SERIES_CACHE_BYTES_MAX: Final = 1024 * MIB
+#: The encoded labels of a series whose identity is cached.
+INGEST_SERIES_KEY_BYTES_MAX: Final = 8 * KIB
+#: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
+INGEST_PLAIN_BODY_BYTES_MIN: Final = 4 * KIB
+INGEST_PLAIN_RUN_BYTES: Final = 2 * MIB
 #: The rows and the messages of one Arrow stream.
 INGEST_STREAM_ROWS_MAX: Final = 10_000_000
 INGEST_STREAM_MESSAGES_MAX: Final = 10_000

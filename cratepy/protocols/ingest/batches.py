@@ -54,6 +54,16 @@ class TableTemplate:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class FlatRows:
+    """What a decoder knows about rows that hold only scalars and objects of strings. It saves examining each row."""
+
+    #: At least the bytes of the strings and JSON texts of all rows, with a shared one counted for each of its rows.
+    text_bytes: int
+    #: At least the keys that occur in each column of objects. Their JSON texts are spelled as a table stores them.
+    keys: Mapping[str, frozenset[str]]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class TableBatch:
     """Rows for one table. Their columns are matched by name, and converted like those of a Parquet file."""
 
@@ -68,6 +78,7 @@ class TableBatch:
     derived: frozenset[str] = frozenset()
     #: Rearranges the columns for a table that may not follow the template. It runs on a worker thread.
     adapt: Callable[[pa.RecordBatch, TableDefinition], list[AdaptedRows]] | None = None
+    flat: FlatRows | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

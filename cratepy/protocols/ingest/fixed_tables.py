@@ -19,6 +19,7 @@ from cratepy.model.catalog.names import quoted_name
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import (
     PARTITION_COLUMN,
+    FlatRows,
     OnDuplicate,
     Outcome,
     TableBatch,
@@ -74,6 +75,10 @@ class FixedTable:
     derived: frozenset[str] = frozenset()
     on_duplicate: OnDuplicate = OnDuplicate.SKIP
 
+    def find_key(self, keys: TableKeys) -> list[str]:
+        """Return the primary key that the table has or will have, without the partition column."""
+        return [name for name in keys.get(self.name, self.key) if name != PARTITION_COLUMN]
+
     def build_template(self) -> TableTemplate:
         """Return the template from which the table is created if it does not exist."""
         return TableTemplate(
@@ -83,6 +88,17 @@ class FixedTable:
             routing=self.key[0] if self.key else None,
             settings={"mapping.keep_conflicts": True},
         )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ColumnRows:
+    """The valid records of one table as a batch, with the position of each."""
+
+    rows: pa.RecordBatch
+    positions: np.ndarray
+    #: The indexes of the rows that the table would skip although they differ from the first with their key.
+    conflicts: np.ndarray
+    flat: FlatRows | None = None
 
 
 class InvalidRecord(Exception):
@@ -110,20 +126,26 @@ class RecordCollector:
         self._schema = schema
         self._main_name = table_name(schema, main_table.name)
         self._tables: dict[str, tuple[FixedTable, list[Row], list[int]]] = {}
-        self._count = 0
+        self._columns: list[tuple[FixedTable, ColumnRows]] = []
+        #: The records so far, which is the position of the last one.
+        self.count = 0
         self._first_damage: CrateError | None = None
 
     @property
     def is_empty(self) -> bool:
         """Whether no record has been added or refused."""
-        return not self._count
+        return not self.count
 
     def add(self, table: FixedTable, row: Row, own_bytes: int = 0) -> None:
         """Add the next record as a row of the table. ``own_bytes`` is the memory of its unshared JSON and lists."""
         self.allowance.take(_CELL_BYTES * len(row) + own_bytes)
         _, rows, positions = self._tables.get(table.name) or self._tables.setdefault(table.name, (table, [], []))
         rows.append(row)
-        positions.append(self._advance(1))
+        positions.append(self.advance(1))
+
+    def add_columns(self, table: FixedTable, rows: ColumnRows) -> None:
+        """Add all records of a table at once. They have got their positions from :meth:`advance`."""
+        self._columns.append((table, rows))
 
     def refuse(self, error: InvalidRecord, count: int = 1, *, table: FixedTable | None = None) -> None:
         """Count the next records as refused by the table, or by the protocol's main table if theirs is not known."""
@@ -131,41 +153,50 @@ class RecordCollector:
             kind = BodyTooLarge if isinstance(error, OversizedRecord) else BadRequest
             self._first_damage = kind(f"The body has no record that can be read. {error}")
         name = self._main_name if table is None else table_name(self._schema, table.name)
-        self.outcome.refuse(range(self._count + 1, self._advance(count) + 1), BadRequest(str(error)), table=name)
+        self.outcome.refuse(range(self.count + 1, self.advance(count) + 1), BadRequest(str(error)), table=name)
 
     def build_batches(self, keys: TableKeys) -> list[TableBatch]:
         """Return a batch for each table that has rows.
 
         Raises CrateError if there are no rows but malformed records, because the body is then probably something else.
         """
-        if not self._tables and self._first_damage is not None:
+        if not self._tables and not self._columns and self._first_damage is not None:
             raise self._first_damage
-        batches = []
-        for table, rows, positions in self._tables.values():
-            target = table_name(self._schema, table.name)
-            key = [name for name in keys.get(table.name, table.key) if name != PARTITION_COLUMN]
-            if conflicts := _find_conflicts(table, rows, key):
-                reason = f"An earlier record of the request has the same key ({', '.join(key)}) but other values"
-                self.outcome.refuse([positions[index] for index in sorted(conflicts)], BadRequest(reason), table=target)
-                rows[:] = [row for index, row in enumerate(rows) if index not in conflicts]
-                positions[:] = [position for index, position in enumerate(positions) if index not in conflicts]
-            batch = TableBatch(
-                table=target,
-                build_template=table.build_template,
-                rows=_build_batch(table, rows),
-                on_duplicate=table.on_duplicate,
-                positions=np.array(positions),
-                derived=table.derived,
+        built = list(self._columns)
+        for table, rows, numbers in self._tables.values():
+            conflicts = np.array(sorted(_find_conflicts(table, rows, table.find_key(keys))), np.int64)
+            built.append(
+                (table, ColumnRows(rows=_build_batch(table, rows), positions=np.array(numbers), conflicts=conflicts))
             )
-            batches.append(batch)
+        batches = []
+        for table, own in sorted(built, key=lambda entry: entry[1].positions[0]):
+            target, batch, positions = table_name(self._schema, table.name), own.rows, own.positions
+            if len(own.conflicts):
+                key = ", ".join(table.find_key(keys))
+                reason = f"An earlier record of the request has the same key ({key}) but other values"
+                self.outcome.refuse(positions[own.conflicts], BadRequest(reason), table=target)
+                kept = np.delete(np.arange(len(positions)), own.conflicts)
+                batch, positions = batch.take(kept), positions[kept]
+                batch = batch.select([name for name in batch.schema.names if batch[name].null_count < len(kept)])
+            batches.append(
+                TableBatch(
+                    table=target,
+                    build_template=table.build_template,
+                    rows=batch,
+                    on_duplicate=table.on_duplicate,
+                    positions=positions,
+                    derived=table.derived,
+                    flat=own.flat,
+                )
+            )
         return batches
 
-    def _advance(self, count: int) -> int:
-        """Count more records, and return the number of the last one."""
-        self._count += count
-        if self._count > limits.INGEST_RECORDS_MAX:
+    def advance(self, count: int) -> int:
+        """Count more records, and return the position of the last one."""
+        self.count += count
+        if self.count > limits.INGEST_RECORDS_MAX:
             raise BodyTooLarge(f"A request may have {limits.INGEST_RECORDS_MAX:,} records. Send smaller batches.")
-        return self._count
+        return self.count
 
 
 def _find_conflicts(table: FixedTable, rows: list[Row], key: Sequence[str]) -> set[int]:

@@ -16,23 +16,27 @@ import orjson
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.caches import BulkCache
 from cratepy.errors import BadRequest, BodyTooLarge
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, TableDefinition
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import (
     AMBIGUOUS_PERCENT,
     PARTITION_COLUMN,
     AdaptedRows,
+    FlatRows,
     OnDuplicate,
     Outcome,
     TableBatch,
     TableTemplate,
     json_column,
     percent_encode,
-    series_id,
     table_name,
 )
 from cratepy.protocols.ingest.line_protocol import FieldKind, Points, parse_points
+from cratepy.protocols.ingest.line_series import ESCAPE_IN_NAME, ESCAPE_IN_QUESTDB, find_fault, identify_keys
+from cratepy.protocols.ingest.series import NO_CACHE, pack_series, unpack_series
 from cratepy.types.memory_checks import share_of_memory
 
 _TIME, _TAGS, _SERIES, _NANOS = _OWN_COLUMNS = ("time", "tags", "series_id", "time_nanos")
@@ -45,20 +49,15 @@ TEMPLATE: Final = TableTemplate(
 _RESERVED: Final = "|".join((*_OWN_COLUMNS, PARTITION_COLUMN, *SYSTEM_COLUMNS))
 #: What a column's name cannot hold, and the first character of a name that is taken.
 _NOT_IN_COLUMN_NAMES: Final = re.compile(rf"[.\x00]|\[(?=['\d])|{AMBIGUOUS_PERCENT}|\A(?=(?:{_RESERVED})\Z).")
-_COMMA: Final = re.compile(r"(?<!\\),")
-_EQUALS: Final = re.compile(r"(?<!\\)=")
-_ESCAPE_IN_MEASUREMENT: Final = re.compile(r"\\(?=[, ])")
-_ESCAPE_IN_NAME: Final = re.compile(r"\\([, =])")
-_ESCAPE_IN_QUESTDB: Final = re.compile(r"\\(.)", re.DOTALL)
-#: A name or value in QuestDB's dialect, and the separator after it.
-_QUESTDB_PART: Final = re.compile(r"((?:\\.?|[^,=\\]+)*)([,=]|\Z)", re.DOTALL)
+_DERIVED: Final = frozenset((_TAGS, _SERIES, _NANOS))
+_TIME_TYPE: Final = pa.timestamp("us", "UTC")
 #: The memory for one field of one line, whether the line has it or not.
 _CELL_BYTES: Final = 13
 #: Unsigned integers need all 20 digits.
 _UNSIGNED: Final = pa.decimal128(20, 0)
 
-#: A series as its measurement, the JSON text of its tags and its id; or the reason why its key is malformed.
-_Series = tuple[str, bytes, int] | str
+#: Stands in for the series of a malformed line.
+_NO_SERIES: Final = pack_series(0, "", {}, b"{}")
 
 
 def decode_lines(
@@ -69,6 +68,7 @@ def decode_lines(
     now_ns: int,
     is_questdb: bool = False,
     allowance: Allowance | None = None,
+    cache: BulkCache = NO_CACHE,
 ) -> tuple[list[TableBatch], Outcome]:
     """Return the batches for a body, and an outcome with its malformed lines. Raises BodyTooLarge.
 
@@ -86,45 +86,55 @@ def decode_lines(
 
     for fault in points.faults:
         refuse(*fault)
-    parsed, line_series = (
-        list(
-            map(
-                _parse_questdb_series if is_questdb and b"\\" in body else _find_series,
-                points.series.dictionary.to_pylist(),
-            )
-        ),
-        points.series.indices.to_numpy(),
-    )
-    for reason in sorted({one for one in parsed if isinstance(one, str)}):
-        refuse(np.flatnonzero(np.array([one == reason for one in parsed])[line_series]), reason)
+    keys, line_series = points.series.dictionary.to_pylist(), points.series.indices.to_numpy()
+    is_escaped = is_questdb and b"\\" in body
+    found = identify_keys(keys, cache, is_questdb=is_escaped)
+    if not all(found):
+        faults = np.array(
+            ["" if one else find_fault(key, is_questdb=is_escaped) for key, one in zip(keys, found, strict=True)]
+        )
+        for reason in sorted(set(faults.tolist()) - {""}):
+            refuse(np.flatnonzero((faults == reason)[line_series]), reason)
     if not is_good.any():
         return [], outcome
-    names, tags, ids = zip(*(("", b"{}", 0) if isinstance(one, str) else one for one in parsed), strict=True)
-    measurements = pa.array(names, pa.string()).dictionary_encode()
-    tag_texts, line_ids = pa.array(tags, pa.string()), np.array(ids, np.int64)[line_series]
+    identities = [one or _NO_SERIES for one in found]
+    series = unpack_series(identities)
+    measurements, line_ids = series.metrics.dictionary_encode(), series.ids[line_series]
     groups = measurements.indices.to_numpy()[line_series].astype(np.int64) * limits.INGEST_TYPE_VARIANTS_MAX
     refuse(_separate_types(points, groups, line_ids, is_good), "field type conflict with other fields of the request")
-    batches, escape = [], _ESCAPE_IN_QUESTDB if is_questdb else _ESCAPE_IN_NAME
+    batches, escape = [], ESCAPE_IN_QUESTDB if is_questdb else ESCAPE_IN_NAME
     for lines, fields in _gather_columns(points, groups, is_good, escape, allowance or Allowance()):
         used, indices = np.unique(line_series[lines], return_inverse=True)
+        own = series if len(used) == len(identities) else unpack_series([identities[one] for one in used.tolist()])
         micros, nanos = np.divmod(points.times[lines], 1000)
         columns = {
-            _TIME: pa.array(micros).view(pa.timestamp("us", "UTC")),
-            _TAGS: json_column(tag_texts.take(used), indices.astype(np.int32)),
+            _TIME: pa.array(micros).view(_TIME_TYPE),
+            _TAGS: json_column(own.labels, indices.astype(np.int32)),
             _SERIES: pa.array(line_ids[lines]),
             _NANOS: pa.array(nanos.astype(np.int16)),
         }
-        batch = TableBatch(
-            table=table_name(schema, names[used[0]]),
-            build_template=lambda: TEMPLATE,
-            rows=pa.record_batch(columns | fields),
-            on_duplicate=OnDuplicate.MERGE,
-            positions=points.numbers[lines],
-            derived=frozenset((_TAGS, _SERIES, _NANOS)),
-            adapt=_adapt_to_table,
-        )
-        batches.append(batch)
+        # The tags of a row are within its series' texts, and its strings within its line.
+        text_bytes = int(own.text_bytes[indices].sum())
+        if FieldKind.STRING in points.values:
+            text_bytes += int((points.ends[lines] - points.starts[lines]).sum())
+        flat = FlatRows(text_bytes=text_bytes, keys={_TAGS: own.names})
+        table = table_name(schema, own.metrics[0].as_py())
+        batches.append(_make_batch(table, pa.record_batch(columns | fields), points.numbers[lines], flat))
     return batches, outcome
+
+
+def _make_batch(table: RelationName, rows: pa.RecordBatch, numbers: np.ndarray, flat: FlatRows) -> TableBatch:
+    """Return the batch for the lines with these numbers."""
+    return TableBatch(
+        table=table,
+        build_template=lambda: TEMPLATE,
+        rows=rows,
+        on_duplicate=OnDuplicate.MERGE,
+        positions=numbers,
+        derived=_DERIVED,
+        adapt=_adapt_to_table,
+        flat=flat,
+    )
 
 
 def _quote_line(body: bytes, numbers: np.ndarray, starts: np.ndarray, ends: np.ndarray, number: int) -> str:
@@ -132,55 +142,6 @@ def _quote_line(body: bytes, numbers: np.ndarray, starts: np.ndarray, ends: np.n
     index = np.searchsorted(numbers, number)
     end = min(ends[index], starts[index] + 4 * limits.INGEST_ERROR_CHARS_MAX + 1)
     return body[starts[index] : end].decode(errors="backslashreplace")
-
-
-# --- series ----------------------------------------------------------------------------------------------------------
-
-
-def _find_series(key: bytes) -> _Series:
-    """Return the series of a key. Agents send the same ones again and again, so short keys are cached."""
-    return _parse_cached_series(key) if len(key) <= limits.INGEST_CACHED_SERIES_BYTES_MAX else _parse_series(key)
-
-
-def _parse_series(key: bytes) -> _Series:
-    """Parse the measurement and the tags of a line."""
-    text = key.decode(errors="replace")
-    if "\\" in text:
-        measurement, *parts = _COMMA.split(text)
-        measurement = _ESCAPE_IN_MEASUREMENT.sub("", measurement)
-        pairs = [[_ESCAPE_IN_NAME.sub(r"\1", name) for name in _EQUALS.split(part)] for part in parts]
-    else:
-        measurement, *parts = text.split(",")
-        pairs = [part.split("=") for part in parts]
-    return _identify_series(measurement, pairs)
-
-
-def _parse_questdb_series(key: bytes) -> _Series:
-    """Parse the measurement and the tags of a line in which a backslash escapes any character."""
-    groups: list[list[str]] = [[]]
-    for part in _QUESTDB_PART.finditer(key.decode(errors="replace")):
-        groups[-1].append(_ESCAPE_IN_QUESTDB.sub(r"\1", part[1]))
-        if not part[2]:
-            break
-        if part[2] == ",":
-            groups.append([])
-    return _identify_series("=".join(groups[0]), groups[1:])
-
-
-def _identify_series(measurement: str, pairs: list[list[str]]) -> _Series:
-    """Return the series with these tags, or the reason why they are malformed."""
-    if not measurement:
-        return "missing measurement"
-    if not all(len(pair) == 2 and pair[0] and pair[1] for pair in pairs):
-        return "a tag is not key=value"
-    tags = dict(pairs)
-    if len(tags) < len(pairs):
-        return "duplicate tags"
-    canonical = orjson.dumps(tags, option=orjson.OPT_SORT_KEYS)
-    return measurement, bytes(memoryview(canonical)), series_id(canonical)  # The copy drops orjson's spare capacity.
-
-
-_parse_cached_series: Final = functools.lru_cache(limits.INGEST_CACHED_SERIES_MAX)(_parse_series)
 
 
 # --- fields ----------------------------------------------------------------------------------------------------------

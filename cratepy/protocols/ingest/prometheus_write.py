@@ -1,22 +1,24 @@
 """Decodes a request of Prometheus' remote write into rows for samples, native histograms, exemplars and metadata.
 
-The sources are the "Prometheus Remote-Write" specifications 1.0 and 2.0. As in Prometheus, the order of labels does not
-matter, and a label with an empty value is the same as no label. Both versions give the same rows and series ids.
+The sources are the "Prometheus Remote-Write" specifications 1.0 and 2.0. Both versions give the same rows and series
+ids. ``prometheus_plain`` decodes the usual series as arrays, and the protobuf library parses all other parts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.caches import BulkCache
 from cratepy.errors import BodyTooLarge
 from cratepy.protocols.http.requests import BodyRefused, Refusal
 from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import OnDuplicate, Outcome, TableBatch, series_id, shorten
+from cratepy.protocols.ingest.batches import OnDuplicate, Outcome, TableBatch, series_id
 from cratepy.protocols.ingest.fixed_tables import (
     BIGINT,
     BOOLEAN,
@@ -38,15 +40,18 @@ from cratepy.protocols.ingest.fixed_tables import (
     name_enum,
 )
 from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING
-from cratepy.protocols.ingest.message_reader import MessageReader, check_kind
+from cratepy.protocols.ingest.message_reader import MessageReader, Unparsed, check_kind
+from cratepy.protocols.ingest.prometheus_labels import identify_series, pair_labels, read_labels
 from cratepy.protocols.ingest.prometheus_messages import (
-    NAME_LABEL,
     TIME_MS_MAX,
     TIME_MS_MIN,
     WriteRequest,
     WriteRequestV2,
     is_stale,
 )
+from cratepy.protocols.ingest.prometheus_plain import PlainReader, PlainSeries, open_plain
+from cratepy.protocols.ingest.prometheus_samples import SampleCollector
+from cratepy.protocols.ingest.series import NO_CACHE, unpack_one_series, unpack_series
 
 _SERIES: Final = {"time": TIME, "metric": TEXT, "labels": OBJECT, "series_id": BIGINT}
 _INDEXES: Final = ColumnType("BIGINT[]", pa.list_(pa.int64()))
@@ -109,7 +114,13 @@ _ReadLabels = Callable[[Any], dict[str, str]]
 
 
 def decode_write_request(
-    body: bytes, *, schema: str, version: int = 1, allowance: Allowance | None = None, keys: TableKeys | None = None
+    body: bytes,
+    *,
+    schema: str,
+    version: int = 1,
+    allowance: Allowance | None = None,
+    keys: TableKeys | None = None,
+    cache: BulkCache = NO_CACHE,
 ) -> tuple[list[TableBatch], Outcome]:
     """Return the batches for the tables of the schema, and an outcome that counts the invalid records.
 
@@ -118,51 +129,148 @@ def decode_write_request(
     """
     records = RecordCollector(schema, SAMPLES, allowance or Allowance())
     reader = MessageReader(WriteRequest if version == 1 else WriteRequestV2, body, allowance=records.allowance)
-    (_add_version_1 if version == 1 else _add_version_2)(reader, records)
+    decoder, plain = _Decoder(reader, records, cache), open_plain(body, version=version, allowance=records.allowance)
+    (decoder.add_version_1 if version == 1 else decoder.add_version_2)(plain)
+    if (samples := decoder.samples.build(SAMPLES.find_key(keys or {}))) is not None:
+        records.add_columns(SAMPLES, samples)
     if reader.has_repaired:
         records.outcome.warnings.append(REPAIR_WARNING)
     return records.build_batches(keys or {}), records.outcome
 
 
-def _add_version_1(reader: MessageReader, records: RecordCollector) -> None:
-    for part in reader.open(reader.root, "timeseries", "metadata", "series_of_version_2")[1]:
-        if isinstance(part, bytes):
-            raise BodyRefused(Refusal(415, "The body is of remote write 2.0, but its Content-Type does not say so"))
-        try:
-            message = reader.parse(part)
-            if message.DESCRIPTOR is _METADATA_DESCRIPTOR:
-                check_kind(message)
-                kind = name_enum(message.type, _METRIC_TYPES)
-                records.add(
-                    METADATA,
-                    {"metric": message.metric_family_name, "type": kind, "help": message.help, "unit": message.unit},
-                )
-            else:
-                _add_series(message, _read_labels, records, start_ms=0)
-        except InvalidRecord as error:
-            records.refuse(error)
+class _Decoder:
+    """Adds the parts of one request to its records: the plain series in arrays, and the others one by one."""
 
+    def __init__(self, reader: MessageReader, records: RecordCollector, cache: BulkCache) -> None:
+        self.samples = SampleCollector(records.allowance)
+        self._reader, self._records, self._cache = reader, records, cache
+        self._symbols = _Symbols(records.allowance)
+        #: The last metadata of each metric in version 2.0, with numbers that order the series that have given it.
+        self._metadata: dict[str, tuple[tuple[int, int], Row]] = {}
 
-def _add_version_2(reader: MessageReader, records: RecordCollector) -> None:
-    # The symbols may follow the series that refer to them.
-    symbols = _Symbols(records.allowance)
-    for symbol in reader.list_values(reader.root, "symbols"):
-        symbols.add(reader.decode_text(symbol))
-    metadata: dict[str, Row] = {}
-    for part in reader.open(reader.root, "timeseries", "symbols", *_OF_VERSION_1)[1]:
-        if isinstance(part, bytes):
-            continue
+    def add_version_1(self, plain: PlainReader | None) -> None:
+        """Add all records of a request of version 1.0."""
+        reader, records = self._reader, self._records
+        names = "timeseries", "metadata", "series_of_version_2"
+        for part in reader.open(reader.root, *names)[1] if plain is None else self._add_plain(plain):
+            if isinstance(part, bytes):
+                raise BodyRefused(Refusal(415, "The body is of remote write 2.0, but its Content-Type does not say so"))
+            try:
+                message = reader.parse(part)
+                if message.DESCRIPTOR is _METADATA_DESCRIPTOR:
+                    check_kind(message)
+                    name, kind = message.metric_family_name, name_enum(message.type, _METRIC_TYPES)
+                    records.add(METADATA, {"metric": name, "type": kind, "help": message.help, "unit": message.unit})
+                else:
+                    self._add_series(message, read_labels, start_ms=0)
+            except InvalidRecord as error:
+                records.refuse(error)
+
+    def add_version_2(self, plain: PlainReader | None) -> None:
+        """Add all records of a request of version 2.0."""
+        reader, records, symbols = self._reader, self._records, self._symbols
+        # The symbols may follow the series that refer to them.
+        for symbol in reader.list_values(reader.root, "symbols") if plain is None else plain.list_symbols():
+            symbols.add(reader.decode_text(symbol))
+        names = "timeseries", "symbols", *_OF_VERSION_1
+        for part in reader.open(reader.root, *names)[1] if plain is None else self._add_plain(plain):
+            if isinstance(part, bytes):
+                continue
+            try:
+                series = reader.parse(part)
+                if metric := self._add_series(series, symbols.read_labels, start_ms=series.created_timestamp):
+                    given = series.metadata.type, series.metadata.help_ref, series.metadata.unit_ref
+                    self._add_metadata(metric, given, (records.count, 1), is_native=bool(series.histograms))
+            except InvalidRecord as error:
+                records.refuse(error)
+        if records.is_empty and any(value for name in _OF_VERSION_1 for value in reader.list_values(reader.root, name)):
+            raise BodyRefused(Refusal(415, "The body is of remote write 1.0, but its Content-Type says 2.0"))
+        for metric in sorted(self._metadata):
+            records.add(METADATA, self._metadata[metric][1])
+
+    def _add_plain(self, plain: PlainReader) -> Iterator[Unparsed]:
+        """Add the plain series, and yield each other part when it is its turn to get positions for its records."""
+        records = self._records
+        for run in plain.read(self._cache, self._symbols.count_expanded):
+            first, totals, counted = records.count + 1, np.cumsum(run.counts), 0
+            other_counts = np.zeros_like(totals)
+            for index, part in run.others:
+                before = records.advance(int(totals[index]) - counted)
+                yield part
+                other_counts[index], counted = records.count - before, int(totals[index])
+            records.advance(int(totals[-1]) - counted)
+            if run.identities:
+                counts = run.counts[run.counts > 0]
+                series = np.repeat(np.arange(len(counts)) + self.samples.add_series(run.identities), counts)
+                positions = np.arange(first, first + totals[-1]) + np.repeat(np.cumsum(other_counts), run.counts)
+                self.samples.extend(run.samples, series=series, positions=positions)
+                if run.metadata.any():
+                    self._add_plain_metadata(run, positions[np.cumsum(counts) - 1])
+
+    def _add_plain_metadata(self, run: PlainSeries, positions: np.ndarray) -> None:
+        """Add the metadata of the last series of each metric that has any. ``positions`` orders the series."""
+        series = unpack_series(run.identities)
+        metrics = series.metrics.dictionary_encode()
+        given = np.flatnonzero(run.metadata.any(axis=0) & series.has_metric)
+        # The type decides which metric the metadata is for.
+        pairs = run.metadata[0, given] * len(metrics.dictionary) + metrics.indices.to_numpy()[given]
+        last = given[::-1][np.unique(pairs[::-1], return_index=True)[1]]
+        found = series.metrics.take(last).to_pylist(), run.metadata[:, last].T.tolist(), positions[last].tolist()
+        for metric, metadata, position in zip(*found, strict=True):
+            self._add_metadata(metric, metadata, (position, 0), is_native=False)
+
+    def _add_metadata(self, metric: str, given: Sequence[int], order: tuple[int, int], *, is_native: bool) -> None:
+        """Keep the type, help and unit that a series of version 2.0 gives for its metric. Raises InvalidRecord."""
+        if not any(given):
+            return
+        kind, (text, unit) = name_enum(given[0], _METRIC_TYPES), self._symbols.look_up(given[1:])
+        if kind in _SUFFIXES and not is_native and metric.endswith(_SUFFIXES[kind]):
+            metric = metric.rpartition("_")[0]
+        if metric not in self._metadata or self._metadata[metric][0] <= order:
+            self._metadata[metric] = order, {"metric": metric, "type": kind, "help": text, "unit": unit}
+
+    def _add_series(self, series: Any, read_labels: _ReadLabels, *, start_ms: int) -> str | None:
+        """Add the records of a series, and return its metric if it has one. Raises MalformedRecord if it is none."""
+        # A slice of a repeated field is a list, which is faster to iterate over.
+        records, samples, histograms = self._records, series.samples[:], series.histograms[:]
+        exemplars = series.exemplars[:]
         try:
-            series = reader.parse(part)
-            metric = _add_series(series, symbols.read_labels, records, start_ms=series.created_timestamp)
-            if metric is not None and (row := _convert_metadata(series, metric, symbols)) is not None:
-                metadata[row["metric"]] = row
+            identity = identify_series(read_labels(series))
         except InvalidRecord as error:
-            records.refuse(error)
-    if records.is_empty and any(value for name in _OF_VERSION_1 for value in reader.list_values(reader.root, name)):
-        raise BodyRefused(Refusal(415, "The body is of remote write 1.0, but its Content-Type says 2.0"))
-    for row in metadata.values():
-        records.add(METADATA, row)
+            check_kind(series)
+            records.allowance.take(_SYMBOL_BYTES)  # This bounds the series that have no records.
+            records.refuse(error, len(samples) + len(histograms) + len(exemplars))
+            return None
+        own_id, name, _, text = unpack_one_series(identity)
+        shared, index = {"metric": name.decode() or None, "labels": text, "series_id": own_id}, None
+        if histograms or exemplars or not samples:
+            records.allowance.take(JSON_FACTOR * len(identity) + _SYMBOL_BYTES)
+        for sample in samples:
+            try:
+                time_ms, own_start_ms = _read_times(sample, start_ms)
+            except InvalidRecord as error:
+                records.refuse(error)
+                continue
+            index = self.samples.add_series([identity]) if index is None else index
+            position = records.advance(1)
+            self.samples.add(sample.value, time_ms=time_ms, start_ms=own_start_ms, series=index, position=position)
+        for histogram in histograms:
+            try:
+                time_ms, own_start_ms = _read_times(histogram, start_ms)
+                times = {"time": time_ms * 1000, "start_time": own_start_ms * 1000 or None}
+                row = {**shared, **times, **_convert_histogram(histogram)}
+                elements = sum(len(one) + 2 for one in row.values() if isinstance(one, list))
+                records.add(HISTOGRAMS, row, ELEMENT_BYTES * elements)
+            except InvalidRecord as error:
+                records.refuse(error, table=HISTOGRAMS)
+        for exemplar in exemplars:
+            try:
+                time_us = _check_time(exemplar.timestamp) * 1000
+                row = {**shared, "time": time_us, **_convert_exemplar(exemplar, read_labels)}
+                records.add(EXEMPLARS, row, JSON_FACTOR * len(row["exemplar_labels"]))
+            except InvalidRecord as error:
+                records.refuse(error, table=EXEMPLARS)
+        return name.decode() or None
 
 
 class _Symbols:
@@ -188,101 +296,32 @@ class _Symbols:
     def read_labels(self, message: Any) -> dict[str, str]:
         """Return the labels of a series or an exemplar that have a value. Raises InvalidRecord or CrateError."""
         texts = self.look_up(message.labels_refs[:])
-        if len(texts) % 2:
-            raise InvalidRecord("The references to the names and values of labels are not pairs")
-        # One long symbol can be the value of very many labels. JSON takes at most six bytes for a character.
         size = sum(map(len, texts))
+        self.count_expanded(size)
+        self._allowance.check(18 * size)  # JSON takes at most six bytes for a character, and is copied twice.
+        return pair_labels(texts)
+
+    def count_expanded(self, size: int) -> None:
+        """Count the size of labels, of which very many can share one long symbol. Raises BodyTooLarge."""
         self._expanded_bytes += size
         if self._expanded_bytes > limits.INGEST_EXPANDED_BYTES_MAX // 4:
             raise BodyTooLarge(
                 f"The labels have more than {limits.INGEST_EXPANDED_BYTES_MAX // 4:,} characters. Send smaller batches."
             )
-        self._allowance.check(12 * size)
-        names = texts[::2]
-        return _check_labels(dict(zip(names, texts[1::2], strict=True)), len(names), lambda: names)
 
 
-def _convert_metadata(series: Any, metric: str, symbols: _Symbols) -> Row | None:
-    """Return the metadata that a series of version 2.0 gives for its metric, if any. Raises InvalidRecord."""
-    given = series.metadata
-    number, references = given.type, (given.help_ref, given.unit_ref)
-    if not number and not any(references):
-        return None
-    kind, (text, unit) = name_enum(number, _METRIC_TYPES), symbols.look_up(references)
-    if kind in _SUFFIXES and not series.histograms and metric.endswith(_SUFFIXES[kind]):
-        metric = metric.rpartition("_")[0]
-    return {"metric": metric, "type": kind, "help": text, "unit": unit}
-
-
-def _add_series(series: Any, read_labels: _ReadLabels, records: RecordCollector, *, start_ms: int) -> str | None:
-    """Add the records of a series, and return its metric if it has one. Raises MalformedRecord if it is no series."""
-    # A slice of a repeated field is a list, which is faster to iterate over.
-    samples, histograms, exemplars = series.samples[:], series.histograms[:], series.exemplars[:]
-    try:
-        if not (labels := read_labels(series)):
-            raise InvalidRecord("The series has no labels")
-    except InvalidRecord as error:
-        check_kind(series)
-        records.allowance.take(_SYMBOL_BYTES)  # This bounds the series that have no records.
-        records.refuse(error, len(samples) + len(histograms) + len(exemplars))
-        return None
-    metric = labels.pop(NAME_LABEL, None)
-    text = encode_json(labels)
-    records.allowance.take(JSON_FACTOR * (len(text) + len(metric or "")) + _SYMBOL_BYTES)
-    shared = {"metric": metric, "labels": text, "series_id": series_id(encode_json(metric) + text)}
-    for sample in samples:
-        try:
-            value = sample.value
-            records.add(
-                SAMPLES, {**shared, **_convert_times(sample, start_ms), "value": value, "is_stale": is_stale(value)}
-            )
-        except InvalidRecord as error:
-            records.refuse(error)
-    for histogram in histograms:
-        try:
-            row = {**shared, **_convert_times(histogram, start_ms), **_convert_histogram(histogram)}
-            records.add(
-                HISTOGRAMS, row, ELEMENT_BYTES * sum(len(one) + 2 for one in row.values() if isinstance(one, list))
-            )
-        except InvalidRecord as error:
-            records.refuse(error, table=HISTOGRAMS)
-    for exemplar in exemplars:
-        try:
-            row = {**shared, "time": _convert_time(exemplar.timestamp), **_convert_exemplar(exemplar, read_labels)}
-            records.add(EXEMPLARS, row, JSON_FACTOR * len(row["exemplar_labels"]))
-        except InvalidRecord as error:
-            records.refuse(error, table=EXEMPLARS)
-    return metric
-
-
-def _read_labels(message: Any) -> dict[str, str]:
-    """Return the labels of a series or an exemplar of version 1.0 that have a value. Raises InvalidRecord."""
-    pairs = message.labels[:]
-    return _check_labels({pair.name: pair.value for pair in pairs}, len(pairs), lambda: [pair.name for pair in pairs])
-
-
-def _check_labels(labels: dict[str, str], count: int, list_names: Callable[[], list[str]]) -> dict[str, str]:
-    """Return the labels that have a value. Raises InvalidRecord if a name is empty, or ``count`` shows a repetition."""
-    if len(labels) < count or "" in labels:
-        names = [shorten(name) for name in list_names()[: limits.INGEST_ERRORS_MAX]]
-        raise InvalidRecord(f"The name of a label is empty or repeated in {names}")
-    return labels if all(labels.values()) else {name: value for name, value in labels.items() if value}
-
-
-def _convert_times(message: Any, series_start_ms: int) -> Row:
-    """Return the time of a sample or a histogram, and its start if it has one. Raises InvalidRecord."""
+def _read_times(message: Any, series_start_ms: int) -> tuple[int, int]:
+    """Return the time of a sample or a histogram, and its start or 0. Raises InvalidRecord."""
     if not (time_ms := message.timestamp):
         check_kind(message)
-    if start_ms := message.start_timestamp or series_start_ms:
-        return {"time": _convert_time(time_ms), "start_time": _convert_time(start_ms)}
-    return {"time": _convert_time(time_ms)}
+    return _check_time(time_ms), _check_time(message.start_timestamp or series_start_ms)
 
 
-def _convert_time(time_ms: int) -> int:
-    """Return a timestamp in microseconds. Raises InvalidRecord."""
+def _check_time(time_ms: int) -> int:
+    """Return a timestamp if it can be stored. Raises InvalidRecord."""
     if not TIME_MS_MIN <= time_ms <= TIME_MS_MAX:
         raise InvalidRecord(f"The timestamp {time_ms} is not in the years 1 to 9999, counted in milliseconds")
-    return time_ms * 1000
+    return time_ms
 
 
 def _convert_exemplar(exemplar: Any, read_labels: _ReadLabels) -> Row:

@@ -24,6 +24,7 @@ import numpy as np
 import trio
 
 from cratepy import limits, machine
+from cratepy.caches import BulkCache, CacheName
 from cratepy.errors import CrateError, TooManyRequests
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.http.requests import Request
@@ -55,6 +56,11 @@ class IngestLoad:
         )
         self.work = MemoryPool(
             share_of_memory(limits.INGEST_WORK_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full
+        )
+        #: The identities of the series that agents send. See ``protocols.ingest.series``.
+        self.series = BulkCache(
+            CacheName.SERIES,
+            share_of_memory(limits.INGEST_SERIES_MEMORY_FRACTION, limits.INGEST_SERIES_CACHE_BYTES_MAX),
         )
         #: Requests get their memory for work in the order in which they ask, so that a large one is not starved.
         self.work_queue = trio.StrictFIFOLock()

@@ -89,6 +89,7 @@ async def _write(call: Call) -> Reply:
             now_ns=now_us * 1000,
             is_questdb=is_questdb,
             allowance=call.allowance,
+            cache=call.load.series,
         )
 
     batches, outcome = await call.decode(decode)

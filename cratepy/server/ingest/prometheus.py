@@ -39,7 +39,9 @@ async def _write(call: Call) -> Reply:
     def decode(body: bytes) -> tuple[list[TableBatch], Outcome]:
         from cratepy.protocols.ingest.prometheus_write import decode_write_request
 
-        return decode_write_request(body, schema=schema, version=version, allowance=call.allowance, keys=keys)
+        return decode_write_request(
+            body, schema=schema, version=version, allowance=call.allowance, keys=keys, cache=call.load.series
+        )
 
     batches, outcome = await call.decode(decode, predict=None)
     await call.write(batches, outcome)

@@ -1,0 +1,190 @@
+"""Finds the fields of many encoded protobuf messages at once, as arrays of their positions.
+
+Only the usual spelling is read: tags of one byte, and varints of up to eight. A message with anything else is reported
+as irregular, and its caller leaves it to the protobuf library, which alone decides whether it is damaged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.records import dataclass
+from cratepy.types import lazy_compute as pc
+
+_VARINT, _FIXED64, _LENGTH_DELIMITED = 0, 1, 2
+#: The size of a field that cannot be read. It leads beyond the end of any message.
+_BEYOND: Final = 2**57
+_HIGH_BITS: Final = np.uint64(0x8080808080808080)
+#: With fewer messages than this, a step through all of them with NumPy costs more than a loop over them.
+_STEP_MESSAGES_MIN: Final = 64
+#: The memory for a field of the body, in all arrays that describe it.
+_FIELD_BYTES: Final = 64
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Fields:
+    """The fields of some messages, in the order of their positions."""
+
+    tags: np.ndarray
+    starts: np.ndarray
+    ends: np.ndarray
+    #: The index of each field's message.
+    owners: np.ndarray
+
+
+class WireBytes:
+    """Encoded messages. The ranges that its methods take are ascending, and do not overlap."""
+
+    def __init__(self, body: bytes) -> None:
+        # The padding lets a word be read at any position of a field that is cut off.
+        self.body = body + bytes(24)
+        self._size = len(body)
+        self._bytes = np.frombuffer(self.body, np.uint8)
+        self._words: np.ndarray = np.ndarray((len(self.body) - 7,), "<u8", self.body, strides=(1,))
+
+    def list_fields(self, allowance: Allowance) -> Fields | None:
+        """Return the fields of the body as one message, or None if it is irregular or has too many."""
+        pieces, count, at = [], 0, 0
+        while at < self._size and count <= limits.INGEST_MESSAGE_FIELDS_MAX:
+            found: list[int] = []
+            at = self._follow(at, min(at + limits.INGEST_PARSE_RUN_BYTES, self._size), found)
+            allowance.take(_FIELD_BYTES * len(found))
+            pieces.append(np.array(found, np.int64))
+            count += len(found)
+        if at != self._size or not 0 < count <= limits.INGEST_MESSAGE_FIELDS_MAX:
+            return None
+        bounds = np.concatenate([*pieces, [at]])
+        starts = bounds[:-1]
+        return Fields(tags=self._bytes[starts], starts=starts, ends=bounds[1:], owners=np.zeros(count, np.int64))
+
+    def split_messages(self, starts: np.ndarray, ends: np.ndarray) -> tuple[Fields, np.ndarray]:
+        """Return the fields of at least one message, and a mask of the regular messages. The others have no fields."""
+        last, pieces = starts.copy(), []
+        active = np.flatnonzero(starts < ends)
+        at, end = starts[active], ends[active]
+        while len(active) >= _STEP_MESSAGES_MIN:
+            pieces.append(at)
+            at = at + self._measure_fields(at)
+            if not (goes_on := at < end).all():
+                last[active] = at
+                active, at, end = active[goes_on], at[goes_on], end[goes_on]
+        found: list[int] = []
+        last[active] = [self._follow(*bounds, found) for bounds in zip(at.tolist(), end.tolist(), strict=True)]
+        positions = np.sort(np.concatenate([*pieces, np.array(found, np.int64)]).astype(np.int32)).astype(np.int64)
+        counts, is_regular = np.diff(np.searchsorted(positions, starts), append=len(positions)), last == ends
+        if not is_regular.all():
+            positions, counts = positions[np.repeat(is_regular, counts)], counts * is_regular
+        field_ends = np.empty_like(positions)
+        field_ends[:-1] = positions[1:]
+        field_ends[np.cumsum(counts)[counts > 0] - 1] = ends[counts > 0]
+        owners = np.repeat(np.arange(len(starts)), counts)
+        return Fields(tags=self._bytes[positions], starts=positions, ends=field_ends, owners=owners), is_regular
+
+    def find_contents(self, starts: np.ndarray) -> np.ndarray:
+        """Return where the contents of the length-delimited fields at these positions start."""
+        contents = starts + 2
+        while (goes_on := self._bytes[contents - 1] > 0x7F).any():
+            contents += goes_on
+        return contents
+
+    def read_scalars(self, starts: np.ndarray, ends: np.ndarray, tags: Sequence[int]) -> tuple[np.ndarray, np.ndarray]:
+        """Read messages of varints and doubles, whose fields have these tags.
+
+        Return a row of integers for each tag, with the bits of a double and 0 for a missing field, and a mask of the
+        regular messages. The last value of a repeated field counts.
+        """
+        values, last = np.zeros((len(tags), len(starts)), np.int64), starts.copy()
+        active = np.flatnonzero(starts < ends)
+        for _ in tags:
+            at = last[active]
+            found = self._bytes[at]
+            last[active] = _BEYOND
+            for row, tag in zip(values, tags, strict=True):
+                if len(own := np.flatnonzero(found == tag)):
+                    content, messages = at[own] + 1, active[own]
+                    if tag & 7 == _FIXED64:
+                        row[messages], last[messages] = self._words[content].view(np.int64), content + 8
+                    else:
+                        row[messages], sizes = self.read_varints(content)
+                        last[messages] = content + sizes
+            if not len(active := np.flatnonzero(last < ends)):
+                break
+        return values, last == ends
+
+    def read_varints(self, starts: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return the varints at these positions and their sizes. One that is too long has a huge size."""
+        words = self._words[starts]
+        stops = ~words & _HIGH_BITS
+        mask = stops ^ (stops - np.uint64(1))
+        values = (words & mask & ~_HIGH_BITS).view(np.int64)
+        values = values & 0x007F007F007F007F | (values & 0x7F007F007F007F00) >> 1
+        values = values & 0x00003FFF00003FFF | (values & 0x3FFF00003FFF0000) >> 2
+        values = values & 0x000000000FFFFFFF | (values & 0x0FFFFFFF00000000) >> 4
+        return values, np.where(stops, np.bitwise_count(mask).astype(np.int64) >> 3, _BEYOND)
+
+    def read_packed(self, starts: np.ndarray, ends: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Read packed varints. Return all of them, with -1 for one of more than three bytes, and each range's count.
+
+        A range that ends within a varint has none.
+        """
+        ends = np.where(self._bytes[ends - 1] > 0x7F, starts, ends)
+        _, offsets, contents = self.slice(starts, ends).buffers()
+        bounds = np.frombuffer(offsets, np.int64, len(starts) + 1)
+        data = np.frombuffer(contents or b"", np.uint8, bounds[-1])
+        stops = np.flatnonzero(data <= 0x7F)
+        values, longer = data[stops].astype(np.int64), np.flatnonzero(data[stops - 1] > 0x7F)
+        for back in (1, 2):
+            at = stops[longer] - back
+            values[longer] = values[longer] << 7 | data[at] & 0x7F
+            longer = longer[data[at - 1] > 0x7F]
+        values[longer] = -1
+        return values, np.diff(np.searchsorted(stops, bounds))
+
+    def slice(self, starts: np.ndarray, ends: np.ndarray) -> pa.LargeBinaryArray:
+        """Return the bytes of the ranges."""
+        offsets: np.ndarray = np.zeros(2 * len(starts) + 1, np.int64)
+        offsets[1::2], offsets[2::2] = starts, ends
+        buffers = [None, pa.py_buffer(offsets), pa.py_buffer(self.body)]
+        with_gaps = pa.Array.from_buffers(pa.large_binary(), 2 * len(starts), buffers)
+        return pc.take(with_gaps, np.arange(1, 2 * len(starts), 2), boundscheck=False)
+
+    def _measure_fields(self, starts: np.ndarray) -> np.ndarray:
+        """Return the sizes of the fields at these positions."""
+        tags, lengths = self._bytes[starts], self._bytes[starts + 1]
+        sizes = lengths.astype(np.int64) + 2
+        if len(rare := np.flatnonzero(tags & 0x87 ^ _LENGTH_DELIMITED | lengths & 0x80)):
+            (values, varint_sizes), kinds = self.read_varints(starts[rare] + 1), tags[rare] & 0x87
+            has_length = (kinds == _LENGTH_DELIMITED) & (varint_sizes <= 4)
+            sizes[rare] = 1 + varint_sizes + np.where(has_length, values, np.where(kinds == _VARINT, 0, _BEYOND))
+        return sizes
+
+    def _follow(self, at: int, end: int, starts: list[int]) -> int:
+        """Append the positions of the fields that start from ``at`` up to ``end``. Return where the last one ends."""
+        body, append = self.body, starts.append
+        while at < end:
+            append(at)
+            if body[at] & 0x87 != _LENGTH_DELIMITED:
+                at += self._measure_field(at)
+            elif (length := body[at + 1]) <= 0x7F:
+                at += length + 2
+            elif (high := body[at + 2]) <= 0x7F:
+                at += length + (high << 7) - 125
+            else:
+                at += self._measure_field(at)
+        return at
+
+    def _measure_field(self, start: int) -> int:
+        """Return the size of the field at a position, as :meth:`_measure_fields` does."""
+        kind, value = self.body[start] & 0x87, 0
+        for index in range({_VARINT: 8, _LENGTH_DELIMITED: 4}.get(kind, 0)):
+            byte = self.body[start + 1 + index]
+            value |= (byte & 0x7F) << 7 * index
+            if byte <= 0x7F:
+                return index + 2 + (value if kind == _LENGTH_DELIMITED else 0)
+        return _BEYOND
