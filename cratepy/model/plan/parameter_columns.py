@@ -20,19 +20,27 @@ ParameterColumn: TypeAlias = Sequence[Any] | np.ndarray | pa.StringArray
 class ObjectTexts(Sequence[Any]):
     """A parameter column of objects and NULLs that are kept as the client's JSON texts, and decoded on first use."""
 
-    __slots__ = ("_values", "decode", "distinct", "texts")
+    __slots__ = ("_values", "decode", "rounds_fractions", "texts")
 
-    def __init__(self, texts: list[bytes], decode: Callable[[Sequence[bytes]], list[Any]]) -> None:
+    def __init__(
+        self, texts: list[bytes], decode: Callable[[Sequence[bytes]], list[Any]], *, rounds_fractions: bool = False
+    ) -> None:
         self.texts = texts
-        self.distinct = dict.fromkeys(texts).keys()
         #: Decodes some of the texts. Raises CrateError.
         self.decode = decode
+        #: True if ``decode`` is known to return a float for every fraction in the texts, and never a Decimal.
+        self.rounds_fractions = rounds_fractions
         self._values: list[Any] | None = None
 
     @classmethod
     def with_values(cls, texts: list[bytes], values: Mapping[bytes, Any]) -> ObjectTexts:
-        """Return a column whose texts are decoded already. Rows with the same text share their value."""
-        return cls(texts, lambda some: list(map(values.__getitem__, some)))
+        """Return a column whose texts are decoded already, with floats. Rows with the same text share their value."""
+        return cls(texts, lambda some: list(map(values.__getitem__, some)), rounds_fractions=True)
+
+    @property
+    def distinct(self) -> list[bytes]:
+        """Return each text once."""
+        return list(dict.fromkeys(self.texts))
 
     def __len__(self) -> int:
         return len(self.texts)
@@ -104,7 +112,8 @@ def concat_column_chunks(chunks: Sequence[ParameterColumn]) -> ParameterColumn:
     if len(objects := [part for part in chunks if isinstance(part, ObjectTexts)]) == len(chunks):
         values: dict[bytes, Any] = {}
         for part in objects:
-            values.update(zip(part.distinct, part.decode(list(part.distinct)), strict=True))
+            distinct = part.distinct
+            values.update(zip(distinct, part.decode(distinct), strict=True))
         return ObjectTexts.with_values(list(chain.from_iterable(part.texts for part in objects)), values)
     dtypes = {part.dtype for part in chunks if isinstance(part, np.ndarray)}
     if len(dtypes) == 1 and not any(None in part for part in chunks if not isinstance(part, np.ndarray)):
@@ -126,7 +135,8 @@ def concat_parameters(requests: Sequence[ParameterColumns]) -> ParameterColumns:
         if all(isinstance(part, np.ndarray) and part.dtype == first.dtype for part in parts):
             columns.append(np.concatenate(parts))
         elif all(isinstance(part, ObjectTexts) for part in parts):
-            columns.append(ObjectTexts([text for part in parts for text in part.texts], first.decode))
+            texts = [text for part in parts for text in part.texts]
+            columns.append(ObjectTexts(texts, first.decode, rounds_fractions=first.rounds_fractions))
         else:
             columns.append([value for part in parts for value in values_of_column(part)])
     return ParameterColumns(columns, sum(map(len, requests)))

@@ -53,6 +53,7 @@ ARRAY_DIMENSIONS_MAX: Final = 6
 _BARE_ITEM: Final = rb"[!#-+\--\[\]-z|~]++(?> ++[!#-+\--\[\]-z|~]++)*+"
 _BARE_ITEMS: Final = re.compile(rb"\{%s(?>,%s)*+\}" % (_BARE_ITEM, _BARE_ITEM))
 _QUOTED_ITEMS: Final = re.compile(rb'\{"[^"\\]*+"(?>,"[^"\\]*+")*+\}')
+_decode_json: Final = msgspec.json.Decoder().decode
 _SIZE_AT: Final = struct.Struct(">i").unpack_from
 #: The kinds whose values are themselves objects or lists.
 _JSON_LIKE: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR})
@@ -89,7 +90,7 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
     form = _column_form(data_type) if is_binary else None
     if kind == TypeKind.OBJECT:
         one = parameter_decoder(data_type, declared_oid, is_binary=is_binary)
-        return lambda column: _decode_objects(column.items() if isinstance(column, RepeatedColumn) else column, one)
+        return partial(_decode_objects, one, has_version=is_binary and declared_oid == JSONB_OID)
     is_text = kind == TypeKind.TEXT and declared_oid not in (BYTEA_OID, JSONB_OID)
 
     def decode_column(column: Sequence[bytes | None] | RepeatedColumn) -> ParameterColumn:
@@ -196,13 +197,21 @@ def _items_decoder(
     return decode
 
 
-def _decode_objects(column: Sequence[bytes | None], one: Decoder) -> ObjectTexts:
+def _decode_objects(one: Decoder, column: Sequence[bytes | None] | RepeatedColumn, *, has_version: bool) -> ObjectTexts:
     """Decode each distinct object once, and keep the texts, by which a write recognizes objects that it has stored.
 
-    Equal items share their value, which no reader of parameters changes.
+    Equal items share their value, which no reader of parameters changes. With ``has_version``, each item begins with
+    the version byte of jsonb.
     """
-    values = {item: one(item) for item in dict.fromkeys(column) if item is not None}
-    return ObjectTexts.with_values([b"null" if item is None else item for item in column], values | {b"null": None})
+    items = column.items() if isinstance(column, RepeatedColumn) else column
+    texts = [b"null" if item is None else item[1:] if has_version else item for item in items]
+    distinct = dict.fromkeys(texts)
+    if max(map(len, distinct), default=0) < limits.LARGE_BATCH_BYTES:
+        with contextlib.suppress(ValueError, RecursionError, msgspec.MsgspecError):
+            return ObjectTexts.with_values(texts, dict(zip(distinct, map(_decode_json, distinct), strict=True)))
+    # This decoder reserves memory, and words the errors.
+    values = {item: None if item is None else one(item) for item in dict.fromkeys(items)}
+    return ObjectTexts.with_values(texts, dict(zip(texts, map(values.__getitem__, items), strict=True)))
 
 
 # --- text format -----------------------------------------------------------------------------------------------------

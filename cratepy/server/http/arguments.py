@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from operator import itemgetter
 from typing import Any, Final
 
 import msgspec
@@ -204,8 +205,8 @@ def _build_object_column(raw: Sequence[msgspec.Raw], body: bytes) -> tuple[Param
 
     It stays undecoded if it has only objects and NULLs, and too many rows to be written on the event loop.
     """
-    column = ObjectTexts(list(map(bytes, raw)), partial(decode_texts, body=body))
-    if len(raw) > limits.WRITE_INLINE_ROWS and {text[0] for text in column.distinct} - {_NULL_START} == {_OBJECT_START}:
+    column = ObjectTexts(list(map(bytes, raw)), partial(decode_texts, body=body), rounds_fractions=True)
+    if len(raw) > limits.WRITE_INLINE_ROWS and set(map(itemgetter(0), column.texts)) - {_NULL_START} == {_OBJECT_START}:
         return column, OBJECT
     return _build_column(column.values)
 

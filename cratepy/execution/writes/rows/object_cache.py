@@ -2,13 +2,15 @@
 
 The tags of a series are the same in each of its rows, so most objects of metrics have been seen before. Such an object
 is neither decoded, checked nor encoded again. Entries belong to one version of a column, and only objects that
-:mod:`~cratepy.execution.writes.rows.known_objects` recognizes are kept. See decision 0048.
+:mod:`~cratepy.execution.writes.rows.known_objects` recognizes are kept. A column whose objects fill the
+cache without repeating goes without it for a while. See decision 0048.
 """
 
 from __future__ import annotations
 
 import threading
 from dataclasses import field
+from itertools import filterfalse
 from typing import Any, Final
 
 import msgspec
@@ -20,10 +22,14 @@ from cratepy.execution.writes.rows.known_objects import KnownObjects
 from cratepy.execution.writes.rows.row_block import encode_json, make_string_array
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.parameter_columns import ObjectTexts
+from cratepy.protocols.http.json_numbers import has_long_numbers
 from cratepy.records import dataclass
 
 #: The memory of an entry, apart from the characters of its two texts.
 _ENTRY_BYTES: Final = 140
+#: A column that gains nothing from the cache skips it for this many times the rows that filled it.
+_PAUSE_FACTOR: Final = 16
+_NULL: Final = b"null"
 
 
 class EncodedObjects(list[Any]):
@@ -48,8 +54,12 @@ class EncodedObjects(list[Any]):
 class _ColumnEntries:
     """The stored text for each received text of one column. Entries are only added, so readers need no lock."""
 
-    stored: dict[bytes, bytes | None] = field(default_factory=lambda: {b"null": None})
+    stored: dict[bytes, bytes | None] = field(default_factory=lambda: {_NULL: None})
     size_bytes: int = 0
+    #: The rows that were looked up. Threads may lose each other's changes of this count and the next.
+    rows: int = 0
+    #: The rows that are still to be converted without the cache.
+    uncached_rows: int = 0
 
 
 class ObjectCache:
@@ -65,22 +75,44 @@ class ObjectCache:
             entries = self._columns.setdefault(known, _ColumnEntries())
             if len(self._columns) > limits.OBJECT_CACHE_COLUMNS_MAX:
                 del self._columns[next(iter(self._columns))]
-        stored = entries.stored
-        if new := [text for text in objects.distinct if text not in stored]:
-            values, others = known.convert_parameters(objects.decode(new))
-            if others:
+        if entries.uncached_rows > 0:
+            entries.uncached_rows -= len(objects)
+            if (encoded := _convert(objects.texts, objects, known)) is None:
                 return None
-            encoded = list(map(encode_json, values))
-            stored.update(zip(new, encoded, strict=True))
-            self._add_size(entries, sum(map(len, new)) + sum(map(len, encoded)) + len(new) * _ENTRY_BYTES)
-        found = EncodedObjects(map(stored.__getitem__, objects.texts))
+            found = EncodedObjects(
+                [None if text == _NULL else text for text in encoded] if _NULL in encoded else encoded
+            )
+        else:
+            stored = entries.stored
+            entries.rows += len(objects)
+            if new := list(dict.fromkeys(filterfalse(stored.__contains__, objects.texts))):
+                if (encoded := _convert(new, objects, known)) is None:
+                    return None
+                is_same = encoded == new
+                stored.update(zip(new, new if is_same else encoded, strict=True))
+                size_bytes = sum(map(len, new)) + (0 if is_same else sum(map(len, encoded)))
+                self._add_size(entries, size_bytes + len(new) * _ENTRY_BYTES)
+            found = EncodedObjects(map(stored.__getitem__, objects.texts))
         found.column = known.column
         return found
 
     def _add_size(self, entries: _ColumnEntries, size_bytes: int) -> None:
-        """Count new entries. While the cache is too large, drop the largest column, whose objects repeat the least."""
+        """Count new entries. While the cache is too large, empty the largest column, whose objects repeat the least."""
         with self._lock:
             entries.size_bytes += size_bytes
             columns = self._columns
             while sum(one.size_bytes for one in columns.values()) > limits.OBJECT_CACHE_BYTES_MAX:
-                del columns[max(columns, key=lambda known: columns[known].size_bytes)]
+                known, largest = max(columns.items(), key=lambda item: item[1].size_bytes)
+                has_paid = largest.rows >= 2 * len(largest.stored)
+                columns[known] = _ColumnEntries(uncached_rows=0 if has_paid else largest.rows * _PAUSE_FACTOR)
+
+
+def _convert(texts: list[bytes], objects: ObjectTexts, known: KnownObjects) -> list[bytes] | None:
+    """Return the text to store for some of the texts of ``objects``, or None if one needs the general path."""
+    if not objects.rounds_fractions and has_long_numbers(b" ".join(texts)):
+        values, others = known.convert_all(objects.decode(texts))  # They may hold decimals.
+    elif (encoded := known.convert_texts(texts)) is not None:
+        return encoded
+    else:
+        values, others = known.convert_parameters(objects.decode(texts))
+    return None if others else list(map(encode_json, values))
