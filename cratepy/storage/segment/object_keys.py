@@ -1,0 +1,143 @@
+"""Reads a sub-column for which a block has no chunk, from the texts or the shapes of its object column.
+
+That is how all keys of a repeated object are read, and the rare or later declared keys of other objects. The key is
+extracted once for each distinct text of the block, and kept in the node's cache. A row only looks up its text's code.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.model.catalog.subcolumns import Subcolumn
+from cratepy.records import dataclass
+from cratepy.storage.segment.column_cache import take_rows
+from cratepy.storage.segment.dictionary_codes import Codes
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding
+from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX
+from cratepy.storage.segment.shredding import shred
+from cratepy.storage.segment.statistics import BlockStatistics, value_bounds
+from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
+from cratepy.types.arrow import arrow_type
+from cratepy.types.data_types import TEXT, innermost
+from cratepy.types.fixed_width import is_fixed_width, view_numbers
+
+#: The overhead of a cache entry in addition to its buffers.
+_ENTRY_BYTES = 512
+#: Statistics that rule out no range and give no bounds.
+_UNKNOWN = BlockStatistics(None, None, 1, 2)
+
+
+@dataclass(frozen=True, slots=True)
+class _ResolvedKey:
+    """A key's values in one block."""
+
+    #: The metadata that a stored chunk of these values would have.
+    chunk: ColumnChunk
+    #: The values in execution representation, and the index among them for each distinct text or else for each row.
+    values: pa.Array
+    by_text: np.ndarray
+
+
+def key_metadata(block: StoredBlock, subcolumn: Subcolumn) -> ColumnChunk | None:
+    """Return the statistics of a sub-column, stored or not, or None if the block lacks the object column."""
+    chunk = block.chunk_metadata(subcolumn.source)
+    return _resolve(block, subcolumn).chunk if chunk is None and block.has(subcolumn.base) else chunk
+
+
+def key_codes(block: StoredBlock, subcolumn: Subcolumn, live: np.ndarray | None) -> tuple[Codes | None, int]:
+    """Return the rows ``live`` (all if None) as dictionary codes, or None for other types, and their size in bytes."""
+    resolved = _resolve(block, subcolumn)
+    if resolved.chunk.encoding is not Encoding.DICTIONARY:
+        return None, _ENTRY_BYTES
+    numbers, values = _row_codes(block, subcolumn, resolved, live), resolved.values
+    return Codes(numbers, len(values), values.type, values), numbers.nbytes + values.nbytes + _ENTRY_BYTES
+
+
+def key_column(block: StoredBlock, subcolumn: Subcolumn, live: np.ndarray | None) -> tuple[pa.Array, int]:
+    """Return the rows ``live`` (all if None) in execution representation, and their size in bytes."""
+    if not block.has(subcolumn.base):
+        return pa.nulls(block.row_count if live is None else len(live), arrow_type(subcolumn.type)), _ENTRY_BYTES
+    resolved = _resolve(block, subcolumn)
+    array = take_rows(resolved.values, _row_codes(block, subcolumn, resolved, live))
+    return array, array.get_total_buffer_size() + _ENTRY_BYTES
+
+
+class KeyStatistics(Sequence[BlockStatistics]):
+    """The statistics of a sub-column for each block of a segment. A block is read only when it is asked about."""
+
+    def __init__(self, blocks: Sequence[StoredBlock], subcolumn: Subcolumn) -> None:
+        self._blocks, self._subcolumn = blocks, subcolumn
+        self._known: list[BlockStatistics | None] = [None] * len(blocks)
+
+    def __len__(self) -> int:
+        return len(self._known)
+
+    def __getitem__(self, index: Any) -> Any:
+        if (known := self._known[index]) is None:
+            block = self._blocks[index]
+            try:
+                chunk = key_metadata(block, self._subcolumn)
+            except SegmentDamaged:
+                chunk = None  # The scan then reads the block, and fails the shard copy.
+            if chunk is None:
+                return _UNKNOWN
+            known = self._known[index] = BlockStatistics(chunk.minimum, chunk.maximum, chunk.null_count, block.row_count)
+        return known
+
+
+def _row_codes(block: StoredBlock, subcolumn: Subcolumn, resolved: _ResolvedKey, live: np.ndarray | None) -> np.ndarray:
+    """Return the index among the resolved values for each of the rows ``live``."""
+    texts = _text_codes(block, subcolumn)
+    if texts is None:
+        return resolved.by_text if live is None else resolved.by_text[live]
+    return resolved.by_text.take(texts.numbers if live is None else texts.numbers[live])
+
+
+def _text_source(block: StoredBlock, subcolumn: Subcolumn) -> str:
+    """Return the name of the column whose JSON texts contain the values of a sub-column without a chunk."""
+    return subcolumn.base + SHAPES_SUFFIX if block.has(subcolumn.base + SHAPES_SUFFIX) else subcolumn.base
+
+
+def _text_codes(block: StoredBlock, subcolumn: Subcolumn) -> Codes | None:
+    """Return the distinct texts and each row's index among them, or None if they are stored without a dictionary."""
+    source = _text_source(block, subcolumn)
+    return block.cached((source, "texts"), lambda: block.codes(source, TEXT, None))
+
+
+def _resolve(block: StoredBlock, subcolumn: Subcolumn) -> _ResolvedKey:
+    def make() -> tuple[_ResolvedKey, int]:
+        resolved = _extract(block, subcolumn)
+        return resolved, resolved.values.get_total_buffer_size() + resolved.by_text.nbytes + _ENTRY_BYTES
+
+    # Scans from before and after a widening read the same key as different types.
+    element = innermost(subcolumn.type)
+    return block.cached((subcolumn.source, f"key {element.kind} {element.precision}"), make)
+
+
+def _extract(block: StoredBlock, subcolumn: Subcolumn) -> _ResolvedKey:
+    """Extract a key from each distinct text of a block, and describe its values."""
+    texts = _text_codes(block, subcolumn)
+    if texts is None or texts.dictionary is None:
+        (values,) = shred(block.values(_text_source(block, subcolumn), None), [subcolumn])
+    else:
+        (values,) = shred(texts.dictionary.cast(pa.string()), [subcolumn])
+    kind, nulls = values.type, values.null_count
+    if nulls == len(values):
+        chunk = ColumnChunk(Encoding.NULL, block.row_count, None, None)
+        return _ResolvedKey(chunk, pa.nulls(1, arrow_type(subcolumn.type)), np.zeros(len(values), np.uint8))
+    if nulls and texts is not None:
+        nulls = int(np.count_nonzero(values.is_null().to_numpy(zero_copy_only=False).take(texts.numbers)))
+    encoding, by_text = Encoding.ARROW, np.arange(len(values))
+    if kind == pa.string() or is_fixed_width(kind):
+        # Floats are compared by their bits, which keeps -0.0 apart from 0.0.
+        bits = values if kind == pa.string() else values.view(f"int{kind.bit_width}")
+        encoded = bits.dictionary_encode(null_encoding="encode")
+        encoding, by_text, values = Encoding.DICTIONARY, view_numbers(encoded.indices), encoded.dictionary.view(kind)
+    count = len(values) - values.null_count
+    chunk = ColumnChunk(encoding, nulls, *value_bounds(values), count=count, size=values.nbytes)
+    by_text = by_text.astype(np.min_scalar_type(len(values) - 1))
+    return _ResolvedKey(chunk, values.cast(arrow_type(subcolumn.type)), by_text)
