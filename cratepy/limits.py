@@ -735,6 +735,8 @@ SEGMENT_BLOCK_ROWS: Final = 65_536
 SEGMENT_BLOCK_BYTES: Final = 256 * MIB
 #: Column readers (1 to 2 kB each) that a block keeps after key lookups. Further readers go to the column cache.
 BLOCK_READERS_MAX: Final = 128
+#: A block with fewer objects in a column stores their texts, because chunks for their keys would cost more.
+SPLIT_OBJECTS_MIN: Final = 128
 #: Bytes of a shard's manifest; a bigger file is refused before it is read.
 MANIFEST_BYTES_MAX: Final = 64 * MIB
 #: Bytes of rows a shard may keep in its buffer, however few shards there are; above it a write refreshes first.

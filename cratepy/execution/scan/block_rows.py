@@ -121,7 +121,7 @@ class BlockRows(msgspec.Struct, frozen=True):
 
     def statistics(self, source: str) -> ColumnChunk | None:
         """Return the block's metadata (min, max, NULL count) for a column, or None if it is not stored."""
-        return self.block.stored.chunk_metadata(source)
+        return self.block.chunk_metadata(source)
 
     def may_match(self, wanted: ColumnRange) -> bool:
         """Return False if the block's statistics prove that no row is in the range."""

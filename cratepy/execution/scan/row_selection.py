@@ -168,7 +168,7 @@ def _is_text(wanted: ColumnRange) -> bool:
 
 def _has_dictionary(block: LiveBlock, source: str) -> bool:
     """Return True if the block stores the column with a dictionary that is small enough to look strings up in."""
-    chunk = block.stored.chunk_metadata(source)
+    chunk = block.chunk_metadata(source)
     return (
         chunk is not None
         and chunk.encoding is Encoding.DICTIONARY

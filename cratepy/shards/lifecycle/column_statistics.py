@@ -15,11 +15,15 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import ShardFailed, StaleRouting
+from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.model.plan.statistics import ColumnStatistics
+from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
+from cratepy.storage.segment.object_keys import key_metadata
 from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.sketches import distinct_count
+from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.storage.shard import Shard
 from cratepy.types.temporal import TICKS_PER_DAY
 
@@ -45,7 +49,8 @@ def estimate_column_statistics(
         sampled = [other]
     all_segments = [segment for shard in sampled for segment in shard.segments()]
     blocks = _sample([block for segment in _sample(all_segments) for block in _sample(segment.blocks)])
-    pieces = [(piece, block.row_count) for block in blocks if (piece := block.chunk_metadata(source))]
+    leaf = Layout(sampled[0].definition).subcolumns.get(source) if blocks and is_subcolumn_source(source) else None
+    pieces = [(piece, block.row_count) for block in blocks if (piece := _read_metadata(block, source, leaf))]
     if not pieces:
         return None
     rows = sum(block.row_count for block in blocks)
@@ -70,6 +75,13 @@ def estimate_column_statistics(
         distinct=max(distinct, len(set(ends) - {None})),
         stored_bytes=sum(piece.size for piece, _ in pieces) / rows,
     )
+
+
+def _read_metadata(block: StoredBlock, source: str, leaf: Subcolumn | None) -> ColumnChunk | None:
+    try:
+        return block.chunk_metadata(source) if leaf is None else key_metadata(block, leaf)
+    except SegmentDamaged:
+        return None  # A scan of the block fails the shard copy.
 
 
 def has_rows(shard: Shard) -> bool:

@@ -14,12 +14,11 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.records import dataclass
-from cratepy.storage.rows.missing_values import fill_missing, has_missing_value
-from cratepy.storage.segment.blocks import ID, Layout, conform_to_schema
+from cratepy.storage.maintenance.merged_columns import carried_schema, read_columns
+from cratepy.storage.segment.blocks import ID, Layout
 from cratepy.storage.segment.column_cache import live_rows
 from cratepy.storage.segment.dictionary_arrays import concatenate, expanded_bytes
 from cratepy.storage.segment.segment import LiveSegment
-from cratepy.storage.segment.shredding import with_subcolumns
 from cratepy.storage.segment.stored_blocks import EncodedBlock, StoredBlock
 
 
@@ -78,6 +77,7 @@ def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout) -> Iterat
     """
     is_key = _ids_are_key(plan, schema, layout)
     kept_schema, schema = schema, _without_ids(schema) if is_key else schema
+    schema = carried_schema([block for source in plan.sources for block in source.segment.blocks], schema, layout)
     waiting: list[pa.RecordBatch] = []
     count = size = 0
     for source in plan.sources:
@@ -108,17 +108,8 @@ def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout) -> Iterat
 
 def _read_rows(block: StoredBlock, live: np.ndarray | None, schema: pa.Schema, layout: Layout) -> pa.RecordBatch:
     """Return the rows ``live`` of a block with the columns of ``schema``, some of them as dictionary arrays."""
-    stored = block.schema if ID in schema.names else _without_ids(block.schema)
-    is_same = stored.equals(schema)
-    batch = block.batch_with_dictionaries(schema.names) if is_same else block.batch_of(stored)
-    batch = batch if live is None else batch.take(pa.array(live))
-    if is_same:
-        return batch
-    for field in schema:
-        if has_missing_value(field) and not block.has(field.name):  # Its sub-columns are extracted from that value.
-            batch = batch.append_column(field, fill_missing(field, batch.num_rows))
-    leaves = [layout.subcolumns[name] for name in schema.names if name in layout.subcolumns]
-    return conform_to_schema(with_subcolumns(batch, leaves) if leaves else batch, schema)
+    batch = read_columns(block, schema, layout)
+    return batch if live is None else batch.take(pa.array(live))
 
 
 def _expanded_size(batch: pa.RecordBatch) -> int:

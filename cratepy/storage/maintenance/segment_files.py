@@ -51,8 +51,8 @@ def write_buffer(
     """Write the live rows of a frozen buffer as a segment and open it. The segment is not durable yet."""
     schema = layout.stored_schema(buffer.schemas())
     batches: Iterator[pa.RecordBatch] = split_into_blocks(buffer.table(live, schema))
-    schema = with_subcolumn_fields(schema, layout.subcolumns)
-    batches = shred_batches(batches, schema, layout.subcolumns)
+    schema = with_subcolumn_fields(schema, layout.segment_subcolumns)
+    batches = shred_batches(batches, schema, layout.segment_subcolumns)
     hashes = partial(stored_hashes, buffer.hashes()[live])
     entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
     return open_segment(files, directory, entry, cache)
@@ -72,7 +72,7 @@ def write_merged(
 
     It is not durable yet. ``paced`` throttles the batches.
     """
-    schema = with_subcolumn_fields(merged_schema(plan, layout), layout.subcolumns)
+    schema = with_subcolumn_fields(merged_schema(plan, layout), layout.segment_subcolumns)
     batches = paced(merged_batches(plan, schema, layout))
     hashes = partial(merged_hashes, plan)
     entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)

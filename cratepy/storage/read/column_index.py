@@ -143,7 +143,7 @@ def _build_postings(block: LiveBlock, source: str) -> tuple[tuple[np.ndarray | N
     There are no positions if the dictionary cannot be used, as when its strings are not valid UTF-8.
     """
     try:
-        codes, _ = block.stored.codes(source, block.layout.type_of(source), None)
+        codes, _ = block.read_codes(source, None)
     except SegmentDamaged as error:
         raise block.fail_as_corrupt(error) from error
     if codes is None or codes.dictionary is None:

@@ -26,8 +26,10 @@ from cratepy.storage.rows.missing_values import repeat_value
 from cratepy.storage.segment.blocks import ID, Layout, make_batch
 from cratepy.storage.segment.column_cache import ColumnCache, live_rows, take_rows
 from cratepy.storage.segment.dictionary_codes import Codes
+from cratepy.storage.segment.encoding import ColumnChunk
+from cratepy.storage.segment.object_keys import key_codes, key_column, key_metadata
 from cratepy.storage.segment.segment import LiveSegment
-from cratepy.storage.segment.shredding import extract_subcolumn, shred
+from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
@@ -101,16 +103,29 @@ class LiveBlock:
         A code is an index into a dictionary, or an offset from a base value.
         """
         stored = self.stored
-        if not stored.has(source):
+        if not stored.has(source) and self.chunk_metadata(source) is None:
             return None
         key = self._cache_key(source, "codes")
         try:
-            found: Codes | None = self.cache.get(
-                key, lambda: stored.codes(source, self.layout.type_of(source), self.selection)
-            )
+            found: Codes | None = self.cache.get(key, lambda: self.read_codes(source, self.selection))
         except SegmentDamaged as error:
             raise self.fail_as_corrupt(error) from error
         return found
+
+    def read_codes(self, source: str, stored_rows: np.ndarray | None) -> tuple[Codes | None, int]:
+        """Return the codes of the stored rows at some positions (all if None), uncached, and their size in bytes."""
+        if self.stored.has(source):
+            return self.stored.codes(source, self.layout.type_of(source), stored_rows)
+        return key_codes(self.stored, self.layout.subcolumns[source], stored_rows)
+
+    def chunk_metadata(self, source: str) -> ColumnChunk | None:
+        """Return the statistics of a column or sub-column, including deleted rows, or None if the block lacks it."""
+        if (chunk := self.stored.chunk_metadata(source)) is not None or source not in self.layout.subcolumns:
+            return chunk
+        try:
+            return key_metadata(self.stored, self.layout.subcolumns[source])
+        except SegmentDamaged as error:
+            raise self.fail_as_corrupt(error) from error
 
     def codes_by_value(self, source: str) -> tuple[np.ndarray, Mapping[Any, int]] | None:
         """Return the live rows' dictionary codes and a map from string to code, or None without a dictionary.
@@ -268,7 +283,7 @@ def _column(
         filled: pa.Array = cache.get(key, lambda: _repeat_missing_value(source, layout, count))
         return filled
     if leaf is not None and not block.has(source):
-        made: pa.Array = cache.get(key, lambda: extract_subcolumn(block, leaf, selection))
+        made: pa.Array = cache.get(key, lambda: key_column(block, leaf, selection))
         return made
     if not block.has(source):
         return pa.nulls(count, arrow_type(data_type))
@@ -342,7 +357,7 @@ def stores_large_integer(state: ShardState, blocks: Sequence[LiveBlock], source:
 
 def _may_be_large(block: LiveBlock, source: str) -> bool:
     """Return True unless the block's statistics rule out an integer beyond 2**53 in the column."""
-    piece = block.stored.chunk_metadata(source)
+    piece = block.chunk_metadata(source)
     if piece is None or piece.null_count == block.stored.row_count:
         return False
     # Array columns have no min/max.

@@ -17,7 +17,7 @@ import pyarrow as pa
 from cratepy.errors import StaleRouting
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT, TableDefinition
 from cratepy.model.catalog.sort_keys import find_sort_sources
-from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source, subcolumns_of
+from cratepy.model.catalog.subcolumns import Subcolumn, get_key_column, is_subcolumn_source, subcolumns_of
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.rows.missing_values import fill_missing, repeat_value, stored_field
 from cratepy.storage.segment.shredding import shred, subcolumn_reader
@@ -76,6 +76,11 @@ class _ColumnLayout:
         self.subcolumns: Mapping[str, Subcolumn] = {
             leaf.source: leaf for column in definition.columns for leaf in subcolumns_of(column)
         }
+        #: The sub-columns of each column of objects that has any, by its source. Arrays of objects are left out.
+        self.object_subcolumns: dict[str, list[Subcolumn]] = {}
+        for leaf in self.subcolumns.values():
+            if leaf.array_at != 0:
+                self.object_subcolumns.setdefault(leaf.base, []).append(leaf)
         #: The SQL type of every table column, sub-column and system column, by source.
         self.types: Mapping[str, DataType] = {
             **{f"c{column.oid}": column.type for column in definition.columns},
@@ -171,6 +176,23 @@ class Layout:
         if self.segment_format == OLDEST_SEGMENT_FORMAT:
             return ()
         return find_sort_sources(self.definition)
+
+    @property
+    def object_subcolumns(self) -> Mapping[str, Sequence[Subcolumn]]:
+        """Return the sub-columns of the object columns, by source, for which each new block chooses its own form."""
+        return {} if self.segment_format == OLDEST_SEGMENT_FORMAT else self._shared.object_subcolumns
+
+    @property
+    def segment_subcolumns(self) -> Mapping[str, Subcolumn]:
+        """Return the sub-columns that all blocks of a new segment store, by source.
+
+        Of the :attr:`object_subcolumns`, these are only the parts of the primary key and of the sort key.
+        """
+        if not (chosen := self.object_subcolumns):
+            return self.subcolumns
+        key = (get_key_column(self.definition, name).source for name in self.definition.primary_key)
+        wanted = {*key, *self.sort_sources}
+        return {source: leaf for source, leaf in self.subcolumns.items() if leaf.base not in chosen or source in wanted}
 
     @property
     def key_source(self) -> str | None:

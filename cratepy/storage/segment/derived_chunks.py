@@ -11,9 +11,11 @@ from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.derivation import Derivation, DerivedChunk
 from cratepy.storage.segment.derived_ids import KEY_AS_TEXT, derive_ids
 from cratepy.storage.segment.encoding import Encoding
+from cratepy.storage.segment.object_shapes import SPLIT_OBJECTS, derive_objects
 
 DERIVATIONS: Final[Mapping[Encoding, Derivation]] = {
     Encoding.SAME: KEY_AS_TEXT,
+    Encoding.OBJECT: SPLIT_OBJECTS,
 }
 
 
@@ -24,4 +26,5 @@ def find_derived_chunks(batch: pa.RecordBatch, schema: pa.Schema, layout: Layout
     """
     return {
         **derive_ids(batch, schema, layout),
+        **derive_objects(batch),
     }

@@ -59,6 +59,7 @@ class Encoding(IntEnum):
     ARROW = 5
     SAME = 6
     KEYS = 7
+    OBJECT = 20
 
 
 class ColumnChunk(msgspec.Struct, frozen=True, array_like=True):

@@ -51,55 +51,41 @@ class Members:
         return cut_strings(self.data, self.starts, self.ends)
 
 
-def find_members(texts: pa.Array, paths: Sequence[Path]) -> Members | None:
+def find_members(texts: pa.Array, paths: Sequence[Path]) -> Members:
     """Return where the objects have a scalar or an array at one of the paths. No path leads through an array.
 
-    Return None if a text is not an object, or repeats a key on one of the paths.
+    Of a key that an object repeats, only the last occurrence counts, as it does for a parser.
     """
     data, offsets = string_buffers(texts)
-    if (structure := _find_structure(data, offsets, len(texts) - texts.null_count)) is None:
-        return None
-    places, kinds, key_starts, key_ends = structure
+    places, kinds, key_starts, key_ends = _find_structure(data)
     colons = np.flatnonzero(kinds == _COLON)
     depths = np.cumsum((kinds == _OPEN).view(np.int8) - (kinds == _CLOSE).view(np.int8), dtype=np.int32)
+    assert not np.append(0, depths)[places.searchsorted(offsets)].any(), "each object ends where its text ends"
     rows = np.repeat(np.arange(len(texts), dtype=np.int32), np.diff(places[colons].searchsorted(offsets)))
     # The paths are numbered first, and then the objects that lead to them.
     numbers = {path: number for number, path in enumerate(paths)}
     for path in paths:
         for length in range(1, len(path)):
             numbers.setdefault(path[:length], len(numbers))
-    found = _number_members(cut_strings(data, key_starts, key_ends), depths[colons], numbers)
-    known = np.flatnonzero(found >= 0)
-    pairs = np.sort(rows[known].astype(np.int64) * len(numbers) + found[known])
-    if (pairs[1:] == pairs[:-1]).any():
-        return None
-    known = known[(found[known] < len(paths)) & (kinds[colons[known] + 1] != _OPEN)]
+    found = _number_members(cut_strings(data, key_starts, key_ends), rows, depths[colons], numbers)
+    known = np.flatnonzero((found >= 0) & (found < len(paths)) & (kinds[colons + 1] != _OPEN))
     colons = colons[known]
     starts, ends = places[colons] + 1, places[colons + 1]
     return Members(data=data, offsets=offsets, rows=rows[known], paths=found[known], starts=starts, ends=ends)
 
 
-def _find_structure(data: bytes, offsets: np.ndarray, objects: int) -> tuple[np.ndarray, ...] | None:
+def _find_structure(data: bytes) -> tuple[np.ndarray, ...]:
     """Return the offsets and the characters of the braces, colons and commas outside strings and arrays.
 
-    Also return where the key before each such colon starts and ends, with its quotes. Return None unless the texts are
-    ``objects`` balanced objects.
+    Also return where the key before each such colon starts and ends, with its quotes.
     """
     if b"\\" in data:
         data = data.replace(b"\\\\", b"__").replace(b'\\"', b"__")
-    characters, firsts = np.frombuffer(data, np.uint8), offsets[:-1][np.diff(offsets) > 0]
-    if not objects or len(firsts) != objects or (characters[firsts] != _OPEN).any():
-        return None
     places = np.flatnonzero(np.frombuffer(data.translate(_IS_STRUCTURAL), bool))
-    kinds = characters[places]
+    kinds = np.frombuffer(data, np.uint8)[places]
     is_quote = kinds == _QUOTE
-    is_hidden = np.logical_xor.accumulate(is_quote)
-    # The token before each text's first is the last of the text before it. For the first text, it is the very last.
-    lasts = places.searchsorted(firsts) - 1
-    if is_hidden[lasts].any() or (kinds[lasts] != _CLOSE).any():
-        return None
+    is_hidden = np.logical_xor.accumulate(is_quote) | is_quote
     quotes, quotes_so_far = places[np.flatnonzero(is_quote)], np.cumsum(is_quote, dtype=np.int32)
-    is_hidden |= is_quote
     if b"[" in data:
         opens, closes = (kinds == _OPEN_ARRAY) & ~is_hidden, (kinds == _CLOSE_ARRAY) & ~is_hidden
         is_hidden |= (np.cumsum(opens.view(np.int8) - closes.view(np.int8), dtype=np.int32) != 0) | closes
@@ -109,29 +95,34 @@ def _find_structure(data: bytes, offsets: np.ndarray, objects: int) -> tuple[np.
     return places[kept], kinds, quotes[before - 2], quotes[before - 1] + 1
 
 
-def _number_members(keys: pa.Array, depths: np.ndarray, numbers: dict[Path, int]) -> np.ndarray:
-    """Return the number of each member's path, or -1 if it has none, given the members' quoted keys and depths."""
+def _number_members(keys: pa.Array, rows: np.ndarray, depths: np.ndarray, numbers: dict[Path, int]) -> np.ndarray:
+    """Return the number of each member's path, or -1 if it has none, given each member's quoted key, row and depth."""
     encoded = keys.dictionary_encode()
     codes = view_numbers(encoded.indices)
-    names = msgspec.json.decode(_join_lists(pa.ListArray.from_arrays(_span(encoded.dictionary), encoded.dictionary))[0].as_py())
-    top = {path[0]: number for path, number in numbers.items() if len(path) == 1}
-    found: np.ndarray = np.where(depths == 1, np.array([top.get(name, -1) for name in names], np.int32)[codes], -1)
+    names = msgspec.json.decode(f"[{','.join(encoded.dictionary.to_pylist())}]")
+    found: np.ndarray = np.full(len(keys), -1, np.int32)
     paths, parents = list(numbers), np.flatnonzero(depths == 1)
-    for depth in range(2, max(map(len, paths), default=0) + 1):
-        members = np.flatnonzero(depths == depth)
-        above = found[parents[parents.searchsorted(members) - 1]].astype(np.int64)
-        below_known = members[above >= 0]
-        pairs = from_numpy(above[above >= 0] * len(names) + codes[below_known], pa.int64()).dictionary_encode()
-        split = (divmod(pair, len(names)) for pair in pairs.dictionary.to_pylist())
-        table = np.array([numbers.get((*paths[parent], names[key]), -1) for parent, key in split], np.int32)
-        found[below_known] = table[view_numbers(pairs.indices)]
-        parents = members
+    for depth in range(1, max(map(len, paths), default=0) + 1):
+        if depth == 1:
+            members, own, own_codes = parents, [(name,) for name in names], codes[parents]
+        else:
+            level = np.flatnonzero(depths == depth)
+            above = found[parents[parents.searchsorted(level) - 1]].astype(np.int64)
+            members, parents = level[above >= 0], level
+            pairs = from_numpy(above[above >= 0] * len(names) + codes[members], pa.int64()).dictionary_encode()
+            own = [(*paths[pair // len(names)], names[pair % len(names)]) for pair in pairs.dictionary.to_pylist()]
+            own_codes = view_numbers(pairs.indices)
+        found[members] = np.array([numbers.get(path, -1) for path in own], np.int32)[own_codes]
+        members = members[found[members] >= 0]
+        found[members[_find_superseded(rows[members].astype(np.int64) * len(paths) + found[members])]] = -1
     return found
 
 
-def _span(values: pa.Array) -> pa.Array:
-    """Return the offsets of one list that holds all the values."""
-    return from_numpy(np.array([0, len(values)], np.int32), pa.int32())
+def _find_superseded(numbers: np.ndarray) -> np.ndarray:
+    """Return the positions of the numbers that occur again later."""
+    order = numbers.argsort(kind="stable")
+    ordered = numbers[order]
+    return order[:-1][ordered[1:] == ordered[:-1]]
 
 
 def find_flat_strings(texts: pa.Array, key: str) -> tuple[pa.Array, np.ndarray]:
@@ -190,7 +181,8 @@ def format_json(values: pa.Array) -> pa.Array:
     """
     kind = values.type
     if pa.types.is_list(kind):
-        texts = _join_lists(pa.ListArray.from_arrays(values.offsets, format_json(values.values)))
+        elements = pc.binary_join(pa.ListArray.from_arrays(values.offsets, format_json(values.values)), _COMMA_TEXT)
+        texts = pc.binary_join_element_wise(_OPEN_TEXT, elements, _CLOSE_TEXT, _EMPTY)
         texts = pc.if_else(values.is_valid(), texts, NULL)
     elif pa.types.is_floating(kind):
         texts = _format_floats(values)
@@ -205,11 +197,6 @@ def format_json(values: pa.Array) -> pa.Array:
     else:
         texts = (values.view(pa.int64()) if pa.types.is_timestamp(kind) else values).cast(pa.string())
     return texts.fill_null(NULL) if texts.null_count else texts
-
-
-def _join_lists(lists: pa.Array) -> pa.Array:
-    """Return a JSON array for each list of JSON texts."""
-    return pc.binary_join_element_wise(_OPEN_TEXT, pc.binary_join(lists, _COMMA_TEXT), _CLOSE_TEXT, _EMPTY)
 
 
 def _format_floats(values: pa.Array) -> pa.Array:

@@ -13,6 +13,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.model.catalog.subcolumns import Subcolumn
+from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.records import dataclass
 from cratepy.storage.segment.column_cache import take_rows
 from cratepy.storage.segment.dictionary_codes import Codes
@@ -21,6 +22,7 @@ from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.statistics import BlockStatistics, value_bounds
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
+from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TEXT, innermost
 from cratepy.types.fixed_width import is_fixed_width, view_numbers
@@ -85,7 +87,9 @@ class KeyStatistics(Sequence[BlockStatistics]):
                 chunk = None  # The scan then reads the block, and fails the shard copy.
             if chunk is None:
                 return _UNKNOWN
-            known = self._known[index] = BlockStatistics(chunk.minimum, chunk.maximum, chunk.null_count, block.row_count)
+            known = self._known[index] = BlockStatistics(
+                chunk.minimum, chunk.maximum, chunk.null_count, block.row_count
+            )
         return known
 
 
@@ -120,11 +124,15 @@ def _resolve(block: StoredBlock, subcolumn: Subcolumn) -> _ResolvedKey:
 
 def _extract(block: StoredBlock, subcolumn: Subcolumn) -> _ResolvedKey:
     """Extract a key from each distinct text of a block, and describe its values."""
+    leave_event_loop()  # The planner asks for statistics.
     texts = _text_codes(block, subcolumn)
     if texts is None or texts.dictionary is None:
         (values,) = shred(block.values(_text_source(block, subcolumn), None), [subcolumn])
     else:
-        (values,) = shred(texts.dictionary.cast(pa.string()), [subcolumn])
+        distinct = texts.dictionary.cast(pa.string())
+        if distinct.null_count:  # The dictionary may also have an empty string for NULL, which is not JSON.
+            distinct = pc.if_else(pc.binary_length(distinct).cast(pa.bool_()), distinct, pa.scalar(None, pa.string()))
+        (values,) = shred(distinct, [subcolumn], are_distinct=True)
     kind, nulls = values.type, values.null_count
     if nulls == len(values):
         chunk = ColumnChunk(Encoding.NULL, block.row_count, None, None)

@@ -34,7 +34,7 @@ from cratepy.storage.segment.json_members import (
     string_buffers,
     view_strings,
 )
-from cratepy.storage.segment.shredding import shred
+from cratepy.storage.segment.shredding import repeat_entries, shred
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import (
@@ -65,7 +65,6 @@ _CUT_TYPES: Final[Mapping[pa.DataType, DataType]] = {
 #: Arrow casts the plain JSON text of these types.
 _CAST_TYPES: Final = frozenset({BOOLEAN, BYTE, SMALLINT, INTEGER, BIGINT, REAL, DOUBLE})
 _WRAPPER: Final = tuple(pa.scalar(text, pa.string()) for text in ('{"v":', "}", ""))
-_READER_BYTES: Final = 512
 
 #: The cell readers of an object's stored sub-columns by key, and the same for each nested object.
 _Readers = tuple[dict[str, CellReader], dict[str, "_Readers"]]
@@ -85,8 +84,7 @@ def split_objects(texts: pa.Array, subcolumns: Sequence[Subcolumn]) -> tuple[pa.
         shapes, arrays = split_objects(texts.dictionary, subcolumns)
         return repeat_entries(shapes, texts.indices), [repeat_entries(array, texts.indices) for array in arrays]
     numbers = {path: number for number, path in enumerate(dict.fromkeys(map(member_path, subcolumns)))}
-    if (members := find_members(texts, list(numbers))) is None:
-        return texts, shred(texts, subcolumns)
+    members = find_members(texts, list(numbers))
     tokens, arrays = members.values(), []
     present = np.flatnonzero(_to_mask(pc.not_equal(tokens, NULL)))
     paths = members.paths[present].astype(np.min_scalar_type(len(numbers)))
@@ -97,14 +95,6 @@ def split_objects(texts: pa.Array, subcolumns: Sequence[Subcolumn]) -> tuple[pa.
         values, is_cut[own] = _parse_values(tokens.take(from_numpy(own, pa.int64())), subcolumn)
         arrays.append(scatter(values, members.rows[own], len(texts)))
     return _cut_out(texts, members, np.flatnonzero(is_cut)), arrays
-
-
-def repeat_entries(values: pa.Array, indices: pa.Array) -> pa.Array:
-    """Return the values at ``indices``, as a dictionary array if they are strings."""
-    if not pa.types.is_string(values.type) or values.null_count == len(values):
-        return values.take(indices)
-    encoded = values.dictionary_encode()
-    return pa.DictionaryArray.from_arrays(encoded.indices.take(indices), encoded.dictionary, safe=False)
 
 
 def _to_mask(flags: pa.Array) -> np.ndarray:
@@ -171,26 +161,29 @@ def _cut_out(texts: pa.Array, members: Members, chosen: np.ndarray) -> pa.Array:
 
 
 def rebuild_objects(shapes: pa.Array, subcolumns: Mapping[str, pa.Array]) -> pa.Array:
-    """Return the texts of objects from their shapes, which may be a dictionary array, and their sub-columns by source."""
+    """Return the texts of objects from their shapes (plain or a dictionary array) and their sub-columns by source."""
+    if shapes.null_count == len(shapes):
+        return pa.nulls(len(shapes), pa.string())
     columns = {split_path(source)[1]: array for source, array in subcolumns.items() if array.type in _CUT_TYPES}
     encoded, count = shapes if is_dictionary(shapes) else shapes.dictionary_encode(), len(shapes)
-    if (members := find_members(encoded.dictionary, list(columns))) is None:
-        return encoded.dictionary_decode()
+    members = find_members(encoded.dictionary, list(columns))
     chosen = np.flatnonzero(_to_mask(pc.equal(members.values(), NULL)))
     pieces, firsts, values = _cut_into_pieces(members, chosen)
     # A piece of a shape is the same for all rows. A value is at its row's position among the texts of its sub-column.
     bases, is_value = np.arange(len(pieces), dtype=np.int32), np.zeros(len(pieces), bool)
-    bases[values], is_value[values] = len(pieces) + count * members.paths[chosen], True
+    used, numbers = np.unique(members.paths[chosen], return_inverse=True)
+    bases[values], is_value[values] = len(pieces) + count * numbers, True
     codes = view_numbers(encoded.indices.fill_null(0) if encoded.null_count else encoded.indices)
     rows = np.arange(count, dtype=np.int32)
-    if len(encoded.dictionary) == 1:
+    if len(encoded.dictionary) == 1 and not shapes.null_count:
         order, row_firsts = (bases + np.outer(rows, is_value)).ravel(), np.arange(count + 1) * len(pieces)
     else:
-        lengths = np.diff(firsts)[codes]
+        lengths = np.diff(firsts)[codes] * _to_mask(shapes.is_valid())
         row_firsts = np.append(0, lengths.cumsum())
         own = np.repeat(firsts[codes] - row_firsts[:-1], lengths) + np.arange(row_firsts[-1])
         order = bases[own] + np.repeat(rows, lengths) * is_value[own]
-    return _join_pieces([pieces, *map(format_json, columns.values())], order, row_firsts, shapes)
+    arrays = list(columns.values())
+    return _join_pieces([pieces, *(format_json(arrays[number]) for number in used)], order, row_firsts, shapes)
 
 
 # --- chunks ----------------------------------------------------------------------------------------------------------

@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.model.catalog.subcolumns import Subcolumn
+from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.segment.json_members import find_members
@@ -61,7 +61,8 @@ def arrange_objects(batch: pa.RecordBatch, schema: pa.Schema, layout: Layout) ->
     own = [
         pa.field(name, listed_values(array).type)
         for name, array in columns.items()
-        if name not in shared and (array.null_count < len(array) or name.endswith(SHAPES_SUFFIX))
+        if name.endswith(SHAPES_SUFFIX)
+        or (is_subcolumn_source(name) and name not in shared and array.null_count < len(array))
     ]
     return pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns)), pa.schema(own)
 
@@ -84,10 +85,9 @@ def _sample_shares(texts: pa.Array, subcolumns: Sequence[Subcolumn]) -> dict[str
         rows = np.random.default_rng(0).integers(len(texts), size=_SAMPLE_ROWS)
         texts = texts.take(from_numpy(rows, pa.int64()))
     paths = list(dict.fromkeys(map(member_path, subcolumns)))
-    if (members := find_members(texts, paths)) is None:
-        return {}
+    members = find_members(texts, paths)
     counts = dict(zip(paths, np.bincount(members.paths, minlength=len(paths)).tolist(), strict=True))
-    return {one.source: counts[member_path(one)] / (len(texts) - texts.null_count) for one in subcolumns}
+    return {one.source: counts[member_path(one)] / max(len(texts) - texts.null_count, 1) for one in subcolumns}
 
 
 def _join_if_repeated(columns: dict[str, pa.Array], base: str, shared: set[str], rows_per_text: int) -> None:

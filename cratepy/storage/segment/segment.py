@@ -44,6 +44,7 @@ from cratepy.storage.segment.blocks import ID, Layout
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.numeric_take import BlockPositions, NumberColumn
+from cratepy.storage.segment.object_keys import KeyStatistics
 from cratepy.storage.segment.runs import RunMeta, locate_runs
 from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match, value_bounds
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock, StoredColumns
@@ -71,8 +72,10 @@ TAKE_ROWS_MIN: Final = 16
 
 class BlockMeta(msgspec.Struct, frozen=True, array_like=True):
     rows: int
-    #: One column chunk for each column, in schema order.
+    #: One column chunk for each column, in the order of the segment's schema and then of the block's own.
     pieces: list[ColumnChunk]
+    #: An Arrow IPC schema message with the shapes and sub-columns that this block adds to the segment's columns.
+    own_schema: bytes = b""
 
 
 class SegmentMeta(msgspec.Struct, frozen=True, array_like=True):
@@ -172,8 +175,10 @@ class Segment:
             key=self.key,
             has_sound_texts=meta.has_sound_texts,
         )
+        extended = {own: self._columns.extend(own) for own in {block.own_schema for block in meta.blocks}}
         self.blocks = tuple(
-            StoredBlock(self._columns, index, block.rows, block.pieces) for index, block in enumerate(meta.blocks)
+            StoredBlock(extended[block.own_schema], index, block.rows, block.pieces)
+            for index, block in enumerate(meta.blocks)
         )
         #: The runs of blocks, oldest rows first, each with the order of its rows.
         self.runs = locate_runs(meta.runs, len(self.blocks))
@@ -187,7 +192,7 @@ class Segment:
         #: not numeric.
         self._numbers: dict[str, tuple[NumberColumn, np.ndarray] | None] = {}
         #: The results of :meth:`statistics` and of :meth:`bounds` so far, by source.
-        self._statistics: dict[str, list[BlockStatistics] | None] = {}
+        self._statistics: dict[str, Sequence[BlockStatistics] | None] = {}
         self._bounds: dict[str, Bounds | None] = {}
         #: The numeric column whose values, as strings, are the ids of all rows, if there is one.
         self.key_source = self._key_source()
@@ -251,6 +256,8 @@ class Segment:
                 self._statistics[source] = self.stored_statistics(source)
             elif source not in layout.types:
                 return None  # This is not remembered, because a newer layout may give the column a missing value.
+            elif source in layout.subcolumns:
+                self._statistics[source] = KeyStatistics(self.blocks, layout.subcolumns[source])
             else:
                 self._statistics[source] = self._missing_statistics(source, layout)
         return self._statistics[source]
@@ -262,7 +269,7 @@ class Segment:
         return [BlockStatistics(p.minimum, p.maximum, p.null_count, rows) for p, rows in chunks]
 
     def _missing_statistics(self, source: str, layout: Layout) -> list[BlockStatistics] | None:
-        """Return the statistics of a column that was added later, or None for a sub-column."""
+        """Return the statistics of a column that was added later, or None for a system column."""
         if not _IS_TABLE_COLUMN(source):
             return None
         if (value := layout.missing.get(source)) is None:
@@ -287,7 +294,8 @@ class Segment:
     ) -> Sequence[int]:
         """Return the indexes of the blocks, all or those in ``among``, whose statistics do not rule out the ranges."""
         found = range(len(self.blocks)) if among is None else among
-        for wanted in ranges:
+        # The statistics of a key without a chunk cost a read, so the other ranges are tested first.
+        for wanted in sorted(ranges, key=lambda one: one.source not in self._columns.column_indexes):
             if found and (blocks := self.statistics(wanted.source, layout)) is not None:
                 found = [index for index in found if may_match(blocks[index], wanted)]
         return found

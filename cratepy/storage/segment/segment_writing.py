@@ -23,6 +23,7 @@ from cratepy.storage.segment.blocks import BEST_COMPRESSION, ID, SYSTEM_TYPES, L
 from cratepy.storage.segment.derived_chunks import find_derived_chunks
 from cratepy.storage.segment.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.segment.encoding import ColumnChunk, encode
+from cratepy.storage.segment.object_storage import arrange_objects
 from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.segment import (
     COLUMNS,
@@ -119,9 +120,13 @@ def write_segment(
         column_file.write(HEADER.pack(COLUMNS_MAGIC, layout.segment_format, 0))
         for batch in batches:
             assert 0 < batch.num_rows <= limits.SEGMENT_BLOCK_ROWS
-            is_kept = isinstance(batch, EncodedBlock)
-            chunks = _copy_block(column_file, batch) if is_kept else _write_block(column_file, batch, schema, layout)
-            blocks.append(BlockMeta(batch.num_rows, chunks))
+            if isinstance(batch, EncodedBlock):
+                chunks, own_schema = _copy_block(column_file, batch), batch.own_schema
+            else:
+                arranged, own = arrange_objects(batch, schema, layout)
+                chunks = _write_block(column_file, arranged, pa.schema([*schema, *own]), layout)
+                own_schema = own.serialize().to_pybytes() if len(own) else b""
+            blocks.append(BlockMeta(batch.num_rows, chunks, own_schema))
             rows += batch.num_rows
         column_file.flush()
     finally:

@@ -4,15 +4,14 @@ Each extracted array equals what the subscript operator returns row by row. Arro
 once (0.3 µs per row and sub-column, without the GIL). If a value does not have its declared type, the block is decoded
 in Python instead, as are wide, sparse objects.
 
-The JSON text remains the source of truth. A segment written before a sub-column was declared needs no migration,
-because scans extract it on demand. See decision 0012. Sub-columns inside IGNORED objects and in arrays of arrays of
-objects are not supported yet.
+A block need not store a sub-column, because scans extract it on demand (:mod:`cratepy.storage.segment.object_keys`).
+See decision 0012. IGNORED objects and arrays of arrays of objects have no sub-columns.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import numpy as np
@@ -21,9 +20,12 @@ import pyarrow as pa
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
 from cratepy.functions.stored_keys import find_stored_value, read_stored_value
 from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source
+from cratepy.storage.segment.dictionary_arrays import drop_unused_values, is_dictionary
+from cratepy.storage.segment.json_members import find_flat_strings, scatter
 from cratepy.types import lazy_compute as pc
-from cratepy.types.arrow import arrow_type, stored_type, to_arrow
-from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.arrow import stored_type, to_arrow
+from cratepy.types.data_types import TEXT, DataType, TypeKind, innermost
+from cratepy.types.fixed_width import from_numpy
 from cratepy.types.temporal import MICROS
 
 if TYPE_CHECKING:
@@ -61,20 +63,6 @@ _DISTINCT_SHARE_MAX: Final = 0.75
 _LONG_INTEGER: Final = r"[:,\[]-?\d{16,}[,\]}]"
 #: The key under which each object is wrapped for Arrow's reader.
 _ROOT: Final = "v"
-
-
-class StoredRows(Protocol):
-    """The interface of a block of rows from which columns can be read."""
-
-    @property
-    def row_count(self) -> int: ...
-    @property
-    def schema(self) -> pa.Schema: ...
-    def column(self, source: str) -> pa.Array | None:
-        """Return a column in storage representation, or None if it was added later."""
-
-    def reader(self, source: str, data_type: DataType) -> CellReader:
-        """Return a function that maps a row position to the column's SQL value."""
 
 
 # --- segments --------------------------------------------------------------------------------------------------------
@@ -127,25 +115,10 @@ def with_subcolumns(
             arrays = (_shred_each if as_dictionaries else shred)(columns[base], subcolumns)
         else:
             columns[base] = repeated
-            arrays = [_repeat(array, repeated.indices) for array in _shred_each(repeated.dictionary, subcolumns)]
+            arrays = [repeat_entries(array, repeated.indices) for array in _shred_each(repeated.dictionary, subcolumns)]
         columns.update(zip((subcolumn.source for subcolumn in subcolumns), arrays, strict=True))
     columns.update(system)
     return pa.RecordBatch.from_arrays(list(columns.values()), names=list(columns))
-
-
-def extract_subcolumn(block: StoredRows, subcolumn: Subcolumn, live: np.ndarray | None) -> tuple[pa.Array, int]:
-    """Extract a sub-column that the block does not store from the JSON of its object column.
-
-    Return the rows at the positions ``live`` (all rows if None) in execution representation, and their size in bytes.
-    """
-    base = block.column(subcolumn.base)
-    if base is None:
-        count = block.row_count if live is None else len(live)
-        return pa.nulls(count, arrow_type(subcolumn.type)), 0
-    if live is not None:
-        base = base.take(pa.array(live))
-    array = shred(base, [subcolumn])[0].cast(arrow_type(subcolumn.type))
-    return array, array.get_total_buffer_size()
 
 
 def subcolumn_reader(subcolumn: Subcolumn, whole: CellReader) -> CellReader:
@@ -160,13 +133,13 @@ def subcolumn_reader(subcolumn: Subcolumn, whole: CellReader) -> CellReader:
 # --- shredding -------------------------------------------------------------------------------------------------------
 
 
-def shred(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
+def shred(objects: pa.Array, subcolumns: Sequence[Subcolumn], *, are_distinct: bool = False) -> list[pa.Array]:
     """Extract one array per sub-column from a stored object column (JSON strings, or lists of them for an array of
-    objects).
+    objects). The strings may be a dictionary array. With ``are_distinct``, no time is spent on finding repetitions.
     """
     if not subcolumns:
         return []
-    repeated = _encode_if_repeated(objects)
+    repeated = None if are_distinct else _encode_if_repeated(objects)
     if repeated is None:
         return _shred_each(objects, subcolumns)
     return [array.take(repeated.indices) for array in _shred_each(repeated.dictionary, subcolumns)]
@@ -174,6 +147,8 @@ def shred(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
 
 def _encode_if_repeated(objects: pa.Array) -> pa.DictionaryArray | None:
     """Return JSON strings as a dictionary array if so many of them repeat that this saves time, and otherwise None."""
+    if is_dictionary(objects):
+        return drop_unused_values(objects)  # A stored dictionary may have an empty string for NULL.
     count = len(objects) - objects.null_count
     if count < _DISTINCT_ROWS_MIN or not pa.types.is_string(objects.type):
         return None
@@ -181,7 +156,7 @@ def _encode_if_repeated(objects: pa.Array) -> pa.DictionaryArray | None:
     return encoded if len(encoded.dictionary) <= count * _DISTINCT_SHARE_MAX else None
 
 
-def _repeat(values: pa.Array, indices: pa.Array) -> pa.Array:
+def repeat_entries(values: pa.Array, indices: pa.Array) -> pa.Array:
     """Return the values at ``indices``, as a dictionary array if they are strings."""
     if not pa.types.is_string(values.type) or values.null_count == len(values):
         return values.take(indices)
@@ -190,9 +165,25 @@ def _repeat(values: pa.Array, indices: pa.Array) -> pa.Array:
 
 
 def _shred_each(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
-    """Extract the sub-columns by parsing every object, with the fastest implementation that is exact for them."""
+    """Extract the sub-columns from every object, with the fastest implementation that is exact for them."""
     if objects.null_count == len(objects):
         return [pa.nulls(len(objects), stored_type(subcolumn.type)) for subcolumn in subcolumns]
+    first = subcolumns[0]
+    if len(subcolumns) == 1 and first.type == TEXT and len(first.path) == 1:
+        return [_search_strings(objects, first)]
+    return _parse_each(objects, subcolumns)
+
+
+def _search_strings(objects: pa.Array, subcolumn: Subcolumn) -> pa.Array:
+    """Extract the string under a top-level key, such as a label, and parse only the objects that need it."""
+    strings, unsettled = find_flat_strings(objects, subcolumn.path[0])
+    if not len(unsettled):
+        return strings
+    (parsed,) = _parse_each(objects.take(from_numpy(unsettled, pa.int64())), [subcolumn])
+    return pc.coalesce(strings, scatter(parsed, unsettled, len(objects)))
+
+
+def _parse_each(objects: pa.Array, subcolumns: Sequence[Subcolumn]) -> list[pa.Array]:
     if len(subcolumns) > _WIDE and pa.types.is_string(objects.type) and _is_sparse(objects, subcolumns):
         return _shred_sparse(objects, subcolumns)
     if all(_is_arrow_parsable(subcolumn.type) for subcolumn in subcolumns):
@@ -390,13 +381,7 @@ def _scatter(values: list[Any], rows: list[int], count: int, data_type: DataType
     if not values:
         return pa.nulls(count, stored_type(data_type))
     array = to_arrow([read_stored_value(value, data_type) for value in values], data_type, for_storage=True)
-    if len(rows) == count:
-        return array
-    places: np.ndarray = np.zeros(count, dtype=np.int32)
-    is_missing: np.ndarray = np.ones(count, dtype=bool)
-    places[rows] = np.arange(len(rows), dtype=np.int32)
-    is_missing[rows] = False
-    return array.take(pa.array(places, mask=is_missing))
+    return scatter(array, np.array(rows), count)
 
 
 def _extract_value(value: Any, subcolumn: Subcolumn) -> Any:

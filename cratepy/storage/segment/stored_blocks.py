@@ -48,7 +48,7 @@ class SegmentDamaged(ShardFailed):
 class StoredColumns:
     """The mapped ``columns`` file of a segment and its schema, shared by all its blocks."""
 
-    __slots__ = ("cache", "column_indexes", "data", "has_valid_utf8", "key", "path", "schema")
+    __slots__ = ("cache", "column_indexes", "data", "has_valid_utf8", "key", "own_schema", "path", "schema")
 
     def __init__(
         self,
@@ -68,6 +68,19 @@ class StoredColumns:
         self.has_valid_utf8 = has_sound_texts
         #: The index of each source among a block's column chunks.
         self.column_indexes: Mapping[str, int] = {name: column_index for column_index, name in enumerate(schema.names)}
+        #: The serialized schema of the last columns, if only some blocks of the segment have them.
+        self.own_schema = b""
+
+    def extend(self, own_schema: bytes) -> StoredColumns:
+        """Return these columns followed by those of a block's own serialized schema, which may be empty."""
+        if not own_schema:
+            return self
+        schema = pa.schema([*self.schema, *pa.ipc.read_schema(pa.py_buffer(own_schema))])
+        extended = StoredColumns(
+            self.data, schema, path=self.path, cache=self.cache, key=self.key, has_sound_texts=self.has_valid_utf8
+        )
+        extended.own_schema = own_schema
+        return extended
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +91,7 @@ class EncodedBlock:
 
     num_rows: int
     chunks: Sequence[tuple[ColumnChunk, pa.Buffer]]
+    own_schema: bytes = b""
 
     @property
     def nbytes(self) -> int:
@@ -301,9 +315,8 @@ class StoredBlock:
         schema and codec.
         """
         chunks = [self._verified_chunk(column_index) for column_index in range(len(self.chunks))]
-        return EncodedBlock(
-            self.row_count, [(chunk, self._columns.data.slice(chunk.offset, chunk.size)) for chunk in chunks]
-        )
+        stored = [(chunk, self._columns.data.slice(chunk.offset, chunk.size)) for chunk in chunks]
+        return EncodedBlock(self.row_count, stored, self._columns.own_schema)
 
     # --- cells -------------------------------------------------------------------------------------------------------
 

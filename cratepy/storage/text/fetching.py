@@ -12,8 +12,8 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.storage.segment.blocks import ID, Layout, column_reader, read_document, to_raw_json
+from cratepy.storage.segment.object_keys import key_column
 from cratepy.storage.segment.segment import LiveSegment
-from cratepy.storage.segment.shredding import extract_subcolumn
 from cratepy.types.arrow import to_arrow
 
 #: Up to this many rows of a block are read cell by cell. Selecting from a block's column costs 20 to 200 µs.
@@ -40,7 +40,7 @@ class ColumnFetcher:
         if not block.has(source):
             leaf = self._layout.subcolumns.get(source)
             if leaf is not None and block.has(leaf.base):
-                return extract_subcolumn(block, leaf, positions)[0]
+                return key_column(block, leaf, positions)[0]
             return self._layout.fill_missing(source, len(rows))
         array, _ = block.execution_column(source, data_type, None if len(positions) == block.row_count else positions)
         return array

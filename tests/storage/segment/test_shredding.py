@@ -199,17 +199,18 @@ def test_a_subcolumn_is_readable_from_the_buffer_and_from_segments_with_or_witho
     assert scanned(shard, sources) == [expected[0], expected[2], expected[3]]
 
 
-def test_a_merge_extracts_the_subcolumns_that_its_sources_lack(tmp_path: Path) -> None:
+def test_a_key_that_was_declared_later_has_the_same_bounds_before_and_after_a_merge(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=definition(SMALL))
     write(shard, {"1": {"a": 1, "late": 7}, "2": {"a": 2}})
     shard.refresh()
     shard.update_definition(definition(WIDER, version=2))
     write(shard, {"3": {"a": 3, "late": 9}})
     shard.refresh()
-    assert shard.bounds("c2['late']") is None
+    before = shard.bounds("c2['late']")
     shard.optimize(max_num_segments=1)
     bounds = shard.bounds("c2['late']")
     assert bounds is not None
+    assert bounds == before
     assert (bounds.minimum, bounds.maximum, bounds.null_count) == (7, 9, 1)
     assert scanned(shard, ("_id", "c2['late']")) == [("1", 7), ("2", None), ("3", 9)]
 
