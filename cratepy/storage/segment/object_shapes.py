@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -20,7 +20,7 @@ import pyarrow as pa
 
 from cratepy.model.catalog.subcolumns import Subcolumn, split_path
 from cratepy.storage.rows.cells import CellReader
-from cratepy.storage.segment.derivation import Derivation, DerivedChunk
+from cratepy.storage.segment.derivation import Derivation, DerivedChunk, SourceBlock
 from cratepy.storage.segment.dictionary_arrays import is_dictionary
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.json_members import (
@@ -51,9 +51,6 @@ from cratepy.types.data_types import (
     array_of,
 )
 from cratepy.types.fixed_width import from_numpy, view_numbers
-
-if TYPE_CHECKING:
-    from cratepy.storage.segment.stored_blocks import StoredBlock
 
 #: The column of an object column's shapes has that column's name with this ending.
 SHAPES_SUFFIX: Final = ".shape"
@@ -198,24 +195,24 @@ def derive_objects(batch: pa.RecordBatch) -> dict[str, DerivedChunk]:
     }
 
 
-def stored_subcolumns(block: StoredBlock, source: str) -> list[str]:
+def stored_subcolumns(block: SourceBlock, source: str) -> list[str]:
     """Return the sources of the sub-columns of an object column for which the block has a chunk."""
     return [name for name in block.schema.names if name.startswith(f"{source}[")]
 
 
-def read_texts(block: StoredBlock, source: str, positions: np.ndarray | None) -> pa.Array:
+def read_texts(block: SourceBlock, source: str, positions: np.ndarray | None) -> pa.Array:
     """Return a stored column of strings at ``positions`` (all if None), as a dictionary array if it has one."""
     if positions is not None:
         return block.values(source, positions)
     return block.batch_with_dictionaries([source]).column(0)
 
 
-def _rebuild_rows(block: StoredBlock, source: str, positions: np.ndarray | None) -> pa.Array:
+def _rebuild_rows(block: SourceBlock, source: str, positions: np.ndarray | None) -> pa.Array:
     subcolumns = {name: block.values(name, positions) for name in stored_subcolumns(block, source)}
     return rebuild_objects(read_texts(block, source + SHAPES_SUFFIX, positions), subcolumns)
 
 
-def _make_reader(block: StoredBlock, source: str, _data_type: DataType) -> CellReader:
+def _make_reader(block: SourceBlock, source: str, _data_type: DataType) -> CellReader:
     """Return a cell reader that decodes an object's shape and fills in its values, without making its text."""
     read_shape, decode = block.lasting_reader(source + SHAPES_SUFFIX, TEXT), msgspec.json.decode
     root: _Readers = ({}, {})
