@@ -24,6 +24,7 @@ from cratepy.storage.segment.blocks import BEST_COMPRESSION, DEFAULT_CODEC, ID, 
 from cratepy.storage.segment.derived_chunks import find_derived_chunks
 from cratepy.storage.segment.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.segment.encoding import ColumnChunk, encode
+from cratepy.storage.segment.object_storage import arrange_objects
 from cratepy.storage.segment.packing import BALANCED, SMALLEST, compress_whole, find_series, is_packed, pack_chunk
 from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.segment import (
@@ -123,10 +124,12 @@ def write_segment(
         for batch in batches:
             assert 0 < batch.num_rows <= limits.SEGMENT_BLOCK_ROWS
             if isinstance(batch, EncodedBlock):
-                chunks = _copy_block(column_file, batch)
+                chunks, own_schema = _copy_block(column_file, batch), batch.own_schema
             else:
-                chunks = _write_block(column_file, batch, schema, layout, codec)
-            blocks.append(BlockMeta(batch.num_rows, chunks))
+                arranged, own = arrange_objects(batch, schema, layout)
+                chunks = _write_block(column_file, arranged, pa.schema([*schema, *own]), layout, codec)
+                own_schema = own.serialize().to_pybytes() if len(own) else b""
+            blocks.append(BlockMeta(batch.num_rows, chunks, own_schema))
             rows += batch.num_rows
         column_file.flush()
     finally:
