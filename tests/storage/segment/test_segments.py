@@ -153,14 +153,15 @@ def test_a_merge_preserves_the_rows_of_both_copied_and_rebuilt_blocks(tmp_path: 
 def test_a_merge_copies_full_blocks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 50)
     shard = open_shard(tmp_path / "s", definition=table((("t", TEXT),)))
-    for first in (0, 50, 100, 150):
-        write(shard, first, [long_texts(50, "x")])
-        shard.build_segment()
-    shard.optimize(max_num_segments=2)  # A row's first merge packs it.
-    assert [segment.rows for segment in shard.segments()] == [100, 100]
+    for count, firsts in enumerate(((0, 100), (200, 250)), 1):
+        for first in firsts:
+            write(shard, first, [long_texts(100 // count, "x")])
+            shard.build_segment()
+        shard.optimize(max_num_segments=count)  # A row's first merge packs it.
+    assert [segment.rows for segment in shard.segments()] == [200, 100]
     monkeypatch.setattr("cratepy.storage.segment.segment_writing.encode", None)
     shard.optimize(max_num_segments=1)
-    assert len(read(shard, (("t", TEXT),))) == 200
+    assert len(read(shard, (("t", TEXT),))) == 300
 
 
 def long_texts(rows: int, salt: str) -> pa.Array:
