@@ -608,6 +608,12 @@ INGEST_SERIES_MEMORY_FRACTION: Final = 12
 INGEST_SERIES_CACHE_BYTES_MAX: Final = 1024 * MIB
 #: The encoded labels of a series whose identity is cached.
 INGEST_SERIES_KEY_BYTES_MAX: Final = 8 * KIB
+#: A body that is decoded on the event loop: its bytes, and its lines, tags and fields, tables and columns.
+INGEST_INLINE_BODY_BYTES: Final = 16 * KIB
+INGEST_FEW_LINES_MAX: Final = 100
+INGEST_FEW_VALUES_MAX: Final = 1_000
+INGEST_FEW_TABLES_MAX: Final = 16
+INGEST_FEW_COLUMNS_MAX: Final = 300
 #: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
 INGEST_PLAIN_BODY_BYTES_MIN: Final = 4 * KIB
 INGEST_PLAIN_RUN_BYTES: Final = 2 * MIB

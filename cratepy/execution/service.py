@@ -87,6 +87,7 @@ from cratepy.shards.service import ShardServices
 
 if TYPE_CHECKING:
     from cratepy.execution.external.batch_inserts import BatchInserter
+    from cratepy.protocols.ingest.batches import FlatRows
 
 _T = TypeVar("_T")
 log = logging.getLogger(__name__)
@@ -356,7 +357,13 @@ class ExecutionService:
         return items
 
     async def insert_batch(
-        self, compiled: CompiledStatement, context: StatementContext, batch: pa.RecordBatch, *, timeout_s: float | None
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        batch: pa.RecordBatch,
+        flat: FlatRows | None,
+        *,
+        timeout_s: float | None,
     ) -> BatchResult:
         """Execute an INSERT for the rows of an Arrow batch. See :mod:`~cratepy.execution.external.batch_inserts`."""
         if self._batch_inserts is None:
@@ -369,7 +376,7 @@ class ExecutionService:
             assert isinstance(current.plan, InsertPlan)
             with job.scope():
                 await self._admission.admit(job, current)
-                return await inserter.insert(current.plan, context, batch)
+                return await inserter.insert(current.plan, context, batch, flat)
 
         result = await self._run_job(job, compiled, context, write)
         self._jobs.finish(job, error=None, rowcount=result.written)

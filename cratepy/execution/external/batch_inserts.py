@@ -6,7 +6,8 @@ not stop the others, and leaves no column, key or wider type behind: before the 
 against a private copy of the changed table.
 
 Objects come as structs, maps or JSON texts (the extension type ``arrow.json``). The tags of a series repeat, so each
-distinct object is checked and encoded once.
+distinct object is checked and encoded once. The decoders for metrics also say which keys occur (`FlatRows`). Their
+columns go to the write path unconverted if they have the table's types, and their objects are checked once for a batch.
 """
 
 from __future__ import annotations
@@ -43,11 +44,19 @@ from cratepy.model.plan.parameter_columns import ObjectTexts
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.plan.walk import subexpressions
 from cratepy.protocols.http import json_numbers
+from cratepy.protocols.ingest.batches import FlatRows
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import INTERVAL, OBJECT, TEXT, TIME, DataType, TypeKind, array_of, is_undetermined
 
 _OPTIONS: Final = parse_copy_options({}, None)
+_SHARED_TEXTS: Final = pa.dictionary(pa.int32(), pa.string())
+#: The type of column that stores the values of each Arrow type unchanged.
+_STORED_AS_GIVEN: Final = {
+    arrow: column_type(arrow)
+    for arrow in (pa.float64(), pa.int64(), pa.int16(), pa.bool_(), pa.string(), pa.timestamp("us", "UTC"))
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,18 +67,23 @@ class BatchInserter:
     blocks: BlockWriter
     objects: ObjectCache
 
-    async def insert(self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch) -> BatchResult:
-        """Add the batch's new columns to the table, write its rows, and return the rows that failed or were skipped."""
+    async def insert(
+        self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
+    ) -> BatchResult:
+        """Add the batch's new columns to the table, write its rows, and return the rows that failed or were skipped.
+
+        ``flat`` is what one of the node's own decoders knows about the rows. It is trusted.
+        """
         assert tuple(batch.schema.names) == plan.targets
         types = await trio.to_thread.run_sync(self._infer_types, plan, batch) if plan.new_columns else {}
         if not types:
             try:
-                return await self._write(plan, context, batch, may_change_schema=False)
+                return await self._write(plan, context, batch, flat, may_change_schema=False)
             except SchemaChangeNeeded as needed:
                 types = needed.types
         rows, errors = np.arange(batch.num_rows), dict[int, CrateError]()
         for _ in range(limits.DYNAMIC_ROUNDS_MAX if batch.num_rows else 0):
-            read = _make_reader(plan, context, batch, ObjectCache(), {})
+            read = _make_reader(plan, context, batch, flat, ObjectCache(), {})
             found = await self.blocks.find_invalid_rows(_build_program(plan), read, len(rows), context, types)
             # An invalid row may have taken the room for the columns of a valid one, which gets another trial.
             invalid = {row: error for row, error in found.items() if error.obstacle is None} or found
@@ -83,25 +97,30 @@ class BatchInserter:
         await _add_columns(
             plan, {new.name: types[new.name] for new in plan.new_columns if new.name in types}, self.cluster
         )
-        result = await self._write(plan, context, batch, may_change_schema=True)
+        result = await self._write(plan, context, batch, flat, may_change_schema=True)
         errors |= zip(rows[list(result.errors)].tolist(), result.errors.values(), strict=True)
         return dataclasses.replace(result, errors=errors, skipped=set(rows[list(result.skipped)].tolist()))
 
     async def _write(
-        self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, *, may_change_schema: bool
+        self,
+        plan: InsertPlan,
+        context: StatementContext,
+        batch: pa.RecordBatch,
+        flat: FlatRows | None,
+        *,
+        may_change_schema: bool,
     ) -> BatchResult:
         """Write the rows of a batch whose columns exist, apart from those that can only be NULL."""
         if not batch.num_rows:
             return BatchResult(0, {}, set(), ())
         warnings: dict[str, str] = {}
-        read = _make_reader(plan, context, batch, self.objects, warnings)
+        read = _make_reader(plan, context, batch, flat, self.objects, warnings)
         # The sender repeats the whole batch after a block, and a table without a key would store its other rows again.
         has_key = bool(definition_of(self.cluster, plan.table_uuid, plan.table).primary_key)
-        program = dataclasses.replace(
-            _build_program(plan), may_change_schema=may_change_schema, checks_blocks_first=not has_key
-        )
+        program = _build_program(plan, may_change_schema=may_change_schema, checks_blocks_first=not has_key)
+        may_inline = flat is not None and flat.text_bytes <= limits.INGEST_INLINE_BODY_BYTES
         block, started = await self.blocks.build_and_start_write(
-            program, read, batch.num_rows, context, is_raw=True, may_inline=False
+            program, read, batch.num_rows, context, is_raw=True, may_inline=may_inline
         )
         outcome = await self.blocks.write(program, block, context, started=started)
         return BatchResult(outcome.written, outcome.errors, outcome.skipped, (*warnings.values(), *context.warnings))
@@ -113,20 +132,25 @@ class BatchInserter:
         return {name: kind for name in names if not is_undetermined(kind := infer_column_type(batch.column(name)))}
 
 
-def _build_program(plan: InsertPlan) -> WriteProgram:
+def _build_program(plan: InsertPlan, **options: Any) -> WriteProgram:
     """Return the write program. The values reach it in the types that the columns have by then."""
-    return dataclasses.replace(insert_program(plan), new_columns=())
+    return dataclasses.replace(insert_program(plan), new_columns=(), **options)
 
 
 def _make_reader(
-    plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, cache: ObjectCache, warnings: dict[str, str]
+    plan: InsertPlan,
+    context: StatementContext,
+    batch: pa.RecordBatch,
+    flat: FlatRows | None,
+    cache: ObjectCache,
+    warnings: dict[str, str],
 ) -> ReadColumns:
     """Return the function that converts the batch for one version of the table."""
 
     def read(block: RowBlock) -> list[TargetValues]:
         known = block.layout.find_known_objects(context)
         columns = _ColumnReader(block.layout, choose_parsed_layout(block.layout, context), known, cache, warnings).read(
-            batch, block.errors
+            batch, flat, block.errors
         )
         assert plan.rows is not None
         return [_fill_nulls(values, given, context) for values, given in zip(columns, plan.rows[0], strict=True)]
@@ -187,6 +211,18 @@ async def _add_columns(plan: InsertPlan, types: dict[str, DataType], cluster: Cl
     raise VersionConflict(f"Other writers changed the columns of {plan.table} again and again")
 
 
+class _StoredObjects(EncodedObjects):
+    """Objects that fit their column, as the array that it stores. The list itself is empty."""
+
+    texts: pa.StringArray
+
+    def to_array(self) -> pa.Array:
+        return self.texts
+
+    def decode(self) -> list[Any]:
+        return list(map(orjson.loads, self.texts.to_pylist()))
+
+
 @dataclass(frozen=True, slots=True)
 class _ColumnReader:
     """Converts the columns of batches for one version of a table."""
@@ -198,17 +234,48 @@ class _ColumnReader:
     cache: ObjectCache
     warnings: dict[str, str]
 
-    def read(self, batch: pa.RecordBatch, errors: dict[int, CrateError]) -> list[TargetValues]:
+    def read(self, batch: pa.RecordBatch, flat: FlatRows | None, errors: dict[int, CrateError]) -> list[TargetValues]:
         """Return the values of each column, and add the rows with a value that cannot be converted to ``errors``."""
         names, columns = batch.schema.names, dict[str, TargetValues]()
         for name, array in zip(names, batch.columns, strict=True):
-            if name in self.layout.known_objects and _is_json(array.type):
+            if flat is not None and (stored := self._find_stored(name, array, flat)) is not None:
+                columns[name] = stored
+            elif name in self.layout.known_objects and _is_json(array.type):
                 columns[name] = self._read_json(name, array, errors)
             elif name in self.known and pa.types.is_struct(array.type):
                 if (encoded := self._encode_structs(name, array)) is not None:
                     columns[name] = encoded
-        columns |= self._convert(batch.select([name for name in names if name not in columns]), errors)
+        if len(columns) < len(names):
+            columns |= self._convert(batch.select([name for name in names if name not in columns]), errors)
         return [columns[name] for name in names]
+
+    def _find_stored(self, name: str, array: pa.Array, flat: FlatRows) -> TargetValues | None:
+        """Return the values of a decoder's column if the table stores them as they are, and otherwise None."""
+        if (column := self.layout.find(name)) is None:
+            return None
+        if name in flat.keys:
+            return self._find_stored_objects(name, array, flat.keys[name])
+        given = array.type
+        if given == _SHARED_TEXTS and column.type == TEXT:
+            return array.dictionary_decode()
+        if _STORED_AS_GIVEN.get(given) != column.type:
+            return None
+        return array.view(stored_type(column.type)) if column.type.is_timestamp else array
+
+    def _find_stored_objects(self, name: str, array: pa.DictionaryArray, keys: frozenset[str]) -> TargetValues | None:
+        """Return objects of strings if their column takes any string for each of their keys, and otherwise None."""
+        known = self.known.get(name)
+        if known is None or known.column.type.kind != TypeKind.OBJECT:
+            return None
+        # This string is no time, address or UUID. Only a limit on the length could refuse another one.
+        example = dict.fromkeys(keys, "?")
+        if known.convert_all([example]) != ([example], []) or any(
+            field.type.length is not None for field in known.column.type.fields
+        ):
+            return None
+        encoded = _StoredObjects()
+        encoded.column, encoded.texts = known.column, array.dictionary.storage.take(array.indices)
+        return encoded
 
     def _convert(self, batch: pa.RecordBatch, errors: dict[int, CrateError]) -> dict[str, TargetValues]:
         """Convert columns as COPY FROM converts those of a Parquet file."""
@@ -309,7 +376,7 @@ def _group_structs(array: pa.StructArray) -> tuple[np.ndarray, np.ndarray] | Non
 
 def _fill_nulls(values: TargetValues, expression: Expression, context: StatementContext) -> TargetValues:
     """Replace each NULL of a column by a value of the plan's expression for it, unless that is a parameter."""
-    if any(isinstance(part, Parameter) for part in subexpressions(expression)):
+    if type(expression) is Parameter or any(isinstance(part, Parameter) for part in subexpressions(expression)):
         return values
     if isinstance(values, list):
         values = values.decode() if isinstance(values, EncodedObjects) else values

@@ -50,6 +50,8 @@ class TableTemplate:
     key: tuple[str, ...] = ()
     #: The CLUSTERED BY column.
     routing: str | None = None
+    #: The columns by which merged segments are sorted, if every node of the cluster can do that.
+    sort_key: tuple[str, ...] = ()
     settings: Mapping[str, bool | int | str] = field(default_factory=dict)
 
 
@@ -76,7 +78,7 @@ class TableBatch:
     positions: np.ndarray | None = None
     #: The columns that the decoder has added. They are left out if the user's own table lacks them.
     derived: frozenset[str] = frozenset()
-    #: Rearranges the columns for a table that may not follow the template. It runs on a worker thread.
+    #: Rearranges the columns for a table that may not follow the template. It may run on a worker thread.
     adapt: Callable[[pa.RecordBatch, TableDefinition], list[AdaptedRows]] | None = None
     flat: FlatRows | None = None
 

@@ -71,6 +71,7 @@ class FixedTable:
     columns: Mapping[str, ColumnType]
     #: The primary key. Its first column decides the shard.
     key: tuple[str, ...] = ()
+    sort_key: tuple[str, ...] = ()
     #: The columns that repeat what other columns say, so that a user's own table may lack them.
     derived: frozenset[str] = frozenset()
     on_duplicate: OnDuplicate = OnDuplicate.SKIP
@@ -86,6 +87,7 @@ class FixedTable:
             time_column="time" if "time" in self.columns else None,
             key=self.key,
             routing=self.key[0] if self.key else None,
+            sort_key=self.sort_key,
             settings={"mapping.keep_conflicts": True},
         )
 

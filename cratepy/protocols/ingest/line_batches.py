@@ -39,22 +39,23 @@ from cratepy.protocols.ingest.line_series import ESCAPE_IN_NAME, ESCAPE_IN_QUEST
 from cratepy.protocols.ingest.series import NO_CACHE, pack_series, unpack_series
 from cratepy.types.memory_checks import share_of_memory
 
-_TIME, _TAGS, _SERIES, _NANOS = _OWN_COLUMNS = ("time", "tags", "series_id", "time_nanos")
+_TIME, _TAGS, _SERIES, _NANOS = OWN_COLUMNS = ("time", "tags", "series_id", "time_nanos")
 TEMPLATE: Final = TableTemplate(
     columns=f'"{_TIME}" TIMESTAMPTZ(6), {_TAGS} OBJECT(DYNAMIC), {_SERIES} BIGINT, {_NANOS} SMALLINT',
     time_column=_TIME,
     key=(_SERIES, _TIME, _NANOS),
     routing=_SERIES,
+    sort_key=(_SERIES, _TIME, _NANOS),
 )
-_RESERVED: Final = "|".join((*_OWN_COLUMNS, PARTITION_COLUMN, *SYSTEM_COLUMNS))
+_RESERVED: Final = "|".join((*OWN_COLUMNS, PARTITION_COLUMN, *SYSTEM_COLUMNS))
 #: What a column's name cannot hold, and the first character of a name that is taken.
 _NOT_IN_COLUMN_NAMES: Final = re.compile(rf"[.\x00]|\[(?=['\d])|{AMBIGUOUS_PERCENT}|\A(?=(?:{_RESERVED})\Z).")
 _DERIVED: Final = frozenset((_TAGS, _SERIES, _NANOS))
-_TIME_TYPE: Final = pa.timestamp("us", "UTC")
+TIME_TYPE: Final = pa.timestamp("us", "UTC")
 #: The memory for one field of one line, whether the line has it or not.
 _CELL_BYTES: Final = 13
 #: Unsigned integers need all 20 digits.
-_UNSIGNED: Final = pa.decimal128(20, 0)
+UNSIGNED: Final = pa.decimal128(20, 0)
 
 #: Stands in for the series of a malformed line.
 _NO_SERIES: Final = pack_series(0, "", {}, b"{}")
@@ -75,7 +76,7 @@ def decode_lines(
     A measurement has one batch, unless its lines disagree about the type of a field.
     """
     points = parse_points(body, unit_ns=unit_ns, now_ns=now_ns, is_questdb=is_questdb)
-    outcome = Outcome(quote_row=functools.partial(_quote_line, body, points.numbers, points.starts, points.ends))
+    outcome = Outcome(quote_row=functools.partial(_quote_numbered, body, points.numbers, points.starts, points.ends))
     is_good: np.ndarray = np.ones(len(points.numbers), dtype=bool)
 
     def refuse(lines: np.ndarray, reason: str) -> None:
@@ -108,7 +109,7 @@ def decode_lines(
         own = series if len(used) == len(identities) else unpack_series([identities[one] for one in used.tolist()])
         micros, nanos = np.divmod(points.times[lines], 1000)
         columns = {
-            _TIME: pa.array(micros).view(_TIME_TYPE),
+            _TIME: pa.array(micros).view(TIME_TYPE),
             _TAGS: json_column(own.labels, indices.astype(np.int32)),
             _SERIES: pa.array(line_ids[lines]),
             _NANOS: pa.array(nanos.astype(np.int16)),
@@ -119,11 +120,11 @@ def decode_lines(
             text_bytes += int((points.ends[lines] - points.starts[lines]).sum())
         flat = FlatRows(text_bytes=text_bytes, keys={_TAGS: own.names})
         table = table_name(schema, own.metrics[0].as_py())
-        batches.append(_make_batch(table, pa.record_batch(columns | fields), points.numbers[lines], flat))
+        batches.append(make_batch(table, pa.record_batch(columns | fields), points.numbers[lines], flat))
     return batches, outcome
 
 
-def _make_batch(table: RelationName, rows: pa.RecordBatch, numbers: np.ndarray, flat: FlatRows) -> TableBatch:
+def make_batch(table: RelationName, rows: pa.RecordBatch, numbers: np.ndarray, flat: FlatRows) -> TableBatch:
     """Return the batch for the lines with these numbers."""
     return TableBatch(
         table=table,
@@ -137,11 +138,15 @@ def _make_batch(table: RelationName, rows: pa.RecordBatch, numbers: np.ndarray, 
     )
 
 
-def _quote_line(body: bytes, numbers: np.ndarray, starts: np.ndarray, ends: np.ndarray, number: int) -> str:
+def _quote_numbered(body: bytes, numbers: np.ndarray, starts: np.ndarray, ends: np.ndarray, number: int) -> str:
     """Return the beginning of the line with this number."""
     index = np.searchsorted(numbers, number)
-    end = min(ends[index], starts[index] + 4 * limits.INGEST_ERROR_CHARS_MAX + 1)
-    return body[starts[index] : end].decode(errors="backslashreplace")
+    return quote_line(memoryview(body)[starts[index] : ends[index]])
+
+
+def quote_line(line: bytes | memoryview) -> str:
+    """Return the beginning of a line."""
+    return bytes(line[: 4 * limits.INGEST_ERROR_CHARS_MAX + 1]).decode(errors="backslashreplace")
 
 
 # --- fields ----------------------------------------------------------------------------------------------------------
@@ -209,8 +214,8 @@ def _gather_columns(
     for code, key in enumerate(points.keys.dictionary.take(keys).to_pylist()):
         kind, indexes = FieldKind(int(kinds[code])), cells[bounds[code] : bounds[code + 1]]
         values = points.values[kind].take(pa.array(indexes, mask=indexes < 0) if indexes.min() < 0 else indexes)
-        name = _column_name(escape.sub(r"\1", key.decode()))
-        columns[int(owners[code])][name] = values.cast(_UNSIGNED) if kind == FieldKind.UNSIGNED else values
+        name = column_name(escape.sub(r"\1", key.decode()))
+        columns[int(owners[code])][name] = values.cast(UNSIGNED) if kind == FieldKind.UNSIGNED else values
     return ((members[group], columns[group]) for group in sorted(members))
 
 
@@ -228,7 +233,8 @@ def _number_distinct(keys: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     return encoded.dictionary.to_numpy(), encoded.indices.to_numpy().astype(np.intp)
 
 
-def _column_name(key: str) -> str:
+def column_name(key: str) -> str:
+    """Return the name of the column for a field or a tag."""
     return percent_encode(key, _NOT_IN_COLUMN_NAMES)
 
 
@@ -263,11 +269,11 @@ def _adapt_to_table(rows: pa.RecordBatch, table: TableDefinition) -> list[Adapte
 def _find_contested_names(rows: pa.RecordBatch, table: TableDefinition) -> tuple[list[str], set[str]]:
     """Return the fields whose column the time or a tag could want, and the tags that could be left without a column."""
     declared = {one.name for one in table.columns if not (one.is_inferred or one.generated_sql)}
-    fields, has_tags = set(rows.schema.names).difference(_OWN_COLUMNS), table.column(_TAGS) is not None
+    fields, has_tags = set(rows.schema.names).difference(OWN_COLUMNS), table.column(_TAGS) is not None
     if has_tags and declared.isdisjoint(fields):
         return [], set()
     times = set() if table.column(_TIME) else {one.name for one in table.columns if one.type.is_timestamp} & declared
-    names = {key: _column_name(key) for key in set[str]().union(*_decode_tags(rows.column(_TAGS)))}
+    names = {key: column_name(key) for key in set[str]().union(*_decode_tags(rows.column(_TAGS)))}
     if has_tags:
         return sorted(fields & declared & (times | set(names.values()))), set()
     tags = {key for key, name in names.items() if name in fields or name in times}
@@ -311,7 +317,7 @@ def _place_time_and_tags(rows: pa.RecordBatch, table: TableDefinition) -> pa.Rec
         return rows
     tags = rows.column(_TAGS)
     series = _decode_tags(tags)
-    names = {key: _column_name(key) for key in dict.fromkeys(key for one in series for key in one)}
+    names = {key: column_name(key) for key in dict.fromkeys(key for one in series for key in one)}
     wanted = {key: name for key, name in names.items() if name in declared or not has_tags}
     cells_max = share_of_memory(limits.INGEST_TAG_CELLS_MEMORY_FRACTION, limits.INGEST_CELLS_MAX)
     if len(wanted) > limits.INGEST_COLUMNS_MAX or len(wanted) * rows.num_rows > cells_max:

@@ -37,8 +37,8 @@ _INTEGER: Final = re.compile(rb"(-?)0*(\d{1,20})")
 _FLOAT: Final = re.compile(rb"[+-]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][+-]?\d+)?")
 _NOT_FINITE: Final = r"(?i)^[+-]?(nan|inf|infinity)$"
 #: Without a precision, InfluxDB 3 reads a timestamp below each of these as seconds, milliseconds and microseconds.
-_GUESS_BOUNDS: Final = (5 * 10**9, 5 * 10**12, 5 * 10**15)
-_GUESSED_UNITS_NS: Final = np.array([10**9, 10**6, 10**3, 1])
+GUESS_BOUNDS: Final = (5 * 10**9, 5 * 10**12, 5 * 10**15)
+GUESSED_UNITS_NS: Final = (10**9, 10**6, 10**3, 1)
 
 
 class FieldKind(IntEnum):
@@ -361,7 +361,9 @@ def _parse_times(text: _Text, starts: np.ndarray, ends: np.ndarray, unit_ns: int
     """Parse timestamps. Return them in nanoseconds, and which of them are valid."""
     parsed = _parse_integers(text, starts, ends, pa.int64())
     counts = parsed.fill_null(0).to_numpy()
-    units = unit_ns or _GUESSED_UNITS_NS[np.searchsorted(_GUESS_BOUNDS, np.abs(counts.astype(float)), side="right")]
+    units = unit_ns or np.take(
+        GUESSED_UNITS_NS, np.searchsorted(GUESS_BOUNDS, np.abs(counts.astype(float)), side="right")
+    )
     largest = (2**63 - 1) // units
     is_valid = parsed.is_valid().to_numpy(zero_copy_only=False) & (counts <= largest) & (counts >= -largest)
     return np.where(is_valid, counts, 0) * units, is_valid
@@ -369,11 +371,12 @@ def _parse_times(text: _Text, starts: np.ndarray, ends: np.ndarray, unit_ns: int
 
 def _find_invalid_utf8(body: bytes, lines: _Lines) -> np.ndarray:
     """Return the indexes of the lines that are not UTF-8."""
-    bounds = () if _is_utf8(body) else zip(lines.start.tolist(), lines.end.tolist(), strict=True)
-    return np.flatnonzero([not _is_utf8(body[start:end]) for start, end in bounds])
+    bounds = () if is_utf8(body) else zip(lines.start.tolist(), lines.end.tolist(), strict=True)
+    return np.flatnonzero([not is_utf8(body[start:end]) for start, end in bounds])
 
 
-def _is_utf8(data: bytes) -> bool:
+def is_utf8(data: bytes) -> bool:
+    """Return True if the bytes are valid UTF-8."""
     try:
         return data.isascii() or bool(data.decode())
     except UnicodeDecodeError:

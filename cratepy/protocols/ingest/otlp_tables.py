@@ -129,5 +129,6 @@ METRICS: Final = FixedTable(
         **_ORIGIN,
     },
     key=("series_id", "time", "point_id"),
+    sort_key=("metric", "series_id", "time"),
     derived=frozenset({"service", "series_id", "point_id"}),
 )

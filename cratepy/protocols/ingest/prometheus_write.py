@@ -60,6 +60,7 @@ SAMPLES: Final = FixedTable(
     name="samples",
     columns={**_SERIES, "value": DOUBLE, "is_stale": BOOLEAN, "start_time": TIME},
     key=("series_id", "time"),
+    sort_key=("metric", "series_id", "time"),
     derived=frozenset({"series_id", "is_stale", "start_time"}),
 )
 HISTOGRAMS: Final = FixedTable(
@@ -81,12 +82,14 @@ HISTOGRAMS: Final = FixedTable(
         "start_time": TIME,
     },
     key=SAMPLES.key,
+    sort_key=SAMPLES.sort_key,
     derived=SAMPLES.derived,
 )
 EXEMPLARS: Final = FixedTable(
     name="exemplars",
     columns={**_SERIES, "value": DOUBLE, "exemplar_labels": OBJECT, "exemplar_id": BIGINT},
     key=("series_id", "time", "exemplar_id"),  # One series can have several exemplars in one millisecond.
+    sort_key=SAMPLES.sort_key,
     derived=frozenset({"series_id", "exemplar_id"}),
 )
 METADATA: Final = FixedTable(

@@ -12,6 +12,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import UnsupportedFeature
+from cratepy.protocols.ingest.batches import FlatRows
 from cratepy.records import dataclass
 
 
@@ -29,6 +30,10 @@ class Weights:
     json_separator: int
 
 
+#: The fewest bytes that a key takes in the JSON text of an object, as in ``"a":1,``.
+KEY_BYTES_MIN: Final = 6
+#: The bytes of the widest scalar of a decoder, which is a decimal.
+_SCALAR_BYTES_MAX: Final = 16
 STORED: Final = Weights(row=0, value=8, nested_value=8, struct=8, character=1, json_separator=0)
 #: The memory that a row takes while it is written, measured with the worst shape of each kind.
 WRITING: Final = Weights(row=500, value=40, nested_value=100, struct=500, character=6, json_separator=200)
@@ -43,6 +48,14 @@ def measure_rows(batch: pa.RecordBatch, weights: Weights = STORED) -> np.ndarray
     for array in batch.columns:
         sizes += _measure(array, weights, weights.value)
     return sizes
+
+
+def bound_bytes(batch: pa.RecordBatch, flat: FlatRows, weights: Weights = STORED) -> int:
+    """Return at least the bytes of all rows, without looking at them."""
+    count = batch.num_rows
+    keys = min(count * sum(map(len, flat.keys.values())), flat.text_bytes // KEY_BYTES_MIN) + count * len(flat.keys)
+    values = count * (weights.row + batch.num_columns * max(weights.value, _SCALAR_BYTES_MAX * weights.character))
+    return values + weights.character * flat.text_bytes + weights.json_separator * keys
 
 
 def sum_stored_bytes(batch: pa.RecordBatch) -> float:

@@ -16,7 +16,7 @@ from cratepy.errors import BodyTooLarge
 from cratepy.model.catalog.names import RelationName
 from cratepy.protocols.ingest.allowances import too_large_for_memory
 from cratepy.protocols.ingest.batches import TableBatch
-from cratepy.protocols.ingest.row_sizes import WRITING, measure_rows, sum_stored_bytes
+from cratepy.protocols.ingest.row_sizes import WRITING, bound_bytes, measure_rows, sum_stored_bytes
 from cratepy.records import dataclass
 
 
@@ -43,7 +43,7 @@ def plan_write(batches: Sequence[TableBatch], *, bytes_max: int) -> WritePlan:
     slices, refused, largest = [], [], dict[RelationName, float]()
     for batch in batches:
         count, pieces, too_large = batch.rows.num_rows, [], []
-        for start, end, size in _cut(batch.rows, slice_bytes):
+        for start, end, size in _cut(batch, slice_bytes):
             if size > bytes_max:
                 too_large.append(start)
             else:
@@ -67,8 +67,24 @@ def plan_write(batches: Sequence[TableBatch], *, bytes_max: int) -> WritePlan:
     )
 
 
-def _cut(rows: pa.RecordBatch, slice_bytes: int) -> Iterator[tuple[int, int, float]]:
+def is_quick_to_plan(batches: Sequence[TableBatch], *, bytes_max: int) -> bool:
+    """Return True if :func:`plan_write` need not look at any row, so that it may run on the event loop."""
+    return len(batches) <= limits.INGEST_FEW_TABLES_MAX and all(
+        batch.flat is not None
+        and batch.rows.num_rows <= limits.INGEST_BLOCK_ROWS
+        and batch.rows.num_columns <= limits.INGEST_FEW_COLUMNS_MAX
+        and bound_bytes(batch.rows, batch.flat, WRITING) <= bytes_max // (2 * len(batches))
+        for batch in batches
+    )
+
+
+def _cut(batch: TableBatch, slice_bytes: int) -> Iterator[tuple[int, int, float]]:
     """Yield the start, the end and the memory of each slice. Only a slice of one row exceeds ``slice_bytes``."""
+    rows = batch.rows
+    if batch.flat is not None and rows.num_rows <= limits.INGEST_BLOCK_ROWS:
+        if (size := bound_bytes(rows, batch.flat, WRITING)) <= slice_bytes:
+            yield 0, rows.num_rows, size
+            return
     for first in range(0, rows.num_rows, limits.INGEST_BLOCK_ROWS):
         totals = np.cumsum(measure_rows(rows.slice(first, limits.INGEST_BLOCK_ROWS), WRITING))
         start, before = 0, 0.0

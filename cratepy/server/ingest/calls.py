@@ -27,11 +27,11 @@ from cratepy import limits, machine
 from cratepy.caches import BulkCache, CacheName
 from cratepy.errors import CrateError, TooManyRequests
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.protocols.http.requests import Request
+from cratepy.protocols.http.requests import BodyRefused, Request
 from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
 from cratepy.protocols.ingest.batches import Outcome, TableBatch, table_name
 from cratepy.protocols.ingest.compression import decompress
-from cratepy.protocols.ingest.slices import plan_write
+from cratepy.protocols.ingest.slices import is_quick_to_plan, plan_write
 from cratepy.server.ingest.tables import check_may_write, session_catalog
 from cratepy.server.ingest.writer import write_batches
 from cratepy.server.session.session import Session
@@ -40,6 +40,8 @@ from cratepy.types.memory_checks import NODE_MEMORY, share_of_memory
 #: The memory for decoding a byte of text, a blank or control character, and each separator, as line protocol takes it.
 _TEXT_FACTOR, _BLANK_BYTES = 5, 35
 _SEPARATOR_BYTES: Final = {"\n": 350, ",": 100, "=": 70, '"': 45, "\\": 25}
+#: The memory for decoding a byte of a body on the event loop.
+_INLINE_FACTOR: Final = 256
 
 _T = TypeVar("_T")
 
@@ -64,6 +66,8 @@ class IngestLoad:
         )
         #: Requests get their memory for work in the order in which they ask, so that a large one is not starved.
         self.work_queue = trio.StrictFIFOLock()
+        #: Whether the decoders of line protocol have been imported, which takes too long for the event loop.
+        self.has_line_decoders = False
         #: The bytes of the bodies of the admitted requests.
         self.held_bytes = 0
         self._held_bytes_max = share_of_memory(limits.INGEST_BODIES_MEMORY_FRACTION, limits.INGEST_HELD_BYTES_MAX)
@@ -152,6 +156,32 @@ class Call:
         found = {table: catalog.find((name.schema, name.name)) for table, name in names.items()}
         return {table: one.primary_key for table, one in found.items() if isinstance(one, TableDefinition)}
 
+    def decode_nowait(self, decoder: Callable[[bytes], _T | None]) -> _T | None:
+        """Decompress and decode a small body on the event loop. Return None if :meth:`decode` has to be used.
+
+        That is also the case if the request would have to wait, if it has any fault, or if the decoder returns None.
+        """
+        body, bytes_max = self.request.body, min(self.body_bytes_max, limits.INGEST_INLINE_BODY_BYTES)
+        if len(body) > bytes_max or not self._try_turn():
+            return None
+        try:
+            body = decompress(body, self.request.headers.get("content-encoding", ""), bytes_max=bytes_max)
+            self.allowance.take(_INLINE_FACTOR * len(body))
+        except (CrateError, BodyRefused):
+            decoded = None
+        else:
+            decoded = decoder(body)
+        if decoded is None:
+            self.load.release(self.allowance)
+        return decoded
+
+    def _try_turn(self) -> bool:
+        """Take a turn unless the request has one or has to wait. Return True if it has one then."""
+        if not self.has_turn and self.load.turns.available_tokens:
+            self.load.turns.acquire_on_behalf_of_nowait(self)
+            self.has_turn = True
+        return self.has_turn
+
     async def decode(
         self, decoder: Callable[[bytes], _T], *, predict: Callable[[bytes], int] | None = predict_text_bytes
     ) -> _T:
@@ -162,7 +192,7 @@ class Call:
         Raises BodyTooLarge if the request can never fit, and TooManyRequests if it has waited too long.
         """
         load, allowance, wanted_bytes = self.load, self.allowance, 0
-        if not self.has_turn:
+        if not self._try_turn():
             with self._limit_wait():
                 await load.turns.acquire_on_behalf_of(self)
                 self.has_turn = True
@@ -198,14 +228,17 @@ class Call:
         self.outcome = outcome = outcome or Outcome()
         outcome.total = outcome.refused + sum(batch.rows.num_rows for batch in batches)
         load, work = self.load, Allowance(self.load.work)
-        plan = await trio.to_thread.run_sync(partial(plan_write, batches, bytes_max=work.bytes_max))
+        make_plan = partial(plan_write, batches, bytes_max=work.bytes_max)
+        is_quick = is_quick_to_plan(batches, bytes_max=work.bytes_max)
+        plan = make_plan() if is_quick else await trio.to_thread.run_sync(make_plan)
         load.release(self.allowance, kept_bytes=plan.held_bytes)
         for table, positions, error in plan.refused:
             outcome.refuse(positions, error, table=table)
         try:
-            async with self._hold(load.work_queue):
-                with self._limit_wait():
-                    await load.wait_reserved(work, plan.work_bytes)
+            if load.work_queue.locked() or not work.try_reserve(plan.work_bytes):
+                async with self._hold(load.work_queue):
+                    with self._limit_wait():
+                        await load.wait_reserved(work, plan.work_bytes)
             await write_batches(self.session, plan.batches, outcome)
         finally:
             load.release(work)
@@ -214,8 +247,11 @@ class Call:
     @asynccontextmanager
     async def _hold(self, lock: trio.CapacityLimiter | trio.StrictFIFOLock) -> AsyncIterator[None]:
         """Hold the lock during the ``with`` block. Raises TooManyRequests if the request has waited too long."""
-        with self._limit_wait():
-            await lock.acquire()
+        try:
+            lock.acquire_nowait()
+        except trio.WouldBlock:
+            with self._limit_wait():
+                await lock.acquire()
         try:
             yield
         finally:

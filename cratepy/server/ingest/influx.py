@@ -79,20 +79,31 @@ async def _write(call: Call) -> Reply:
         lines_max = limits.INGEST_LINES_MAX if "content-encoding" in call.request.headers else len(call.request.body)
         now_us = call.load.next_arrival_us(now_us // 1000, span_us=min(lines_max, limits.INGEST_LINES_MAX) // 1000 + 1)
 
+    unit_ns, now_ns, cache = _PRECISIONS[precision], now_us * 1000, call.load.series
+
+    def decode_few(body: bytes) -> tuple[list[TableBatch], Outcome] | None:
+        from cratepy.protocols.ingest.few_lines import decode_few_lines
+
+        return decode_few_lines(body, schema=schema, unit_ns=unit_ns, now_ns=now_ns, is_questdb=is_questdb, cache=cache)
+
     def decode(body: bytes) -> tuple[list[TableBatch], Outcome]:
         from cratepy.protocols.ingest.line_batches import decode_lines
 
+        if not call.load.has_line_decoders:
+            decode_few(b"")
+            call.load.has_line_decoders = True
         return decode_lines(
             body,
             schema=schema,
-            unit_ns=_PRECISIONS[precision],
-            now_ns=now_us * 1000,
+            unit_ns=unit_ns,
+            now_ns=now_ns,
             is_questdb=is_questdb,
             allowance=call.allowance,
-            cache=call.load.series,
+            cache=cache,
         )
 
-    batches, outcome = await call.decode(decode)
+    decoded = call.decode_nowait(decode_few) if call.load.has_line_decoders else None
+    batches, outcome = decoded or await call.decode(decode)
     if outcome.refused and query.get("accept_partial") == "false":
         reply = _describe_lines("parsing failed for write_lp endpoint", outcome)
         for batch in batches:

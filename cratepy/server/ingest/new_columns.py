@@ -24,14 +24,13 @@ from cratepy.model.catalog.schema import (
     too_many_columns,
     total_columns,
 )
+from cratepy.protocols.ingest.batches import FlatRows
+from cratepy.protocols.ingest.row_sizes import KEY_BYTES_MIN
 from cratepy.types import lazy_compute as pc
-
-#: The fewest bytes that a key takes in the JSON text of an object, as in ``"a":1,``.
-_KEY_BYTES_MIN = 6
 
 
 def select_columns(
-    rows: pa.RecordBatch, table: TableDefinition, *, derived: Collection[str], merges: bool
+    rows: pa.RecordBatch, table: TableDefinition, *, derived: Collection[str], merges: bool, flat: FlatRows | None
 ) -> tuple[pa.RecordBatch, np.ndarray, list[tuple[np.ndarray, CrateError]]]:
     """Return the batch with only the columns to write, a mask of the rows to write, and the other rows' errors.
 
@@ -58,11 +57,13 @@ def select_columns(
         else:
             if name in known or name not in derived:
                 columns[name] = array
-    if (is_too_wide := _find_too_wide(columns, table, rows.num_rows)) is not None:
+    if (is_too_wide := _find_too_wide(columns, table, rows.num_rows, flat)) is not None:
         refuse(is_too_wide, StatementTooLong(too_many_columns(table).message))
     new = {name: array for name, array in columns.items() if name not in known}
     if new and len(new) > (free := allowed_columns(table) - total_columns(table.columns)):
         refuse(_find_crowded_out(new.values(), is_kept, free), too_many_columns(table))
+    if not refused and len(columns) == rows.num_columns:
+        return rows, is_kept, refused
     unused = {name for name, array in new.items() if refused and not (_has_value(array) & is_kept).any()}
     return rows.select([name for name in columns if name not in unused]), is_kept, refused
 
@@ -85,7 +86,9 @@ def _check_new_column(table: TableDefinition, name: str) -> None:
         raise InvalidColumnName(f'A column cannot be named "{name}"')
 
 
-def _find_too_wide(columns: dict[str, pa.Array], table: TableDefinition, count: int) -> np.ndarray | None:
+def _find_too_wide(
+    columns: dict[str, pa.Array], table: TableDefinition, count: int, flat: FlatRows | None
+) -> np.ndarray | None:
     """Return a mask of the rows whose values and object keys exceed the table's limit beside its declared columns.
 
     Return None if no row can have that many.
@@ -95,8 +98,10 @@ def _find_too_wide(columns: dict[str, pa.Array], table: TableDefinition, count: 
     own = [array for name, array in columns.items() if name not in declared]
     dynamic = [] if keeps_conflicts(table) else [one.name for one in table.columns if one.type.policy == "dynamic"]
     objects = [array for name in dynamic if (array := columns.get(name)) is not None and _is_shared_json(array)]
+    if flat is not None and len(own) + sum(map(len, flat.keys.values())) <= room:
+        return None
     longest = sum(pc.max(pc.binary_length(array.dictionary.storage)).as_py() or 0 for array in objects)
-    if len(own) + longest // _KEY_BYTES_MIN <= room:
+    if len(own) + longest // KEY_BYTES_MIN <= room:
         return None
     widths = _count_values(own, count)
     for array in objects:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection
+from dataclasses import replace
 
 from cratepy.errors import (
     BadRequest,
@@ -26,6 +27,7 @@ from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.protocols.ingest.batches import PARTITION_COLUMN, TableTemplate
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
 
@@ -62,6 +64,8 @@ def may_overwrite(session: Session, name: RelationName) -> bool:
 async def create_table(session: Session, name: RelationName, template: TableTemplate) -> TableDefinition:
     """Create the table unless another request has done so, and return it."""
     check_relation_name(name)
+    if session.services.compiler.protocol_level() < Capability.SEGMENT_FORMAT_3:
+        template = replace(template, sort_key=())
     text = create_statement(name, template, session.services.cluster.state)
     await session.execute(await session.compile(text, is_ingest=True))
     if (table := find_table(session, name)) is None:
@@ -99,6 +103,8 @@ def create_statement(name: RelationName, template: TableTemplate, state: Cluster
         key, partitioning = key and (*key, PARTITION_COLUMN), f" PARTITIONED BY ({PARTITION_COLUMN})"
         if period := _setting(state, "retention_period"):
             settings |= {COLUMN: template.time_column, PERIOD: period}
+    if template.sort_key:
+        settings["sort_key"] = ", ".join(template.sort_key)
     if key:
         elements.append(f"PRIMARY KEY ({', '.join(map(quoted_name, key))})")
     routing = "" if template.routing is None else f" BY ({quoted_name(template.routing)})"

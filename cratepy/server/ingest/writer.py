@@ -20,13 +20,14 @@ import trio
 from cratepy import errors, limits
 from cratepy.errors import BadRequest, BodyTooLarge, CrateError, NotJoined, Obstacle
 from cratepy.model.catalog.inferred_types import may_reference
+from cratepy.model.catalog.kept_conflicts import keeps_conflicts
 from cratepy.model.catalog.names import RelationName, check_relation_name, quoted_name
 from cratepy.model.catalog.schema import (
     TableDefinition,
 )
 from cratepy.model.catalog.subcolumns import split_path
-from cratepy.protocols.ingest.batches import OnDuplicate, Outcome, TableBatch
-from cratepy.protocols.ingest.row_sizes import measure_rows
+from cratepy.protocols.ingest.batches import FlatRows, OnDuplicate, Outcome, TableBatch
+from cratepy.protocols.ingest.row_sizes import bound_bytes, measure_rows
 from cratepy.records import dataclass
 from cratepy.server.ingest.new_columns import select_columns
 from cratepy.server.ingest.statuses import is_fault_of_rows
@@ -68,9 +69,12 @@ async def write_batches(session: Session, batches: Sequence[TableBatch], outcome
             if any(error.obstacle is None for error in failures.values()):
                 return
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(min(len(by_table), limits.INGEST_CONCURRENT_TABLES_MAX)):
-            nursery.start_soon(write_tables)
+    if len(by_table) == 1:
+        await write_tables()
+    else:
+        async with trio.open_nursery() as nursery:
+            for _ in range(min(len(by_table), limits.INGEST_CONCURRENT_TABLES_MAX)):
+                nursery.start_soon(write_tables)
     for name, error in (failures | excess).items():
         outcome.failed_table = name
         raise error
@@ -92,10 +96,11 @@ class _Rows:
 
     batch: pa.RecordBatch
     positions: np.ndarray
+    flat: FlatRows | None
 
     def take(self, indexes: np.ndarray) -> _Rows:
         """Return the rows at the given indexes."""
-        return _Rows(self.batch.take(indexes), self.positions[indexes])
+        return _Rows(self.batch.take(indexes), self.positions[indexes], self.flat)
 
 
 def _positions(batch: TableBatch) -> np.ndarray:
@@ -118,7 +123,8 @@ async def _write_blocks(session: Session, batch: TableBatch, table: TableDefinit
     """Write one batch to its table, in blocks of a size that one statement writes."""
     try:
         table = find_table(session, batch.table) or table  # It may have been rewritten during the admission.
-        blocks, refused = await trio.to_thread.run_sync(_prepare_blocks, batch, table)
+        prepare = partial(_prepare_blocks, batch, table)
+        blocks, refused = prepare() if _is_quick_to_prepare(batch, table) else await trio.to_thread.run_sync(prepare)
     except CrateError as error:
         _refuse(outcome, _positions(batch), error)
         return
@@ -154,7 +160,17 @@ def _refuse(outcome: Outcome, positions: np.ndarray, error: CrateError) -> None:
     outcome.refuse(positions, error)
 
 
-# --- fitting a batch to its table, on a worker thread ----------------------------------------------------------------
+# --- fitting a batch to its table ------------------------------------------------------------------------------------
+
+
+def _is_quick_to_prepare(batch: TableBatch, table: TableDefinition) -> bool:
+    """Return True if a batch is small, or if :func:`_prepare_blocks` need not look at any of its rows."""
+    rows, flat = batch.rows, batch.flat
+    if flat is None or rows.num_columns > limits.INGEST_FEW_COLUMNS_MAX:
+        return False
+    if rows.num_rows <= limits.WRITE_INLINE_ROWS and flat.text_bytes <= limits.INGEST_INLINE_BODY_BYTES:
+        return True
+    return batch.adapt is None and keeps_conflicts(table) and _is_one_block(rows, flat)
 
 
 def _prepare_blocks(
@@ -166,13 +182,15 @@ def _prepare_blocks(
     """
     positions = _positions(batch)
     if batch.adapt is None:
-        return _prepare_part(batch, _Rows(batch.rows, positions), table)
+        return _prepare_part(batch, _Rows(batch.rows, positions, batch.flat), table)
     blocks, reasons = list[_Rows](), list[tuple[np.ndarray, CrateError]]()
     for indexes, part in batch.adapt(batch.rows, table):
         if isinstance(part, CrateError):
             reasons.append((positions[indexes], part))
         else:
-            own_blocks, own_reasons = _prepare_part(batch, _Rows(part, positions[indexes]), table)
+            # Tags that have become columns are no longer described by what the decoder knew.
+            flat = batch.flat if part is batch.rows else None
+            own_blocks, own_reasons = _prepare_part(batch, _Rows(part, positions[indexes], flat), table)
             blocks += own_blocks
             reasons += own_reasons
     return blocks, reasons
@@ -184,12 +202,12 @@ def _prepare_part(
     """Do the work of :func:`_prepare_blocks` for rows of the batch that have the same columns."""
     positions = part.positions
     given, is_kept, refused = select_columns(
-        part.batch, table, derived=batch.derived, merges=batch.on_duplicate is OnDuplicate.MERGE
+        part.batch, table, derived=batch.derived, merges=batch.on_duplicate is OnDuplicate.MERGE, flat=part.flat
     )
     reasons = [(positions[indexes], error) for indexes, error in refused]
     if not given.num_columns:
         return [], [*reasons, (positions[is_kept], BadRequest(f"The row has no value for table {table.name}"))]
-    rows = _Rows(given, positions)
+    rows = _Rows(given, positions, part.flat)
     if refused:
         return _split(rows.take(np.flatnonzero(is_kept))) if is_kept.any() else [], reasons
     return _split(rows), []
@@ -197,13 +215,19 @@ def _prepare_part(
 
 def _split(rows: _Rows) -> list[_Rows]:
     """Split rows into blocks of limited size. Raises BodyTooLarge if values that rows share make them too large."""
+    if rows.flat is not None and _is_one_block(rows.batch, rows.flat):
+        return [rows]
     sizes = np.maximum(measure_rows(rows.batch), 1)
     if sizes.sum() > limits.INGEST_EXPANDED_BYTES_MAX:
         raise BodyTooLarge(f"The rows take more than {limits.INGEST_EXPANDED_BYTES_MAX:,} bytes. Send smaller batches.")
     weights = np.maximum(sizes, limits.INGEST_BLOCK_BYTES // limits.INGEST_BLOCK_ROWS)
     numbers = (np.cumsum(weights) - weights) // limits.INGEST_BLOCK_BYTES
     bounds = [0, *(np.flatnonzero(np.diff(numbers)) + 1).tolist(), len(sizes)]
-    return [_Rows(rows.batch[start:end], rows.positions[start:end]) for start, end in pairwise(bounds)]
+    return [_Rows(rows.batch[start:end], rows.positions[start:end], rows.flat) for start, end in pairwise(bounds)]
+
+
+def _is_one_block(rows: pa.RecordBatch, flat: FlatRows) -> bool:
+    return rows.num_rows <= limits.INGEST_BLOCK_ROWS and bound_bytes(rows, flat) <= limits.INGEST_BLOCK_BYTES
 
 
 # --- statements ------------------------------------------------------------------------------------------------------
@@ -219,7 +243,7 @@ async def _insert(
     text = _insert_statement(table.name, rows.batch.schema.names, defaulted)
     if table.primary_key and on_duplicate is not OnDuplicate.FAIL:
         text += " ON CONFLICT DO NOTHING"
-    failed, skipped = await _execute(session, table.name, text, rows.batch, outcome)
+    failed, skipped = await _execute(session, table.name, text, rows.batch, rows.flat, outcome)
     for error, indexes in failed:
         _refuse(outcome, rows.positions[indexes], error)
     outcome.written += rows.batch.num_rows - len(skipped) - sum(len(indexes) for _, indexes in failed)
@@ -253,7 +277,7 @@ async def _merge(session: Session, name: RelationName, rows: _Rows, outcome: Out
         )
         sizes = np.bincount(groups)
         is_retried: np.ndarray = np.zeros(len(groups), bool)
-        for error, indexes in (await _execute(session, table.name, text, batch, outcome))[0]:
+        for error, indexes in (await _execute(session, table.name, text, batch, None, outcome))[0]:
             is_failed = np.isin(groups, indexes)
             if retries_left > 0 and is_fault_of_rows(error):
                 # Only one of the rows that were combined may be wrong, so they are tried again in two halves.
@@ -285,12 +309,12 @@ def _insert_statement(table: RelationName, names: Sequence[str], defaulted: Coll
 
 
 async def _execute(
-    session: Session, name: RelationName, text: str, batch: pa.RecordBatch, outcome: Outcome
+    session: Session, name: RelationName, text: str, batch: pa.RecordBatch, flat: FlatRows | None, outcome: Outcome
 ) -> tuple[list[tuple[CrateError, np.ndarray]], np.ndarray]:
     """Execute an INSERT for a batch. Return each error with the indexes of its rows, and the skipped rows' indexes."""
     try:
         find_table(session, name)  # A block may have been set meanwhile, which the compiler would not call temporary.
-        result = await session.insert_batch(await session.compile(text, is_ingest=True), batch)
+        result = await session.insert_batch(await session.compile(text, is_ingest=True), batch, flat)
     except CrateError as error:
         return [(error, np.arange(batch.num_rows))], np.arange(0)
     outcome.warnings += [warning for warning in result.warnings if warning not in outcome.warnings]

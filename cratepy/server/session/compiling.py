@@ -154,7 +154,7 @@ class Compiler:
         #: Fetches the statistics that plans have lacked from other nodes, and returns True if any have arrived.
         self._fetch_statistics = fetch_statistics
         #: Returns the lowest protocol level of the cluster's nodes.
-        self._protocol_level = protocol_level
+        self.protocol_level = protocol_level
         self._plans: Cache[tuple[Any, ...], _CachedPlan] = Cache(CacheName.PLANS, entries_max)
         self._threads = trio.CapacityLimiter(limits.COMPILE_THREADS_MAX)
         self._templates = PlanTemplates(entries_max)
@@ -262,7 +262,7 @@ class Compiler:
 
     def _describe_cluster(self) -> tuple[int, Set[str]]:
         """Return the lowest protocol level of the cluster's nodes, and the busy nodes."""
-        return self._protocol_level(), frozenset() if self._row_counts is None else self._row_counts.busy_nodes
+        return self.protocol_level(), frozenset() if self._row_counts is None else self._row_counts.busy_nodes
 
     async def check_syntax(self, text: str, off_loop: OffLoop) -> None:
         """Raise ParsingError if any statement of the text does not parse, so that a script fails before its first

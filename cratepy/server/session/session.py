@@ -105,6 +105,7 @@ from cratepy.model.settings.session_settings import (
     VIEW_READS,
 )
 from cratepy.model.token_secrets import TOKEN_PREFIX
+from cratepy.protocols.ingest.batches import FlatRows
 from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.logins import admit_by_secret
@@ -200,7 +201,13 @@ class Execution(Protocol):
         """Execute a statement for each row of parameters, and return each row's count or error."""
 
     async def insert_batch(
-        self, compiled: CompiledStatement, context: StatementContext, batch: pa.RecordBatch, *, timeout_s: float | None
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        batch: pa.RecordBatch,
+        flat: FlatRows | None,
+        *,
+        timeout_s: float | None,
     ) -> BatchResult:
         """Execute an INSERT for the rows of an Arrow batch, and return the rows that failed or were skipped."""
 
@@ -681,12 +688,14 @@ class Session:
             if warnings is not None:
                 warnings += [one for one in context.warnings if one not in warnings]
 
-    async def insert_batch(self, compiled: CompiledStatement, batch: pa.RecordBatch) -> BatchResult:
+    async def insert_batch(
+        self, compiled: CompiledStatement, batch: pa.RecordBatch, flat: FlatRows | None = None
+    ) -> BatchResult:
         """Run an INSERT whose targets are the columns of an Arrow batch, for the rows of that batch."""
         self._check_writable(compiled)
         context, timeout_s = self.make_context(compiled, ()), self.settings.statement_timeout_s
         try:
-            return await self.services.execution.insert_batch(compiled, context, batch, timeout_s=timeout_s)
+            return await self.services.execution.insert_batch(compiled, context, batch, flat, timeout_s=timeout_s)
         finally:
             self.finish()
             self._record_write(compiled.plan)
