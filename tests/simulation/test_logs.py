@@ -12,7 +12,14 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy.errors import ConversionError, InvalidColumnName, SQLParseError, UnsupportedFeature, ValueConversionError
+from cratepy.errors import (
+    ColumnUnknown,
+    ConversionError,
+    InvalidColumnName,
+    SQLParseError,
+    UnsupportedFeature,
+    ValueConversionError,
+)
 from cratepy.execution.multi_step import collect_rows
 from cratepy.server.session.session import Session
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
@@ -176,6 +183,39 @@ def test_kept_keys_without_a_sub_column_are_counted_and_visible_only_with_privil
         assert await collect_rows(await session.execute(await session.compile(query))) == []
         await node.sql("GRANT DQL ON TABLE t TO reader")
         assert len(await collect_rows(await session.execute(await session.compile(query)))) == 5
+
+    run_local_script(script, tmp_path)
+
+
+def test_keys_beyond_the_limit_on_columns_can_be_read(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        await node.sql(
+            "CREATE TABLE t (id INT PRIMARY KEY, v OBJECT, other OBJECT AS (n INT)) CLUSTERED INTO 1 SHARDS"
+            f' WITH ({KEEP}, "mapping.total_fields.limit" = 6)'
+        )
+        with pytest.raises(ColumnUnknown):
+            await node.sql("SELECT v['k5'] FROM t")
+        objects: list[Any] = [{"job": "j", f"k{row % 10}": f"v{row % 4}"} for row in range(400)]
+        await copy_objects(node, tmp_path / "in.json", objects)
+        await node.sql("INSERT INTO t VALUES (400, {k5 = 7}, {m = 1})")
+        for statement in ("REFRESH TABLE t", "OPTIMIZE TABLE t WITH (max_num_segments = 1)"):
+            await node.sql(statement)
+            grouped = "SELECT v['k5'], count(*) FROM t GROUP BY 1 ORDER BY 1"
+            assert await fetch(node, grouped) == [("v1", 20), ("v3", 20), (None, 361)]
+            assert await fetch(node, "SELECT id FROM t WHERE v['k6'] = 'v0' ORDER BY id LIMIT 2") == [(16,), (36,)]
+            assert await fetch(node, "SELECT v['k7'] FROM t ORDER BY 1 DESC NULLS LAST LIMIT 1") == [("v3",)]
+            assert await fetch(node, "SELECT count(v['never']), count(other['m']) FROM t") == [(0, 1)]
+        assert await fetch(node, "SELECT v['k5'] FROM t WHERE id IN (5, 400) ORDER BY id") == [("v1",), (None,)]
+        scan = str(await fetch(node, f"EXPLAIN {grouped}")).split("Scan")[-1]
+        assert "v['k5']" in scan
+        assert await fetch(node, "SELECT max(other['m']::text) FROM t") == [("1",)]
+        assert await node.sql("UPDATE t SET other = {n = 1} WHERE v['k5'] = 'v1'") == 20
+        assert await node.sql("DELETE FROM t WHERE v['k9'] IS NOT NULL") == 40
+
+        await node.sql('ALTER TABLE t SET ("mapping.total_fields.limit" = 7)')
+        await node.sql("INSERT INTO t (id, v) VALUES (401, {k5 = 'v1'})")
+        await node.sql("REFRESH TABLE t")
+        assert await fetch(node, "SELECT count(*) FROM t WHERE v['k5'] = 'v1'") == [(21,)]
 
     run_local_script(script, tmp_path)
 

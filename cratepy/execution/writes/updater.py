@@ -49,7 +49,7 @@ from cratepy.execution.writes.schema_evolution import (
     may_widen_numerics,
 )
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.catalog.subcolumns import subcolumns_of
+from cratepy.model.catalog.subcolumns import SubcolumnsBySource, subcolumns_of
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import referenced_columns
@@ -424,10 +424,11 @@ def _recheck_columns(recheck: Recheck, found: ReadRows, indexes: pa.Array) -> di
     """Return the columns and sub-columns that the WHERE names. Raises VersionConflict if one has been dropped."""
     columns = {key: found.columns[oid].take(indexes) for key, oid in recheck.oids.items() if oid in found.columns}
     if recheck.leaves:
-        known = {leaf.source: (column.oid, leaf) for column in found.layout.columns for leaf in subcolumns_of(column)}
+        known = SubcolumnsBySource(
+            {one.source: one for column in found.layout.columns for one in subcolumns_of(column)}
+        )
         for key, source in recheck.leaves.items():
-            if source in known:
-                oid, leaf = known[source]
+            if (leaf := known.get(source)) is not None and (oid := int(leaf.base[1:])) in found.columns:
                 columns[key] = shred(found.columns[oid].take(indexes), [leaf])[0]
     for key, column in referenced_columns((recheck.condition,)).items():
         if key not in columns:

@@ -6,19 +6,22 @@ doubled. The planner and storage both use this module, so storage has every sub-
 A sub-column is a declared scalar, or array of scalars, that is reached through objects that are not IGNORED. Inside an
 array of objects it is the array of the field's values, like the subscript expression. A field whose type is still
 unknown has no sub-column.
+
+A label that a table has kept beyond its limit on columns is not declared, but is scanned like a sub-column of the type
+text. Its name, such as ``c5['a']::text``, says so, and no segment has a column of that name.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
-from cratepy.types.data_types import DataType, TypeKind, array_of
+from cratepy.types.data_types import TEXT, DataType, TypeKind, array_of
 
 #: The scalar kinds that are worth storing as separate columns.
 _KINDS: Final = frozenset(
@@ -28,9 +31,10 @@ _KINDS: Final = frozenset(
         TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP, TypeKind.DATE,
     }
 )  # fmt: skip
+_UNDECLARED_SUFFIX: Final = "::text"
 
 
-class Subcolumn(msgspec.Struct, frozen=True):
+class Subcolumn(msgspec.Struct, frozen=True, omit_defaults=True):
     """A field of an object column that is stored as a separate column.
 
     ``base`` is the object column's source, ``path`` the keys below it, and ``type`` the type of the subscript
@@ -42,11 +46,28 @@ class Subcolumn(msgspec.Struct, frozen=True):
     path: tuple[str, ...]
     type: DataType
     array_at: int | None = None
+    is_declared: bool = True
 
     @property
     def source(self) -> str:
         """Return the name by which scans read this sub-column: its base column and subscript path."""
-        return subcolumn_path(self.base, *self.path)
+        return subcolumn_path(self.base, *self.path) + ("" if self.is_declared else _UNDECLARED_SUFFIX)
+
+
+class SubcolumnsBySource(dict[str, Subcolumn]):
+    """Sub-columns by source. A lookup also finds any undeclared key, and iteration yields only the declared ones."""
+
+    def __missing__(self, source: str) -> Subcolumn:
+        if not source.endswith(_UNDECLARED_SUFFIX):
+            raise KeyError(source)
+        return Subcolumn(*split_path(source), TEXT, is_declared=False)
+
+    def __contains__(self, source: Any) -> bool:
+        return super().__contains__(source) or source.endswith(_UNDECLARED_SUFFIX)
+
+    def get(self, source: str, default: Any = None, /) -> Any:
+        """Return the sub-column with this source, or ``default``."""
+        return self[source] if source.endswith(_UNDECLARED_SUFFIX) else super().get(source, default)
 
 
 def subcolumns_of(column: ColumnDefinition) -> Iterator[Subcolumn]:
@@ -108,6 +129,19 @@ def subcolumn_at(base: str, data_type: DataType, path: tuple[str, ...]) -> Subco
     if not path or not _is_subcolumn_type(data_type):
         return None
     return Subcolumn(base, path, data_type if array_at is None else array_of(data_type), array_at)
+
+
+def undeclared_text_at(base: str, data_type: DataType, path: tuple[str, ...]) -> Subcolumn | None:
+    """Return the sub-column that reads the strings at ``path``, or None unless that is an undeclared key.
+
+    Only dynamic and strict objects may lead to it, and no array.
+    """
+    found: DataType | None = data_type
+    for key in path:
+        if found is None or found.kind != TypeKind.OBJECT or found.policy == "ignored":
+            return None
+        found = found.field(key)
+    return Subcolumn(base, path, TEXT, is_declared=False) if found is None else None
 
 
 class KeyColumn(msgspec.Struct, frozen=True, rename={"subcolumn": "leaf"}):

@@ -17,7 +17,13 @@ import pyarrow as pa
 from cratepy.errors import StaleRouting
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT, TableDefinition
 from cratepy.model.catalog.sort_keys import find_sort_sources
-from cratepy.model.catalog.subcolumns import Subcolumn, get_key_column, is_subcolumn_source, subcolumns_of
+from cratepy.model.catalog.subcolumns import (
+    Subcolumn,
+    SubcolumnsBySource,
+    get_key_column,
+    is_subcolumn_source,
+    subcolumns_of,
+)
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.rows.missing_values import fill_missing, repeat_value, stored_field
 from cratepy.storage.segment.shredding import shred, subcolumn_reader
@@ -73,9 +79,8 @@ class _ColumnLayout:
     def __init__(self, definition: TableDefinition) -> None:
         self._definitions = definition.columns  # Keeps their id from being reused.
         #: The sub-columns of object columns, by source.
-        self.subcolumns: Mapping[str, Subcolumn] = {
-            leaf.source: leaf for column in definition.columns for leaf in subcolumns_of(column)
-        }
+        leaves = {leaf.source: leaf for column in definition.columns for leaf in subcolumns_of(column)}
+        self.subcolumns: Mapping[str, Subcolumn] = SubcolumnsBySource(leaves) if leaves else leaves
         #: The sub-columns of each column of objects that has any, by its source. Arrays of objects are left out.
         self.object_subcolumns: dict[str, list[Subcolumn]] = {}
         for leaf in self.subcolumns.values():
@@ -211,6 +216,8 @@ class Layout:
         """
         found = self.types.get(source)
         if found is None:
+            if (leaf := self.subcolumns.get(source)) is not None and leaf.base in self.types:
+                return leaf.type
             # The caller planned with a newer definition than this node has applied.
             raise StaleRouting(f"table {self.definition.name} has no column {source} on this node")
         return found

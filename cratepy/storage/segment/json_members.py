@@ -31,6 +31,9 @@ _ESCAPES: Final = {"\\": "\\\\", '"': '\\"', "\b": "\\b", "\f": "\\f", "\n": "\\
 #: Between these magnitudes every JSON library writes a double without an exponent.
 _PLAIN_DOUBLE_MIN: Final = 1e-4
 _PLAIN_DOUBLE_MAX: Final = 1e15
+#: A search reads this much at a time, so that its masks stay in the processor's cache.
+_WINDOW_BYTES: Final = 64 * 1024
+_SHORT_BYTES: Final = 32
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,7 +148,7 @@ def find_flat_strings(texts: pa.Array, key: str) -> tuple[pa.Array, np.ndarray]:
     is_unsettled: np.ndarray = np.zeros(len(texts), bool)
     is_string = (characters.take(after, mode="clip") == _COLON) & (characters.take(after + 1, mode="clip") == _QUOTE)
     is_unsettled[rows[~is_string]] = is_unsettled[rows[1:][rows[1:] == rows[:-1]]] = True
-    if len(rows):
+    if len(rows) and np.count_nonzero(characters == _OPEN) > len(texts) - texts.null_count:
         braces = np.flatnonzero(characters == _OPEN)
         is_unsettled[rows[np.diff(braces.searchsorted(offsets))[rows] != 1]] = True
     if b"\\" in data:
@@ -154,21 +157,33 @@ def find_flat_strings(texts: pa.Array, key: str) -> tuple[pa.Array, np.ndarray]:
         # These two escapes can spell the key in another way.
         is_unsettled[rows_at(backslashes[np.isin(characters[backslashes + 1], tuple(b"u/"))])] = True
     starts, rows = after[~is_unsettled[rows]] + 2, rows[~is_unsettled[rows]]
-    quotes = np.flatnonzero(characters == _QUOTE) if len(rows) else starts
-    strings = cut_strings(data, starts, quotes[quotes.searchsorted(starts)])
+    strings = cut_strings(data, starts, _find_next_quotes(characters, starts))
     return scatter(strings, rows, len(texts)), np.flatnonzero(is_unsettled)
 
 
 def _find_all(characters: np.ndarray, wanted: bytes) -> np.ndarray:
     """Return the offsets at which the three or more ``wanted`` bytes occur."""
-    count = max(len(characters) - len(wanted) + 1, 0)
-    is_candidate = characters[:count] == wanted[0]
-    for place in (1, len(wanted) - 2):
-        is_candidate &= characters[place : place + count] == wanted[place]
-    places = np.flatnonzero(is_candidate)
+    end, found = len(characters) - len(wanted) + 1, [np.zeros(0, np.intp)]
+    for first in range(0, end, _WINDOW_BYTES):
+        last = min(first + _WINDOW_BYTES, end)
+        is_candidate = characters[first:last] == wanted[0]
+        for place in (1, len(wanted) - 2):
+            is_candidate &= characters[first + place : last + place] == wanted[place]
+        found.append(np.flatnonzero(is_candidate) + first)
+    places = np.concatenate(found)
     for place in range(2, len(wanted)):
         places = places[characters[places + place] == wanted[place]]
     return places
+
+
+def _find_next_quotes(characters: np.ndarray, starts: np.ndarray) -> np.ndarray:
+    """Return the offset of the first quote from each start on. Most labels are short, so it looks nearby first."""
+    is_quote = characters.take(starts[:, None] + np.arange(_SHORT_BYTES), mode="clip") == _QUOTE
+    ends = starts + is_quote.argmax(axis=1)
+    if (characters[ends] != _QUOTE).any():
+        quotes = np.flatnonzero(characters == _QUOTE)
+        return quotes[quotes.searchsorted(starts)]
+    return ends
 
 
 # --- writing values --------------------------------------------------------------------------------------------------

@@ -7,11 +7,12 @@ extracted once for each distinct text of the block, and kept in the node's cache
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 
+from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.records import dataclass
@@ -28,9 +29,9 @@ from cratepy.types.data_types import TEXT, innermost
 from cratepy.types.fixed_width import is_fixed_width, view_numbers
 
 #: The overhead of a cache entry in addition to its buffers.
-_ENTRY_BYTES = 512
+_ENTRY_BYTES: Final = 512
 #: Statistics that rule out no range and give no bounds.
-_UNKNOWN = BlockStatistics(None, None, 1, 2)
+_UNKNOWN: Final = BlockStatistics(None, None, 1, 2)
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +104,10 @@ def _row_codes(block: StoredBlock, subcolumn: Subcolumn, resolved: _ResolvedKey,
 
 def _text_source(block: StoredBlock, subcolumn: Subcolumn) -> str:
     """Return the name of the column whose JSON texts contain the values of a sub-column without a chunk."""
-    return subcolumn.base + SHAPES_SUFFIX if block.has(subcolumn.base + SHAPES_SUFFIX) else subcolumn.base
+    shapes = subcolumn.base + SHAPES_SUFFIX
+    # A key that was undeclared when the query was planned may have a chunk by now, and then the shapes lack its values.
+    is_in_shapes = subcolumn.is_declared or not block.has(subcolumn_path(subcolumn.base, *subcolumn.path))
+    return shapes if is_in_shapes and block.has(shapes) else subcolumn.base
 
 
 def _text_codes(block: StoredBlock, subcolumn: Subcolumn) -> Codes | None:

@@ -255,7 +255,10 @@ class Segment:
             if source in self._columns.column_indexes:
                 self._statistics[source] = self.stored_statistics(source)
             elif source not in layout.types:
-                return None  # This is not remembered, because a newer layout may give the column a missing value.
+                # This is not remembered, because a newer layout may give the column a missing value, and because
+                # queries can name any number of undeclared keys.
+                leaf = layout.subcolumns.get(source)
+                return None if leaf is None else KeyStatistics(self.blocks, leaf)
             elif source in layout.subcolumns:
                 self._statistics[source] = KeyStatistics(self.blocks, layout.subcolumns[source])
             else:
@@ -286,6 +289,8 @@ class Segment:
         if source not in self._bounds:
             if (blocks := self.statistics(source, layout)) is None:
                 return None
+            if source not in self._statistics:
+                return combine_bounds(blocks)
             self._bounds[source] = combine_bounds(blocks)
         return self._bounds[source]
 

@@ -10,6 +10,7 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.model.catalog.inferred_types import types_by_keys
+from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys, undeclared_key_type
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.plan.expressions import (
     Call,
@@ -35,6 +36,7 @@ from cratepy.types.data_types import (
     DataType,
     TypeKind,
     array_of,
+    innermost,
 )
 
 if TYPE_CHECKING:
@@ -185,6 +187,8 @@ def _key_arguments(a: ExpressionAnalyzer, base: Expression, key: Expression, par
     tables = a.context.tables_with_conflicts.values()
     if not tables or not isinstance(key, Literal) or part.kind == TypeKind.UNDEFINED:
         return base, key
+    if innermost(base.type).field(str(key.value)) is None:  # The key is beyond the limit on columns.
+        return base, key, Literal(True, BOOLEAN)
     typed_keys = (found for table in tables for column in table.columns for found in types_by_keys(column.type))
     if any(keys and keys[-1] == key.value and kind.kind == part.kind for keys, kind in typed_keys):
         return base, key, Literal(True, BOOLEAN)
@@ -206,8 +210,8 @@ def _declared_field_type(
 ) -> DataType:
     """Return the declared type of an object's field.
 
-    For an unknown field, return UNDEFINED if the object's policy and the session allow it, and otherwise raise
-    ColumnUnknown.
+    For an unknown field, return UNDEFINED if the object's policy and the session allow it. Otherwise raise
+    ColumnUnknown, unless the field may have been kept beyond a table's limit on columns.
     """
     part = object_type.field(name)
     if part is not None:
@@ -219,12 +223,25 @@ def _declared_field_type(
         not a.context.session.fails_on_unknown_object_key or not (is_column or object_type.fields)
     ):
         return UNDEFINED
+    if object_type.policy == "dynamic" and _may_have_undeclared_keys(a, object_type):
+        return undeclared_key_type(object_type)
     inner = ", ".join(f'"{field.name}" {field.type.name.upper()}' for field in object_type.fields)
     shown = f"OBJECT({object_type.policy.upper()})" + (f" AS ({inner})" if inner else "")
     if is_column:
         keys = (field.name for field in object_type.fields)
         raise unknown_column(name, keys, shown=format_syntax_node(node), spell=lambda key: f"[{quote_literal(key)}]")
     raise _unknown_key_error(a, shown, name, base, node)
+
+
+def _may_have_undeclared_keys(a: ExpressionAnalyzer, object_type: DataType) -> bool:
+    """Return True if the type is that of an object in a table of the statement that keeps keys beyond its limit."""
+    columns = (
+        one
+        for table in a.context.tables_with_conflicts.values()
+        if keeps_undeclared_keys(table)
+        for one in table.columns
+    )
+    return any(innermost(kind) == object_type for column in columns for _, kind in types_by_keys(column.type))
 
 
 def _is_column_or_subcolumn(expression: Expression) -> bool:

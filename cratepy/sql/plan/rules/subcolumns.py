@@ -12,7 +12,7 @@ from __future__ import annotations
 import msgspec
 
 from cratepy.model.catalog.full_text import subcolumn_path
-from cratepy.model.catalog.subcolumns import Subcolumn, subcolumn_at
+from cratepy.model.catalog.subcolumns import Subcolumn, subcolumn_at, undeclared_text_at
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -167,7 +167,7 @@ class _SubcolumnRewriter:
 
         def change(node: Expression) -> Expression:
             key = _subscript_key(node)
-            if key is None or key[0] not in available:
+            if key is None or key[0] not in available or self._converts_undeclared_key(node, key):
                 return node
             column = self._column_for_key(key)
             if column is None or column.type != node.type:
@@ -177,6 +177,11 @@ class _SubcolumnRewriter:
 
         return map_expressions(relation, lambda expression: transform(expression, change)), frozenset(found)
 
+    def _converts_undeclared_key(self, node: Expression, key: Key) -> bool:
+        """Return True if a subscript converts any value of an undeclared key, where a sub-column would give NULL."""
+        _, base = self._objects[key[0]]
+        return isinstance(node, Call) and len(node.arguments) < 3 and not subcolumn_at(base.source, base.type, key[1])
+
     def _column_for_key(self, key: Key) -> ScanColumn | None:
         """Return the scan column, existing or new, for an (object id, path) key.
 
@@ -184,7 +189,9 @@ class _SubcolumnRewriter:
         """
         if key not in self._columns:
             scan, base = self._objects[key[0]]
-            subcolumn = subcolumn_at(base.source, base.type, key[1])
+            subcolumn = subcolumn_at(base.source, base.type, key[1]) or undeclared_text_at(
+                base.source, base.type, key[1]
+            )
             self._columns[key] = None if subcolumn is None else self._column_for_subcolumn(scan, base, subcolumn)
         return self._columns[key]
 
