@@ -25,81 +25,117 @@ _EMPTY, _QUOTE_TEXT, _COMMA_TEXT, _OPEN_TEXT, _CLOSE_TEXT, _TRUE, _FALSE = (
     pa.scalar(text, pa.string()) for text in ("", '"', ",", "[", "]", "true", "false")
 )
 _QUOTE, _COLON, _COMMA, _OPEN, _CLOSE, _OPEN_ARRAY, _CLOSE_ARRAY = b'":,{}[]'
-_IS_STRUCTURAL: Final = bytes(byte in b'":,{}[]' for byte in range(256))
 #: The backslash comes first, because the other escapes contain one.
 _ESCAPES: Final = {"\\": "\\\\", '"': '\\"', "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
 #: Between these magnitudes every JSON library writes a double without an exponent.
 _PLAIN_DOUBLE_MIN: Final = 1e-4
 _PLAIN_DOUBLE_MAX: Final = 1e15
 #: A search reads this much at a time, so that its masks stay in the processor's cache.
-_WINDOW_BYTES: Final = 64 * 1024
+_WINDOW_BYTES: Final = 120 * 1024
 _SHORT_BYTES: Final = 32
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Members:
-    """The occurrences of some paths in an array of JSON objects, in the order of the text."""
+    """An array of JSON objects, cut before and after each member's value that is a scalar or an array.
 
-    #: The characters of all texts, and the offset of each text followed by the end of the last.
-    data: bytes
-    offsets: np.ndarray
-    #: For each occurrence, the index of its text, the index of its path, and the offsets of its value in ``data``.
+    The pieces of one text are in turn the characters around the values and the values, so there is an odd number.
+    """
+
+    pieces: pa.Array
+    #: The index of each text's first piece, followed by the number of pieces.
+    first_pieces: np.ndarray
+    #: The index of each text's first value, followed by the number of values.
+    first_values: np.ndarray
+    #: For each value, the index of its text, that of its piece, and that of its path or -1.
     rows: np.ndarray
+    value_pieces: np.ndarray
     paths: np.ndarray
-    starts: np.ndarray
-    ends: np.ndarray
 
-    def values(self) -> pa.Array:
-        """Return the JSON text of each occurrence."""
-        return cut_strings(self.data, self.starts, self.ends)
+    def values(self, chosen: np.ndarray) -> pa.Array:
+        """Return the JSON texts of the values with the chosen indexes."""
+        return self.pieces.take(from_numpy(self.value_pieces[chosen], pa.int32()))
 
 
-def find_members(texts: pa.Array, paths: Sequence[Path]) -> Members:
-    """Return where the objects have a scalar or an array at one of the paths. No path leads through an array.
+def find_members(texts: pa.Array, paths: Sequence[Path] = ()) -> Members:
+    """Cut objects into pieces, and find which values are at the given paths. No path leads through an array.
 
-    Of a key that an object repeats, only the last occurrence counts, as it does for a parser.
+    Of a key that an object repeats, only the last occurrence is at its path, as it is for a parser.
     """
     data, offsets = string_buffers(texts)
-    places, kinds, key_starts, key_ends = _find_structure(data)
+    places, kinds = _find_structure(data)
     colons = np.flatnonzero(kinds == _COLON)
-    depths = np.cumsum((kinds == _OPEN).view(np.int8) - (kinds == _CLOSE).view(np.int8), dtype=np.int32)
-    assert not np.append(0, depths)[places.searchsorted(offsets)].any(), "each object ends where its text ends"
-    rows = np.repeat(np.arange(len(texts), dtype=np.int32), np.diff(places[colons].searchsorted(offsets)))
-    # The paths are numbered first, and then the objects that lead to them.
-    numbers = {path: number for number, path in enumerate(paths)}
-    for path in paths:
-        for length in range(1, len(path)):
-            numbers.setdefault(path[:length], len(numbers))
-    found = _number_members(cut_strings(data, key_starts, key_ends), rows, depths[colons], numbers)
-    known = np.flatnonzero((found >= 0) & (found < len(paths)) & (kinds[colons + 1] != _OPEN))
-    colons = colons[known]
-    starts, ends = places[colons] + 1, places[colons + 1]
-    return Members(data=data, offsets=offsets, rows=rows[known], paths=found[known], starts=starts, ends=ends)
+    is_value = kinds[colons + 1] != _OPEN
+    before_values = colons[is_value]
+    starts, ends = places[before_values] + 1, places[before_values + 1]
+    first_values, numbered = starts.searchsorted(offsets), np.arange(len(texts) + 1, dtype=np.int32)
+    rows = np.repeat(numbered[:-1], np.diff(first_values))
+    first_pieces, value_pieces = 2 * first_values + numbered, np.arange(1, 2 * len(rows), 2, dtype=np.int32) + rows
+    edges: np.ndarray = np.empty(first_pieces[-1] + 1, np.int32)
+    edges[first_pieces], edges[value_pieces], edges[value_pieces + 1] = offsets, starts, ends
+    assert (edges[1:] >= edges[:-1]).all(), "each value ends within its text"
+    found: np.ndarray = np.full(len(rows), -1, np.int32)
+    if paths:
+        keys = cut_strings(data, places[colons - 1] + 1, places[colons])
+        key_rows = np.repeat(numbered[:-1], np.diff(places[colons].searchsorted(offsets)))
+        depths = _running_balance(kinds == _OPEN, kinds == _CLOSE)[colons]
+        found = _number_members(keys, key_rows, depths, paths)[is_value]
+    return Members(
+        pieces=view_strings(data, edges),
+        first_pieces=first_pieces,
+        first_values=first_values,
+        rows=rows,
+        value_pieces=value_pieces,
+        paths=found,
+    )
 
 
-def _find_structure(data: bytes) -> tuple[np.ndarray, ...]:
-    """Return the offsets and the characters of the braces, colons and commas outside strings and arrays.
-
-    Also return where the key before each such colon starts and ends, with its quotes.
-    """
+def _find_structure(data: bytes) -> tuple[np.ndarray, np.ndarray]:
+    """Return the offsets and the characters of the braces, colons and commas outside strings and arrays."""
     if b"\\" in data:
         data = data.replace(b"\\\\", b"__").replace(b'\\"', b"__")
-    places = np.flatnonzero(np.frombuffer(data.translate(_IS_STRUCTURAL), bool))
-    kinds = np.frombuffer(data, np.uint8)[places]
-    is_quote = kinds == _QUOTE
-    is_hidden = np.logical_xor.accumulate(is_quote) | is_quote
-    quotes, quotes_so_far = places[np.flatnonzero(is_quote)], np.cumsum(is_quote, dtype=np.int32)
-    if b"[" in data:
-        opens, closes = (kinds == _OPEN_ARRAY) & ~is_hidden, (kinds == _CLOSE_ARRAY) & ~is_hidden
-        is_hidden |= (np.cumsum(opens.view(np.int8) - closes.view(np.int8), dtype=np.int32) != 0) | closes
-    kept = np.flatnonzero(~is_hidden)
-    kinds = kinds[kept]
-    before = quotes_so_far[kept[np.flatnonzero(kinds == _COLON)]]
-    return places[kept], kinds, quotes[before - 2], quotes[before - 1] + 1
+    characters, found, is_in_string = np.frombuffer(data, np.uint8), [np.zeros(0, np.int32)], False
+    for first in range(0, len(data), _WINDOW_BYTES):
+        window = characters[first : first + _WINDOW_BYTES]
+        # A bracket differs from its brace in one bit.
+        folded = window | (_OPEN ^ _OPEN_ARRAY)
+        is_wanted = (folded == _OPEN) | (folded == _CLOSE) | (window == _COLON) | (window == _COMMA)
+        in_strings = _find_odd_prefixes(window == _QUOTE)
+        is_wanted &= in_strings if is_in_string else ~in_strings
+        found.append(np.flatnonzero(is_wanted).astype(np.int32) + first)
+        is_in_string ^= bool(in_strings[-1])
+    places = np.concatenate(found)
+    kinds = characters.take(places)
+    if (opens := kinds == _OPEN_ARRAY).any():
+        closes = kinds == _CLOSE_ARRAY
+        kept = np.flatnonzero((_running_balance(opens, closes) == 0) & ~closes)
+        return places[kept], kinds[kept]
+    return places, kinds
 
 
-def _number_members(keys: pa.Array, rows: np.ndarray, depths: np.ndarray, numbers: dict[Path, int]) -> np.ndarray:
-    """Return the number of each member's path, or -1 if it has none, given each member's quoted key, row and depth."""
+def _find_odd_prefixes(flags: np.ndarray) -> np.ndarray:
+    """Return for each flag whether an odd number of the flags up to and including it are set, taking 64 at a time."""
+    words: np.ndarray = np.zeros(-(-len(flags) // 64), "<u8")
+    packed = np.packbits(flags, bitorder="little")
+    words.view(np.uint8)[: len(packed)] = packed
+    for shift in (1, 2, 4, 8, 16, 32):
+        words ^= words << shift
+    words[1:] ^= -np.bitwise_xor.accumulate(words[:-1] >> 63)
+    return np.unpackbits(words.view(np.uint8), count=len(flags), bitorder="little").view(bool)
+
+
+def _running_balance(opens: np.ndarray, closes: np.ndarray) -> np.ndarray:
+    """Return for each position how many more have opened than closed, up to and including it."""
+    return (opens.view(np.int8) - closes.view(np.int8)).astype(np.int32).cumsum(dtype=np.int32)
+
+
+def _number_members(keys: pa.Array, rows: np.ndarray, depths: np.ndarray, wanted: Sequence[Path]) -> np.ndarray:
+    """Return the index of each member's path among the wanted ones or -1, given its quoted key, row and depth."""
+    # The wanted paths are numbered first, and then the objects that lead to them.
+    numbers = {path: number for number, path in enumerate(wanted)}
+    for path in wanted:
+        for length in range(1, len(path)):
+            numbers.setdefault(path[:length], len(numbers))
     encoded = keys.dictionary_encode()
     codes = view_numbers(encoded.indices)
     names = msgspec.json.decode(f"[{','.join(encoded.dictionary.to_pylist())}]")
@@ -118,7 +154,7 @@ def _number_members(keys: pa.Array, rows: np.ndarray, depths: np.ndarray, number
         found[members] = np.array([numbers.get(path, -1) for path in own], np.int32)[own_codes]
         members = members[found[members] >= 0]
         found[members[_find_superseded(rows[members].astype(np.int64) * len(paths) + found[members])]] = -1
-    return found
+    return np.where(found < len(wanted), found, -1)
 
 
 def _find_superseded(numbers: np.ndarray) -> np.ndarray:

@@ -32,7 +32,6 @@ from cratepy.storage.segment.json_members import (
     format_json,
     scatter,
     string_buffers,
-    view_strings,
 )
 from cratepy.storage.segment.shredding import repeat_entries, shred
 from cratepy.types import lazy_compute as pc
@@ -61,6 +60,7 @@ _CUT_TYPES: Final[Mapping[pa.DataType, DataType]] = {
 }
 #: Arrow casts the plain JSON text of these types.
 _CAST_TYPES: Final = frozenset({BOOLEAN, BYTE, SMALLINT, INTEGER, BIGINT, REAL, DOUBLE})
+_ZERO: Final = pa.scalar(0, pa.int32())
 _WRAPPER: Final = tuple(pa.scalar(text, pa.string()) for text in ('{"v":', "}", ""))
 
 #: The cell readers of an object's stored sub-columns by key, and the same for each nested object.
@@ -75,23 +75,34 @@ def member_path(subcolumn: Subcolumn) -> Path:
 def split_objects(texts: pa.Array, subcolumns: Sequence[Subcolumn]) -> tuple[pa.Array, list[pa.Array]]:
     """Return the shapes of the objects and an array for each sub-column, with the values that ``shred`` gives.
 
-    The texts may be a dictionary array, and may be shapes that still have the values of these sub-columns.
+    The texts may be shapes that still have the values of these sub-columns. The texts and the results may be dictionary
+    arrays.
     """
     if is_dictionary(texts):
         shapes, arrays = split_objects(texts.dictionary, subcolumns)
-        return repeat_entries(shapes, texts.indices), [repeat_entries(array, texts.indices) for array in arrays]
+        shapes = shapes.take(texts.indices) if is_dictionary(shapes) else repeat_entries(shapes, texts.indices)
+        return shapes, [repeat_entries(array, texts.indices) for array in arrays]
     numbers = {path: number for number, path in enumerate(dict.fromkeys(map(member_path, subcolumns)))}
-    members = find_members(texts, list(numbers))
-    tokens, arrays = members.values(), []
-    present = np.flatnonzero(_to_mask(pc.not_equal(tokens, NULL)))
-    paths = members.paths[present].astype(np.min_scalar_type(len(numbers)))
-    by_path = np.split(present[paths.argsort(kind="stable")], np.bincount(paths, minlength=len(numbers)).cumsum())
-    is_cut: np.ndarray = np.zeros(len(tokens), bool)
+    members = find_members(texts)
+    # Most rows differ only in their values, so the keys are read from the distinct texts without any values.
+    outlines = _cut_out(texts, members, members.value_pieces).dictionary_encode()
+    distinct = find_members(outlines.dictionary, list(numbers))
+    codes = view_numbers(outlines.indices.fill_null(_ZERO) if outlines.null_count else outlines.indices)
+    shifts = distinct.first_values[codes] - members.first_values[:-1]
+    paths = (distinct.paths + 1).astype(np.min_scalar_type(len(numbers)))
+    paths = paths[np.repeat(shifts, np.diff(members.first_values)) + np.arange(len(members.rows))]
+    _, *by_path = np.split(paths.argsort(kind="stable"), np.bincount(paths, minlength=len(numbers) + 1).cumsum())
+    is_cut: np.ndarray = np.zeros(len(paths), bool)
+    arrays = []
     for subcolumn in subcolumns:
         own = by_path[numbers[member_path(subcolumn)]]
-        values, is_cut[own] = _parse_values(tokens.take(from_numpy(own, pa.int64())), subcolumn)
+        tokens = members.values(own)
+        if (is_null := _to_mask(pc.equal(tokens, NULL))).any():
+            is_cut[own[is_null]], own = True, own[~is_null]
+            tokens = members.values(own)
+        values, is_cut[own] = _parse_values(tokens, subcolumn)
         arrays.append(scatter(values, members.rows[own], len(texts)))
-    return _cut_out(texts, members, np.flatnonzero(is_cut)), arrays
+    return outlines if is_cut.all() else _cut_out(texts, members, members.value_pieces[is_cut]), arrays
 
 
 def _to_mask(flags: pa.Array) -> np.ndarray:
@@ -104,6 +115,8 @@ def _parse_values(tokens: pa.Array, subcolumn: Subcolumn) -> tuple[pa.Array, np.
     if not len(tokens):
         return pa.nulls(0, kind), np.zeros(0, bool)
     if (values := _cast_plain_values(tokens, subcolumn)) is not None:
+        if subcolumn.type == TEXT:
+            return values, np.ones(len(tokens), bool)  # Each text is the value between quotes.
         if (is_same := _to_mask(pc.equal(format_json(values), tokens))).all():
             return values, is_same
     is_inside = subcolumn.array_at is not None
@@ -128,33 +141,21 @@ def _cast_plain_values(tokens: pa.Array, subcolumn: Subcolumn) -> pa.Array | Non
         return None
 
 
-def _cut_into_pieces(members: Members, chosen: np.ndarray) -> tuple[pa.Array, np.ndarray, np.ndarray]:
-    """Cut the texts before and after each chosen value.
-
-    Return the pieces, the index of each text's first piece followed by their number, and the index of each value.
-    """
-    rows, count = members.rows[chosen], len(members.offsets) - 1
-    firsts = np.append(0, 2 * np.bincount(rows, minlength=count).cumsum()) + np.arange(count + 1)
-    values = 2 * np.arange(len(chosen)) + rows + 1
-    edges: np.ndarray = np.empty(firsts[-1] + 1, np.int32)
-    edges[firsts], edges[values], edges[values + 1] = members.offsets, members.starts[chosen], members.ends[chosen]
-    return view_strings(members.data, edges), firsts, values
-
-
 def _join_pieces(pieces: Sequence[pa.Array], order: np.ndarray, firsts: np.ndarray, like: pa.Array) -> pa.Array:
     """Return texts of the pieces in the given order, each from one of ``firsts`` on, with the NULLs of ``like``."""
-    _, offsets, data = pa.concat_arrays(pieces).take(from_numpy(order, pa.int32())).buffers()
+    _, offsets, data = (
+        pa.concat_arrays(pieces).take(from_numpy(order.astype(np.int32, copy=False), pa.int32())).buffers()
+    )
     validity = like.is_valid().buffers()[1] if like.null_count else None
     edges = np.frombuffer(offsets, np.int32, len(order) + 1)[firsts]
     return pa.Array.from_buffers(pa.string(), len(like), [validity, pa.py_buffer(edges), data])
 
 
 def _cut_out(texts: pa.Array, members: Members, chosen: np.ndarray) -> pa.Array:
-    """Return the texts with ``null`` in place of the chosen values."""
-    pieces, firsts, values = _cut_into_pieces(members, chosen)
-    order: np.ndarray = np.arange(len(pieces), dtype=np.int32)
-    order[values] = len(pieces)
-    return _join_pieces([pieces, pa.repeat(NULL, 1)], order, firsts, texts)
+    """Return the texts with ``null`` in place of the chosen pieces."""
+    order: np.ndarray = np.arange(len(members.pieces), dtype=np.int32)
+    order[chosen] = len(order)
+    return _join_pieces([members.pieces, pa.repeat(NULL, 1)], order, members.first_pieces, texts)
 
 
 def rebuild_objects(shapes: pa.Array, subcolumns: Mapping[str, pa.Array]) -> pa.Array:
@@ -164,13 +165,14 @@ def rebuild_objects(shapes: pa.Array, subcolumns: Mapping[str, pa.Array]) -> pa.
     columns = {split_path(source)[1]: array for source, array in subcolumns.items() if array.type in _CUT_TYPES}
     encoded, count = shapes if is_dictionary(shapes) else shapes.dictionary_encode(), len(shapes)
     members = find_members(encoded.dictionary, list(columns))
-    chosen = np.flatnonzero(_to_mask(pc.equal(members.values(), NULL)))
-    pieces, firsts, values = _cut_into_pieces(members, chosen)
+    chosen = np.flatnonzero(members.paths >= 0)
+    chosen = chosen[_to_mask(pc.equal(members.values(chosen), NULL))]
+    pieces, firsts, values = members.pieces, members.first_pieces, members.value_pieces[chosen]
     # A piece of a shape is the same for all rows. A value is at its row's position among the texts of its sub-column.
     bases, is_value = np.arange(len(pieces), dtype=np.int32), np.zeros(len(pieces), bool)
     used, numbers = np.unique(members.paths[chosen], return_inverse=True)
     bases[values], is_value[values] = len(pieces) + count * numbers, True
-    codes = view_numbers(encoded.indices.fill_null(0) if encoded.null_count else encoded.indices)
+    codes = view_numbers(encoded.indices.fill_null(_ZERO) if encoded.null_count else encoded.indices)
     rows = np.arange(count, dtype=np.int32)
     if len(encoded.dictionary) == 1 and not shapes.null_count:
         order, row_firsts = (bases + np.outer(rows, is_value)).ravel(), np.arange(count + 1) * len(pieces)

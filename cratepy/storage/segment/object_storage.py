@@ -85,8 +85,8 @@ def _sample_shares(texts: pa.Array, subcolumns: Sequence[Subcolumn]) -> dict[str
         rows = np.random.default_rng(0).integers(len(texts), size=_SAMPLE_ROWS)
         texts = texts.take(from_numpy(rows, pa.int64()))
     paths = list(dict.fromkeys(map(member_path, subcolumns)))
-    members = find_members(texts, paths)
-    counts = dict(zip(paths, np.bincount(members.paths, minlength=len(paths)).tolist(), strict=True))
+    found = find_members(texts, paths).paths
+    counts = dict(zip(paths, np.bincount(found[found >= 0], minlength=len(paths)).tolist(), strict=True))
     return {one.source: counts[member_path(one)] / max(len(texts) - texts.null_count, 1) for one in subcolumns}
 
 
