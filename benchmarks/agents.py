@@ -10,13 +10,9 @@ from __future__ import annotations
 import argparse
 import contextlib
 import http.client
-import signal
-import subprocess
-import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 import orjson
@@ -27,7 +23,7 @@ from benchmarks.common import Claim, cratepy_node, print_claims
 from benchmarks.machine_data.ingest import bulk_body
 from benchmarks.machine_data.servers import Cost, measure
 from benchmarks.machine_data.workload import FIELDS, METRICS, TAGS, flat_metrics, metric_rows
-from benchmarks.profiles import print_shares
+from benchmarks.profiles import profile
 from cratepy.protocols.ingest.batches import series_id
 from harness.processes import Node
 
@@ -143,7 +139,7 @@ def _measure(node: Node, load: Load, bodies: list[bytes], is_profiled: bool) -> 
     _send(node, load, [load.encode(500, 500)])
     refresh = f"REFRESH TABLE {load.table}"
     node.sql(refresh)
-    with _profile(node) if is_profiled else contextlib.nullcontext():
+    with profile(node.list_processes()[0].pid) if is_profiled else contextlib.nullcontext():
         sent = measure([node], [partial(_send, node, load, bodies[turn::CONNECTIONS]) for turn in range(CONNECTIONS)])
         refreshed = measure([node], [lambda: node.sql(refresh, timeout_s=600)["rowcount"]])
     assert node.sql(f"SELECT count(*) FROM {load.table}")["rows"] == [[sent.count + 500 + 500 * load.is_keyed]]
@@ -159,21 +155,6 @@ def _send(node: Node, load: Load, bodies: list[bytes]) -> int:
             text = reply.read()
             assert reply.status < 300, text
     return len(bodies) * load.request_rows
-
-
-@contextlib.contextmanager
-def _profile(node: Node) -> Iterator[None]:
-    """Sample the node's running threads with py-spy during the block, and print the share of each function."""
-    assert node.process is not None
-    with tempfile.TemporaryDirectory() as directory:
-        path = Path(directory) / "samples"
-        options = f"--format raw --nolineno --nonblocking --rate 100 --pid {node.process.pid}".split()
-        with subprocess.Popen(["py-spy", "record", *options, "-o", path], stdout=subprocess.DEVNULL) as spy:
-            try:
-                yield
-            finally:
-                spy.send_signal(signal.SIGINT)
-        print_shares(path.read_text(errors="replace").splitlines(), by_function=True)
 
 
 def main() -> None:

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import itertools
 import random
+import signal
 import subprocess
 import tempfile
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -82,6 +84,20 @@ def _samples(server: Server, load: Callable[[Server], Turn]) -> list[str]:
             while spy.poll() is None:
                 load(server)
         return path.read_text(errors="replace").splitlines()
+
+
+@contextlib.contextmanager
+def profile(pid: int) -> Iterator[None]:
+    """Sample the running threads of a process with py-spy during the block, and print the share of each function."""
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory) / "samples"
+        options = f"--format raw --nolineno --nonblocking --rate 100 --pid {pid}".split()
+        with subprocess.Popen(["py-spy", "record", *options, "-o", path], stdout=subprocess.DEVNULL) as spy:
+            try:
+                yield
+            finally:
+                spy.send_signal(signal.SIGINT)
+        print_shares(path.read_text(errors="replace").splitlines(), by_function=True)
 
 
 def print_shares(samples: list[str], *, by_function: bool) -> None:

@@ -49,12 +49,12 @@ class Stream:
     rows: Callable[[int, int], list[list[Any]]]
 
 
-def _host_tags(host: int) -> dict[str, str]:
+def host_tags(host: int) -> dict[str, str]:
     chance = random.Random(host)
     return {name: f"{name}_{chance.randrange(count)}" for name, count in TAGS.items()} | {"hostname": f"host_{host}"}
 
 
-_HOST_TAGS: Final = [_host_tags(host) for host in range(HOSTS)]
+_HOST_TAGS: Final = [host_tags(host) for host in range(HOSTS)]
 
 
 def _metric_columns(first: int, count: int) -> tuple[Any, Any, Any]:

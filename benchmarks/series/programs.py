@@ -1,0 +1,60 @@
+"""Finds and starts the programs of other projects that the benchmark needs."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import subprocess
+import urllib.request
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import IO, Final
+
+from harness.processes import START_TIMEOUT_S, polls
+
+
+@dataclass(frozen=True)
+class Program:
+    """A program's name in Debian, which is also that of its package, and its name in its makers' own archives."""
+
+    package: str
+    upstream_name: str
+
+    def find(self) -> str | None:
+        return shutil.which(self.package) or shutil.which(self.upstream_name)
+
+
+PROMETHEUS: Final = Program("prometheus", "prometheus")
+VICTORIA_METRICS: Final = Program("victoria-metrics", "victoria-metrics-prod")
+NODE_EXPORTER: Final = Program("prometheus-node-exporter", "node_exporter")
+
+
+class MissingPrograms(Exception):
+    """Programs are not on the PATH. The message says how to install them."""
+
+
+def require(programs: Iterable[Program]) -> None:
+    if missing := " ".join(sorted({program.package for program in programs if program.find() is None})):
+        raise MissingPrograms(
+            f"These programs are not on the PATH: {missing}. On Debian, run "
+            f"`apt-get install --no-install-recommends {missing}`. The benchmark starts its own processes, so you can "
+            "disable the services of these packages."
+        )
+
+
+@contextlib.contextmanager
+def serving(program: Program, flags: Sequence[str], *, ready_url: str, log: IO[bytes] | int) -> Iterator[int]:
+    """Run a server during the block, which starts once the URL answers. Yield its pid."""
+    require([program])
+    with subprocess.Popen([str(program.find()), *flags], stdin=subprocess.DEVNULL, stdout=log, stderr=log) as process:
+        try:
+            for _ in polls(START_TIMEOUT_S, interval_s=0.1):
+                if process.poll() is not None:
+                    raise RuntimeError(f"{process.args} ended with {process.returncode}")
+                with contextlib.suppress(OSError), urllib.request.urlopen(ready_url, timeout=5):
+                    break
+            else:
+                raise RuntimeError(f"{program.package} does not answer at {ready_url}")
+            yield process.pid
+        finally:
+            process.terminate()
