@@ -68,6 +68,9 @@ MERGED_EXPRESSION_DEPTH_MAX: Final = 32
 PARAMETERS_MAX: Final = 65_535
 #: The recently used entries that a full cache passes over to make room for one, which bounds the time that it takes.
 CACHE_SECOND_CHANCES_MAX: Final = 256
+#: A full BulkCache admits one in this many new entries, and makes room by evicting its entries divided by this.
+BULK_CACHE_ADMISSION_STEP: Final = 8
+BULK_CACHE_EVICTED_FRACTION: Final = 128
 #: The versions of the catalog whose lookup tables are cached. Nearly all statements use the newest.
 CATALOGS_CACHED_MAX: Final = 2
 #: Statements in a node's plan cache.
@@ -94,6 +97,8 @@ PLAN_TEMPLATE_NODES_MAX: Final = 4_096
 PLAN_TEMPLATE_FAILURES_MAX: Final = 4
 #: Columns of a table; CrateDB's ``mapping.total_fields.limit``.
 TABLE_COLUMNS_MAX: Final = 1_000
+#: The columns of a declared sort key.
+SORT_KEY_COLUMNS_MAX: Final = 16
 #: Shards of a table; CrateDB's limit.
 TABLE_SHARDS_MAX: Final = 1_024
 #: Bytes of ``schema.table`` and of a column name.
@@ -598,9 +603,14 @@ INGEST_TYPE_VARIANTS_MAX: Final = 16
 INGEST_NAME_VARIANTS_MAX: Final = 256
 #: The further statements that look for the wrong row among rows of one key that were merged together and refused.
 INGEST_MERGE_RETRIES_MAX: Final = 64
-#: The parsed series keys that a node keeps, and the longest that it keeps.
-INGEST_CACHED_SERIES_MAX: Final = 32_768
-INGEST_CACHED_SERIES_BYTES_MAX: Final = 512
+#: The node's memory is divided by this for the identities of agents' series, up to a number of bytes.
+INGEST_SERIES_MEMORY_FRACTION: Final = 12
+INGEST_SERIES_CACHE_BYTES_MAX: Final = 1024 * MIB
+#: The encoded labels of a series whose identity is cached.
+INGEST_SERIES_KEY_BYTES_MAX: Final = 8 * KIB
+#: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
+INGEST_PLAIN_BODY_BYTES_MIN: Final = 4 * KIB
+INGEST_PLAIN_RUN_BYTES: Final = 2 * MIB
 #: The rows and the messages of one Arrow stream.
 INGEST_STREAM_ROWS_MAX: Final = 10_000_000
 INGEST_STREAM_MESSAGES_MAX: Final = 10_000
@@ -733,13 +743,16 @@ SEGMENT_BLOCK_ROWS: Final = 65_536
 SEGMENT_BLOCK_BYTES: Final = 256 * MIB
 #: Column readers (1 to 2 kB each) that a block keeps after key lookups. Further readers go to the column cache.
 BLOCK_READERS_MAX: Final = 128
+#: A block with fewer objects in a column stores their texts, because chunks for their keys would cost more.
+SPLIT_OBJECTS_MIN: Final = 128
 #: Bytes of a shard's manifest; a bigger file is refused before it is read.
 MANIFEST_BYTES_MAX: Final = 64 * MIB
 #: Bytes of rows a shard may keep in its buffer, however few shards there are; above it a write refreshes first.
 SHARD_BUFFER_BYTES_MAX: Final = 128 * MIB
 #: The least buffer that a shard gets, however many shards there are.
 SHARD_BUFFER_BYTES_MIN: Final = 1 * MIB
-#: Bytes of string views and filtered columns kept for scans, over all shards of a node.
+#: Bytes of string views and filtered columns kept for scans, over all shards of a node. The cache of unpacked column
+#: chunks has the same size.
 COLUMN_CACHE_BYTES_MAX: Final = 512 * MIB
 #: The tantivy queries, and their costs, that are cached for one group of segments.
 TEXT_QUERIES_CACHED_MAX: Final = 256

@@ -7,6 +7,7 @@ what readers see.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -50,9 +51,9 @@ def write_buffer(
     """Write the live rows of a frozen buffer as a segment and open it. The segment is not durable yet."""
     schema = layout.stored_schema(buffer.schemas())
     batches: Iterator[pa.RecordBatch] = split_into_blocks(buffer.table(live, schema))
-    schema = with_subcolumn_fields(schema, layout.subcolumns)
-    batches = shred_batches(batches, schema, layout.subcolumns)
-    hashes = stored_hashes(buffer.hashes()[live])
+    schema = with_subcolumn_fields(schema, layout.segment_subcolumns)
+    batches = shred_batches(batches, schema, layout.segment_subcolumns)
+    hashes = partial(stored_hashes, buffer.hashes()[live])
     entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
     return open_segment(files, directory, entry, cache)
 
@@ -71,10 +72,19 @@ def write_merged(
 
     It is not durable yet. ``paced`` throttles the batches.
     """
-    schema = with_subcolumn_fields(merged_schema(plan, layout), layout.subcolumns)
+    schema = with_subcolumn_fields(merged_schema(plan, layout), layout.segment_subcolumns)
     batches = paced(merged_batches(plan, schema, layout))
-    hashes = merged_hashes(plan)
-    entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
+    hashes = partial(merged_hashes, plan)
+    entry = write_segment(
+        files,
+        directory,
+        number=number,
+        schema=schema,
+        batches=batches,
+        hashes=hashes,
+        layout=layout,
+        codec=layout.merge_codec,
+    )
     return open_segment(files, directory, entry, cache)
 
 

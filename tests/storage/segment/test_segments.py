@@ -153,12 +153,15 @@ def test_a_merge_preserves_the_rows_of_both_copied_and_rebuilt_blocks(tmp_path: 
 def test_a_merge_copies_full_blocks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 50)
     shard = open_shard(tmp_path / "s", definition=table((("t", TEXT),)))
-    for first in (0, 100):
-        write(shard, first, [long_texts(100, "x")])
-        shard.refresh()
+    for count, firsts in enumerate(((0, 100), (200, 250)), 1):
+        for first in firsts:
+            write(shard, first, [long_texts(100 // count, "x")])
+            shard.build_segment()
+        shard.optimize(max_num_segments=count)  # A row's first merge packs it.
+    assert [segment.rows for segment in shard.segments()] == [200, 100]
     monkeypatch.setattr("cratepy.storage.segment.segment_writing.encode", None)
     shard.optimize(max_num_segments=1)
-    assert len(read(shard, (("t", TEXT),))) == 200
+    assert len(read(shard, (("t", TEXT),))) == 300
 
 
 def long_texts(rows: int, salt: str) -> pa.Array:
@@ -433,11 +436,11 @@ def test_a_merge_that_reads_corrupt_data_fails_the_copy(tmp_path: Path) -> None:
 def test_a_segment_in_another_format_is_refused_with_a_version_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shard = open_shard(tmp_path / "s", definition=table((("n", BIGINT),)))
+    shard = open_shard(tmp_path / "s", definition=table((("n", BIGINT),), segment_format=4))
     write(shard, 0, [pa.array([1])])
     with monkeypatch.context() as patch:
         patch.setattr("cratepy.storage.segment.segment.NEWEST_SEGMENT_FORMAT", 4)
         shard.flush()
     shard.close()
-    with pytest.raises(ShardFailed, match="has format 3; this version reads format 2"):
+    with pytest.raises(ShardFailed, match="has format 4; this version reads formats 2 to 3"):
         open_shard(tmp_path / "s", definition=table((("n", BIGINT),)), create=False)
