@@ -390,7 +390,12 @@ class ExecutionService:
         """Import the conversions of Arrow batches, which most nodes never need, and return their executor."""
         from cratepy.execution.external.batch_inserts import BatchInserter
 
-        return BatchInserter(cluster=self._cluster, blocks=self._writes.blocks, objects=self._writes.objects)
+        return BatchInserter(
+            cluster=self._cluster,
+            blocks=self._writes.blocks,
+            objects=self._writes.objects,
+            begin_row=self._writes.write_nowait,
+        )
 
     async def _run_job(
         self,

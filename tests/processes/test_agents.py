@@ -162,6 +162,7 @@ def test_settings_give_the_layout_and_limit_new_tables_and_columns(node: Node) -
     assert (status, "Table agents_limited.second is not created" in body) == (503, True)
     ((text,),) = query(node, "SHOW CREATE TABLE agents_limited.first")
     assert all(part in text for part in ("date_trunc('day'", "'99 years'", "replicas = '0'", "INTO 2 SHARDS"))
+    assert "sort_key = 'series_id, " in text
     node.sql('ALTER TABLE agents_limited.first SET ("mapping.total_fields.limit" = 7)')
     status, body = write(node, "first a=1 1\nfirst b=1 2\nfirst,t=x v=1 3", "/write?db=agents_limited")
     assert (status, "Limit of total columns" in body) == (503, True)
@@ -187,6 +188,13 @@ def test_credentials_and_privileges_apply(node: Node) -> None:
         assert write(node, "m v=4 1", target, authorization="Token opaque")[0] == 401
         assert write(node, "m v=4 1", target, origin="https://elsewhere.example")[0] == 403
         assert query(node, "SELECT v, w FROM agents_own.m") == [[3, 2]]
+        # The series and the statement are cached by now, and another table keeps the schema open to the user.
+        assert write(node, "m v=5 2", target, **token)[0] == write(node, "n v=1", target)[0] == 204
+        node.sql("GRANT DML ON TABLE agents_own.n TO agents_user")
+        node.sql("REVOKE DML ON SCHEMA agents_own FROM agents_user")
+        assert write(node, "m v=6 3", target, **token)[0] == 403
+        node.sql("REVOKE DML ON TABLE agents_own.n FROM agents_user")
+        assert query(node, "SELECT max(v) FROM agents_own.m") == [[5]]
     finally:
         node.sql("REVOKE ALL ON SCHEMA agents_own FROM agents_user")
         node.sql("DROP USER agents_user")

@@ -26,6 +26,7 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import ConversionError, CrateError, VersionConflict
 from cratepy.execution.column_values import column_of_values, evaluate_constants
+from cratepy.execution.external.few_rows import SHARED_TEXTS, STORED_AS_GIVEN, BeginRow, insert_few_rows
 from cratepy.execution.external.files.formats.parquet_rows import column_type, parse_parquet
 from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats
 from cratepy.execution.external.files.options import parse_copy_options
@@ -51,12 +52,6 @@ from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import INTERVAL, OBJECT, TEXT, TIME, DataType, TypeKind, array_of, is_undetermined
 
 _OPTIONS: Final = parse_copy_options({}, None)
-_SHARED_TEXTS: Final = pa.dictionary(pa.int32(), pa.string())
-#: The type of column that stores the values of each Arrow type unchanged.
-_STORED_AS_GIVEN: Final = {
-    arrow: column_type(arrow)
-    for arrow in (pa.float64(), pa.int64(), pa.int16(), pa.bool_(), pa.string(), pa.timestamp("us", "UTC"))
-}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,6 +61,7 @@ class BatchInserter:
     cluster: ClusterService
     blocks: BlockWriter
     objects: ObjectCache
+    begin_row: BeginRow
 
     async def insert(
         self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
@@ -75,6 +71,20 @@ class BatchInserter:
         ``flat`` is what one of the node's own decoders knows about the rows. It is trusted.
         """
         assert tuple(batch.schema.names) == plan.targets
+        if flat is None or (few := await insert_few_rows(self.begin_row, plan, context, batch, flat)) is None:
+            return await self._insert_block(plan, context, batch, flat)
+        first, left = few
+        if not left:
+            return first
+        rest = await self._insert_block(plan, context, batch.take(pa.array(left, pa.int64())), flat)
+        errors = first.errors | {left[row]: error for row, error in rest.errors.items()}
+        skipped = first.skipped | {left[row] for row in rest.skipped}
+        return BatchResult(first.written + rest.written, errors, skipped, rest.warnings)
+
+    async def _insert_block(
+        self, plan: InsertPlan, context: StatementContext, batch: pa.RecordBatch, flat: FlatRows | None
+    ) -> BatchResult:
+        """Do the work of :meth:`insert` on the columnar path."""
         types = await trio.to_thread.run_sync(self._infer_types, plan, batch) if plan.new_columns else {}
         if not types:
             try:
@@ -255,11 +265,10 @@ class _ColumnReader:
             return None
         if name in flat.keys:
             return self._find_stored_objects(name, array, flat.keys[name])
-        given = array.type
-        if given == _SHARED_TEXTS and column.type == TEXT:
-            return array.dictionary_decode()
-        if _STORED_AS_GIVEN.get(given) != column.type:
+        if STORED_AS_GIVEN.get(array.type) != column.type:
             return None
+        if array.type == SHARED_TEXTS:
+            return array.dictionary_decode()
         return array.view(stored_type(column.type)) if column.type.is_timestamp else array
 
     def _find_stored_objects(self, name: str, array: pa.DictionaryArray, keys: frozenset[str]) -> TargetValues | None:

@@ -47,9 +47,10 @@ TEMPLATE: Final = TableTemplate(
     routing=_SERIES,
     sort_key=(_SERIES, _TIME, _NANOS),
 )
-_RESERVED: Final = "|".join((*OWN_COLUMNS, PARTITION_COLUMN, *SYSTEM_COLUMNS))
+_RESERVED: Final = frozenset((*OWN_COLUMNS, PARTITION_COLUMN, *SYSTEM_COLUMNS))
+_ANY_RESERVED: Final = "|".join(sorted(_RESERVED))
 #: What a column's name cannot hold, and the first character of a name that is taken.
-_NOT_IN_COLUMN_NAMES: Final = re.compile(rf"[.\x00]|\[(?=['\d])|{AMBIGUOUS_PERCENT}|\A(?=(?:{_RESERVED})\Z).")
+_NOT_IN_COLUMN_NAMES: Final = re.compile(rf"[.\x00]|\[(?=['\d])|{AMBIGUOUS_PERCENT}|\A(?=(?:{_ANY_RESERVED})\Z).")
 _DERIVED: Final = frozenset((_TAGS, _SERIES, _NANOS))
 TIME_TYPE: Final = pa.timestamp("us", "UTC")
 #: The memory for one field of one line, whether the line has it or not.
@@ -235,7 +236,7 @@ def _number_distinct(keys: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 
 def column_name(key: str) -> str:
     """Return the name of the column for a field or a tag."""
-    return percent_encode(key, _NOT_IN_COLUMN_NAMES)
+    return key if key.isidentifier() and key not in _RESERVED else percent_encode(key, _NOT_IN_COLUMN_NAMES)
 
 
 # --- tables that a user has declared ---------------------------------------------------------------------------------

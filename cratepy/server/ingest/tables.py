@@ -56,6 +56,22 @@ def find_table(session: Session, name: RelationName) -> TableDefinition | None:
     return catalog.table(parts, "INSERT")
 
 
+class TargetTable:
+    """Repeats :func:`find_table` for one name, but looks again only after the cluster state has changed."""
+
+    def __init__(self, session: Session, name: RelationName) -> None:
+        self.name, self._session = name, session
+        self._state: ClusterState | None = None
+        self._table: TableDefinition | None = None
+
+    def find(self) -> TableDefinition | None:
+        """Return or raise what :func:`find_table` would now."""
+        if (state := self._session.services.cluster.state) is not self._state:
+            self._table = find_table(self._session, self.name)
+            self._state = state
+        return self._table
+
+
 def may_overwrite(session: Session, name: RelationName) -> bool:
     """Return True if the user may replace and read the stored values of the table, which INSERT alone forbids."""
     return Access(session.services.cluster.state.roles, session.user).may("DML", name.schema, name.name)

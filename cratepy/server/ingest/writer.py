@@ -31,7 +31,7 @@ from cratepy.protocols.ingest.row_sizes import bound_bytes, measure_rows
 from cratepy.records import dataclass
 from cratepy.server.ingest.new_columns import select_columns
 from cratepy.server.ingest.statuses import is_fault_of_rows
-from cratepy.server.ingest.tables import create_table, find_excess_tables, find_table, may_overwrite
+from cratepy.server.ingest.tables import TargetTable, create_table, find_excess_tables, may_overwrite
 from cratepy.server.session.session import Session
 
 
@@ -109,29 +109,32 @@ def _positions(batch: TableBatch) -> np.ndarray:
 
 async def _write_batch(session: Session, batch: TableBatch, outcome: Outcome) -> None:
     """Write one batch to its table, which is created if it is missing. No rewrite switches between its blocks."""
+    target = TargetTable(session, batch.table)
     try:
-        if (table := find_table(session, batch.table)) is None:
+        if (table := target.find()) is None:
             table = await _create_table(session, batch)
     except CrateError as error:
         _refuse(outcome, _positions(batch), error)
         return
     async with session.services.execution.admit_stream(session.id, table.uuid):
-        await _write_blocks(session, batch, table, outcome)
+        await _write_blocks(session, batch, target, table, outcome)
 
 
-async def _write_blocks(session: Session, batch: TableBatch, table: TableDefinition, outcome: Outcome) -> None:
+async def _write_blocks(
+    session: Session, batch: TableBatch, target: TargetTable, table: TableDefinition, outcome: Outcome
+) -> None:
     """Write one batch to its table, in blocks of a size that one statement writes."""
     try:
-        table = find_table(session, batch.table) or table  # It may have been rewritten during the admission.
+        table = target.find() or table  # It may have been rewritten during the admission.
         prepare = partial(_prepare_blocks, batch, table)
         blocks, refused = prepare() if _is_quick_to_prepare(batch, table) else await trio.to_thread.run_sync(prepare)
     except CrateError as error:
         _refuse(outcome, _positions(batch), error)
         return
     for block in blocks:
-        skipped = await _insert(session, table, block, batch.on_duplicate, outcome)
+        skipped = await _insert(session, target, table, block, batch.on_duplicate, outcome)
         if len(skipped) and batch.on_duplicate is OnDuplicate.MERGE:
-            await _merge(session, batch.table, await trio.to_thread.run_sync(block.take, skipped), outcome)
+            await _merge(session, target, await trio.to_thread.run_sync(block.take, skipped), outcome)
         else:
             outcome.written += len(skipped)
             outcome.skipped += len(skipped)
@@ -234,7 +237,12 @@ def _is_one_block(rows: pa.RecordBatch, flat: FlatRows) -> bool:
 
 
 async def _insert(
-    session: Session, table: TableDefinition, rows: _Rows, on_duplicate: OnDuplicate, outcome: Outcome
+    session: Session,
+    target: TargetTable,
+    table: TableDefinition,
+    rows: _Rows,
+    on_duplicate: OnDuplicate,
+    outcome: Outcome,
 ) -> np.ndarray:
     """Insert the rows that are new. Return the indexes of those that were skipped because their key exists."""
     defaulted = set[str]()
@@ -243,19 +251,19 @@ async def _insert(
     text = _insert_statement(table.name, rows.batch.schema.names, defaulted)
     if table.primary_key and on_duplicate is not OnDuplicate.FAIL:
         text += " ON CONFLICT DO NOTHING"
-    failed, skipped = await _execute(session, table.name, text, rows.batch, rows.flat, outcome)
+    failed, skipped = await _execute(session, target, text, rows.batch, rows.flat, outcome)
     for error, indexes in failed:
         _refuse(outcome, rows.positions[indexes], error)
     outcome.written += rows.batch.num_rows - len(skipped) - sum(len(indexes) for _, indexes in failed)
     return skipped
 
 
-async def _merge(session: Session, name: RelationName, rows: _Rows, outcome: Outcome) -> None:
+async def _merge(session: Session, target: TargetTable, rows: _Rows, outcome: Outcome) -> None:
     """Set the values of the rows in the stored rows that have their keys.
 
     For a user who may only insert, the stored values stay, and only NULLs are filled.
     """
-    table = find_table(session, name)
+    name, table = target.name, target.find()
     if table is None:
         raise errors.RelationUnknown(f"Relation '{name}' unknown")
     names, fixed = rows.batch.schema.names, _fixed_columns(table)
@@ -277,7 +285,7 @@ async def _merge(session: Session, name: RelationName, rows: _Rows, outcome: Out
         )
         sizes = np.bincount(groups)
         is_retried: np.ndarray = np.zeros(len(groups), bool)
-        for error, indexes in (await _execute(session, table.name, text, batch, None, outcome))[0]:
+        for error, indexes in (await _execute(session, target, text, batch, None, outcome))[0]:
             is_failed = np.isin(groups, indexes)
             if retries_left > 0 and is_fault_of_rows(error):
                 # Only one of the rows that were combined may be wrong, so they are tried again in two halves.
@@ -309,11 +317,11 @@ def _insert_statement(table: RelationName, names: Sequence[str], defaulted: Coll
 
 
 async def _execute(
-    session: Session, name: RelationName, text: str, batch: pa.RecordBatch, flat: FlatRows | None, outcome: Outcome
+    session: Session, target: TargetTable, text: str, batch: pa.RecordBatch, flat: FlatRows | None, outcome: Outcome
 ) -> tuple[list[tuple[CrateError, np.ndarray]], np.ndarray]:
     """Execute an INSERT for a batch. Return each error with the indexes of its rows, and the skipped rows' indexes."""
     try:
-        find_table(session, name)  # A block may have been set meanwhile, which the compiler would not call temporary.
+        target.find()  # A block may have been set meanwhile, which the compiler would not call temporary.
         result = await session.insert_batch(await session.compile(text, is_ingest=True), batch, flat)
     except CrateError as error:
         return [(error, np.arange(batch.num_rows))], np.arange(0)

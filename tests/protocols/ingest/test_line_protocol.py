@@ -13,7 +13,9 @@ import pyarrow as pa
 import pytest
 
 from cratepy import limits
+from cratepy.caches import BulkCache, CacheName
 from cratepy.errors import BodyTooLarge
+from cratepy.protocols.ingest.few_lines import decode_few_lines
 from cratepy.protocols.ingest.line_batches import decode_lines
 from tests import effort
 
@@ -178,6 +180,49 @@ def test_random_bodies_give_the_points_and_bad_lines_of_the_reference() -> None:
         assert (points, list(errors)) == (expected, malformed[: limits.INGEST_ERRORS_MAX]), (seed, body)
         good, bad = good + len(points), bad + len(errors)
     assert min(good, bad) > BODIES / 2
+
+
+USUAL_VALUES = [
+    ["1.5", "-0", "007", "1e-9", "0.1234567890123456789012"],
+    ["-5i", "999999999999999999i"],
+    ["9999999999999999999u"],
+    ['"a, b=c"', '""', '"é="'],
+    ["t", "F", "true", "false"],
+]
+
+
+def usual_body(chance: random.Random) -> bytes:
+    """Return lines as agents send them, sometimes with one wrong byte."""
+    values, lines = {name: chance.choice(USUAL_VALUES) for name in ("a", "b.c", "time", "é")}, []
+    for _ in range(chance.randrange(1, 5)):
+        tags = "".join(chance.sample([",h=1", r",os=a\ b", r",p=C:\x", ",z=\x7f\x01"], chance.randrange(3)))
+        fields = ",".join(f"{name}={chance.choice(values[name])}" for name in chance.choices(list(values), k=3))
+        time = chance.choice(["", " 0", " -1001", " 4999999999", " 5000000000000", " 1767225600123456789"])
+        lines.append(f"{chance.choice('mn')}{tags} {fields}{time}")
+    body = bytearray(chance.choice(["\n", "\n\n"]).join(lines).encode())
+    if chance.random() < 0.5:
+        at = chance.randrange(len(body) + 1)
+        body[at : at + chance.randrange(2)] = chance.choice([b"", *NOISE])
+    return bytes(body)
+
+
+def test_a_few_lines_give_the_batches_of_many_with_any_cache() -> None:
+    def describe(batches: Any, outcome: Any) -> Any:
+        for one in batches:
+            assert one.flat.keys["tags"] == {name for text in one.rows["tags"].to_pylist() for name in json.loads(text)}
+        lines = [outcome.quote_row(number) for one in batches for number in one.positions.tolist()]
+        rows = [[repr(column.to_pylist()) for column in one.rows] for one in batches]
+        return [(one.table, one.rows.schema, one.positions.tolist()) for one in batches], rows, lines, outcome.refused
+
+    cache, taken = BulkCache(CacheName.SERIES, 30 * limits.KIB), 0
+    for seed in map(effort.seed, range(BODIES)):
+        chance = random.Random(seed)
+        body, unit_ns = chance.choice([usual_body, usual_body, random_body])(chance), chance.choice([1, 1, 1000, None])
+        options = {"schema": "s", "unit_ns": unit_ns, "now_ns": NOW_NS, "is_questdb": chance.random() < 0.3}
+        if (few := decode_few_lines(body, cache=cache, **options)) is not None:
+            assert describe(*few) == describe(*decode_lines(body, **options)), (seed, body)
+            taken += 1
+    assert taken > BODIES / 5
 
 
 # --- examples --------------------------------------------------------------------------------------------------------
