@@ -17,7 +17,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Literal
+from unittest import mock
 
+from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import RealFileSystem
 from tests.crash.ledger import Ledger
@@ -90,6 +92,7 @@ class Specimen:
         yield from everything[chance.randrange(every) :: every]
 
 
+@mock.patch.object(limits, "SPLIT_OBJECTS_MIN", 3)
 def make_specimen(root: Path) -> Specimen:
     """Write a small shard that uses nearly every storage feature, and close it cleanly."""
     setup = Setup(has_object=True, has_text_index=True)
@@ -107,6 +110,7 @@ def make_specimen(root: Path) -> Specimen:
     session.shard.update_definition(compressed.definition())
     for step in (write(5, 4), write(6, 2), "flush", write(7, 2, "delete"), "term", write(8, 3), "flush"):
         session.perform(step)
+    assert any(block.has("c3.shape") for segment in session.shard.segments() for block in segment.blocks)
     flushed = ledger.count
     for step in (write(9, 2), write(10, 1), write(11, 1, "delete"), "sync", write(12, 2), "sync"):
         session.perform(step)

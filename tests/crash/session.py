@@ -157,6 +157,7 @@ def shrink_limits() -> None:
     """Lower some limits, so that a tiny workload exercises every mechanism. Use it only in a dedicated process."""
     for name, value in (
         ("MERGE_SEGMENTS", 3),
+        ("SPLIT_OBJECTS_MIN", 3),
         ("TRANSLOG_RESERVE_BYTES_MIN", 1_024),
         ("TRANSLOG_RESERVE_BYTES_MAX", 4_096),
     ):

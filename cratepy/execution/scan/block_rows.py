@@ -18,7 +18,7 @@ from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.column_cache import VIEW_BYTES
 from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.encoding import ColumnChunk
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.shard import Shard
 from cratepy.storage.text.matches import Matches
 from cratepy.types.arrow import arrow_schema, from_arrow, to_arrow
@@ -70,7 +70,9 @@ class BlockRows(msgspec.Struct, frozen=True):
             width = field.type.bit_width // 8 if pa.types.is_primitive(field.type) else VIEW_BYTES
             piece = stored.chunk_metadata(column.source)
             made = 4 * stored.raw_bytes if column.source in ("_doc", "_raw") else 0
-            total += self.row_count * width + (made if piece is None else piece.raw_size)
+            if piece is not None:
+                made = piece.count if piece.encoding is Encoding.OBJECT else piece.raw_size
+            total += self.row_count * width + made
         return total
 
     def read(self) -> pa.RecordBatch:

@@ -1,4 +1,4 @@
-"""Determines which scalar fields of an object column are stored as separate columns (sub-columns) in segments.
+"""Determines which scalar fields of an object column are read as separate columns (sub-columns) from segments.
 
 Scans, statistics and plans refer to a sub-column by its physical name, such as ``c5['a']['b']``, with quotes in keys
 doubled. The planner and storage both use this module, so storage has every sub-column that a plan asks for.

@@ -21,7 +21,7 @@ import pyarrow as pa
 from cratepy.model.catalog.subcolumns import Subcolumn, split_path
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.derivation import Derivation, DerivedChunk, SourceBlock
-from cratepy.storage.segment.dictionary_arrays import is_dictionary
+from cratepy.storage.segment.dictionary_arrays import expanded_bytes, is_dictionary
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.json_members import (
     NULL,
@@ -53,10 +53,11 @@ from cratepy.types.fixed_width import from_numpy, view_numbers
 
 #: The column of an object column's shapes has that column's name with this ending.
 SHAPES_SUFFIX: Final = ".shape"
-_SCALARS: Final = (BOOLEAN, BYTE, SMALLINT, INTEGER, BIGINT, TIMESTAMPTZ, REAL, DOUBLE, TEXT)
-#: The storage types whose values can be cut out of a text, and the SQL type that reads each as its JSON value.
+_SCALARS: Final = (BYTE, SMALLINT, INTEGER, BIGINT, TIMESTAMPTZ, REAL, DOUBLE, TEXT)
+#: The storage types whose values can be cut out of a text, and the SQL type that reads each as its JSON value. Arrays
+#: of booleans are left out, because their text is so much larger that it could exceed what a block can hold.
 _CUT_TYPES: Final[Mapping[pa.DataType, DataType]] = {
-    stored_type(one): one for scalar in _SCALARS for one in (scalar, array_of(scalar))
+    stored_type(one): one for one in (BOOLEAN, *_SCALARS, *map(array_of, _SCALARS))
 }
 #: Arrow casts the plain JSON text of these types.
 _CAST_TYPES: Final = frozenset({BOOLEAN, BYTE, SMALLINT, INTEGER, BIGINT, REAL, DOUBLE})
@@ -190,11 +191,14 @@ def rebuild_objects(shapes: pa.Array, subcolumns: Mapping[str, pa.Array]) -> pa.
 
 def derive_objects(batch: pa.RecordBatch) -> dict[str, DerivedChunk]:
     """Return the chunk of each object column that the batch has as shapes and sub-columns, by column name."""
-    return {
-        name.removesuffix(SHAPES_SUFFIX): (ColumnChunk(Encoding.OBJECT, batch.column(name).null_count, None, None), b"")
-        for name in batch.schema.names
-        if name.endswith(SHAPES_SUFFIX)
-    }
+    chunks, names = {}, batch.schema.names
+    for base in (name.removesuffix(SHAPES_SUFFIX) for name in names if name.endswith(SHAPES_SUFFIX)):
+        shapes = batch.column(base + SHAPES_SUFFIX)
+        size = expanded_bytes(shapes) + sum(
+            expanded_bytes(batch.column(one)) for one in names if one.startswith(f"{base}[")
+        )
+        chunks[base] = ColumnChunk(Encoding.OBJECT, shapes.null_count, None, None, count=size), b""
+    return chunks
 
 
 def stored_subcolumns(block: SourceBlock, source: str) -> list[str]:

@@ -225,10 +225,10 @@ class StoredBlock:
         return array, _ENTRY_BYTES + array.get_total_buffer_size()
 
     def is_sparse_selection(self, chunk: ColumnChunk, positions: np.ndarray) -> bool:
-        """Return True if so few rows of a PLAIN string chunk are selected that copying them is cheaper than building
-        views.
+        """Return True if so few rows of a chunk are selected that copying its PLAIN strings, or rebuilding its objects,
+        is cheaper for them than building views for all rows.
         """
-        return chunk.encoding is Encoding.PLAIN and len(positions) * _FEW_ROWS < self.row_count
+        return chunk.encoding in (Encoding.PLAIN, Encoding.OBJECT) and len(positions) * _FEW_ROWS < self.row_count
 
     def codes(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[Codes | None, int]:
         """Return a column's rows at the positions ``live`` (all if None) as dictionary indexes or frame offsets.
