@@ -1,9 +1,9 @@
 """Opens and reads segments. A segment is a set of immutable rows in a directory that is written once and memory-mapped.
 
-  columns        magic (8) | format (u32) | zero (u32) | column chunks, each aligned to 64 bytes: one column
-                 of one block, encoded and, with the codec ``best_compression``, compressed
-  meta           magic (8) | format (u32) | zero (u32) | msgpack: column names and types, rows per block,
-                 and each chunk's offset, checksum, encoding, min/max and NULL count
+  columns        magic (8) | format (u32) | zero (u32) | column chunks, each of which is one column of one block,
+                 encoded, and either packed or aligned to 64 bytes
+  meta           magic (8) | format (u32) | size before compression, or zero (u32) | msgpack: column names and types,
+                 rows per block, and each chunk's offset, checksum, encoding, min/max and NULL count
   ids            magic (8) | rows (u64) | sorted 32-bit hashes of ``_id`` | the row of each hash (u32)
   vectors-<col>  the usearch index of a vector column, if there is one
   deletes-<gen>  roaring bitmap of deleted rows; written by a flush, and only the newest is valid
@@ -45,6 +45,7 @@ from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.numeric_take import BlockPositions, NumberColumn
 from cratepy.storage.segment.object_keys import KeyStatistics
+from cratepy.storage.segment.packed_numbers import decompress
 from cratepy.storage.segment.runs import RunMeta, locate_runs
 from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match, value_bounds
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock, StoredColumns
@@ -529,11 +530,13 @@ def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache:
     columns = files.map(target / COLUMNS)
     ids = _map_checked(files, target, by_name[IDS])
     encoded = _map_checked(files, target, by_name[META])
-    for name, data, magic in ((COLUMNS, columns, COLUMNS_MAGIC), (META, encoded, META_MAGIC)):
-        if data.slice(0, HEADER.size).to_pybytes() != HEADER.pack(magic, entry.format, 0):
+    meta_size = HEADER.unpack_from(encoded)[2] if encoded.size >= HEADER.size else 0
+    for name, data, magic, size in ((COLUMNS, columns, COLUMNS_MAGIC, 0), (META, encoded, META_MAGIC, meta_size)):
+        if data.slice(0, HEADER.size).to_pybytes() != HEADER.pack(magic, entry.format, size):
             raise ShardFailed(f"{target / name} is damaged: it does not begin with {magic!r} and format {entry.format}")
     try:
-        meta = decode_meta(memoryview(encoded)[HEADER.size :])
+        stored = memoryview(encoded).cast("B")[HEADER.size :]
+        meta = decode_meta(decompress(stored, meta_size or len(stored)))
         segment = Segment(entry, meta, columns=columns, ids=ids, path=target, cache=cache)
         segment.map_vector_files(files, target)
         return segment

@@ -25,6 +25,7 @@ from cratepy.storage.segment.derived_chunks import find_derived_chunks
 from cratepy.storage.segment.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.segment.encoding import ColumnChunk, encode
 from cratepy.storage.segment.object_storage import arrange_objects
+from cratepy.storage.segment.packed_numbers import compress
 from cratepy.storage.segment.packing import BALANCED, SMALLEST, compress_whole, find_series, is_packed, pack_chunk
 from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.segment import (
@@ -139,7 +140,7 @@ def write_segment(
     assert rows == len(order) > 0
     entries = (
         column_file.entry(COLUMNS),
-        write_file(files, target, META, (HEADER.pack(META_MAGIC, layout.segment_format, 0), meta)),
+        write_file(files, target, META, _meta_file(meta, layout, codec)),
         write_file(files, target, IDS, (IDS_HEADER.pack(IDS_MAGIC, rows), sorted_hashes.tobytes(), order.tobytes())),
     )
     return SegmentEntry(number=number, rows=rows, files=entries, format=layout.segment_format)
@@ -167,6 +168,13 @@ def _write_block(
         chunk = msgspec.structs.replace(chunk, size=len(data), checksum=checksum_of(pa.py_buffer(data)))
         chunks.append(_write_chunk(file, chunk, data))
     return chunks
+
+
+def _meta_file(meta: bytes, layout: Layout, codec: str) -> tuple[bytes, bytes]:
+    """Return the header and the rest of ``meta``, which is compressed in a segment whose chunks may be packed."""
+    if codec == DEFAULT_CODEC or layout.segment_format == OLDEST_SEGMENT_FORMAT:
+        return HEADER.pack(META_MAGIC, layout.segment_format, 0), meta
+    return HEADER.pack(META_MAGIC, layout.segment_format, len(meta)), bytes(compress(meta, BALANCED.zstd))
 
 
 def _choose_packing(

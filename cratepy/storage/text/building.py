@@ -35,6 +35,7 @@ from cratepy.storage.text.formats import (
     FieldMeta,
     TextMeta,
     encode_meta,
+    encode_unused_store,
     has_valid_footer,
 )
 from cratepy.storage.text.memory import build_memory
@@ -73,6 +74,7 @@ def build_text_index(
         target = directory / segment_name(segment.number)
         entry = write_file(files, target, META, [encode_meta(meta)])
         (stem,) = {path.stem for path in scratch.glob(f"*.{EXTENSIONS[0]}")}
+        (scratch / f"{stem}.store").write_bytes(encode_unused_store())
         copied = [_copy(files, scratch / f"{stem}.{kind}", target / f"{PREFIX}{kind}") for kind in EXTENSIONS]
     return (entry, *copied)
 

@@ -39,6 +39,9 @@ _FOOTER_END: Final = struct.Struct("<II")
 _FOOTER_MAGIC: Final = 1337
 #: The tantivy version that we write into footers.
 _VERSION: Final = {"major": 0, "minor": 27, "patch": 0, "index_format_version": 7}
+_STORE_OF_ONE_DOCUMENT: Final = bytes.fromhex(
+    "09000000908000000000010000008185818080818e020000000e0000000000000001"
+) + bytes(15)
 
 
 class FieldMeta(msgspec.Struct, frozen=True, array_like=True):
@@ -101,7 +104,19 @@ def encode_deletes_file(rows: int, deletes: BitMap) -> bytes:
     alive: np.ndarray = np.zeros(-rows % 64 + rows, dtype=bool)
     alive[:rows] = True
     alive[np.array(deletes, dtype=np.int64)] = False
-    body = struct.pack("<I", rows) + np.packbits(alive, bitorder="little").tobytes()
+    return _add_footer(struct.pack("<I", rows) + np.packbits(alive, bitorder="little").tobytes())
+
+
+def encode_unused_store() -> bytes:
+    """Return the ``.store`` file of one document without stored fields, which serves a segment of any size.
+
+    tantivy needs the file to open a segment, but reads documents from it only on request, which we never make. The
+    file that it writes itself takes four bytes for each empty document.
+    """
+    return _add_footer(_STORE_OF_ONE_DOCUMENT)
+
+
+def _add_footer(body: bytes) -> bytes:
     footer = json.dumps({"version": _VERSION, "crc": zlib.crc32(body)}, separators=(",", ":")).encode()
     return body + footer + _FOOTER_END.pack(len(footer), _FOOTER_MAGIC)
 

@@ -19,6 +19,7 @@ from cratepy.storage.text.formats import (
     decode_meta,
     encode_deletes_file,
     encode_meta,
+    encode_unused_store,
     encode_view_meta,
     has_valid_footer,
 )
@@ -49,6 +50,14 @@ def test_a_newer_format_is_refused() -> None:
     data[8] = 9
     with pytest.raises(ShardFailed, match="this version reads formats up to 1"):
         decode_meta(bytes(data), "x")
+
+
+def test_the_unused_store_is_what_tantivy_writes_for_one_document(tmp_path: Path) -> None:
+    writer = tantivy.Index(tantivy.SchemaBuilder().add_tie_breaker_field("tie").build(), str(tmp_path)).writer()
+    writer.add_document(tantivy.Document())
+    writer.commit()
+    writer.wait_merging_threads()
+    assert [path.read_bytes() for path in tmp_path.glob("*.store")] == [encode_unused_store()]
 
 
 def test_a_deletes_file_has_the_expected_bytes() -> None:
