@@ -747,6 +747,15 @@ COLUMN_CACHE_BYTES_MAX: Final = 512 * MIB
 TEXT_QUERIES_CACHED_MAX: Final = 256
 #: The Arrow schemas that a translog, a sender or a receiver of writes caches in each direction.
 SCHEMAS_CACHED_MAX: Final = 64
+#: A sorted run is made long enough to give each series this many rows, within the limits below.
+RUN_ROWS_PER_SERIES: Final = 128
+#: The rows of a sorted run, and the memory in which a merge holds them. Sorting takes 20 more bytes for each row.
+RUN_ROWS_MAX: Final = 8_388_608
+RUN_BYTES_MAX: Final = 256 * MIB
+#: Beyond this span of time, a run grows only while it has very few rows of each series.
+RUN_SPAN_MS: Final = 86_400_000
+#: The merge policy counts a row as at least this many bytes, however well it is compressed.
+MERGE_ROW_BYTES_MIN: Final = 64
 #: Neighbouring segments of like size that are merged into one.
 MERGE_SEGMENTS: Final = 8
 #: Live bytes and rows of a merge's result; a segment near them is rewritten only for its dead rows. Lucene: 5 GB.

@@ -1,36 +1,63 @@
-"""Produces the rows of a merged segment: the live rows of its sources, in order, cut into blocks.
+"""Produces the rows of a merged segment: the live rows of its sources, in runs that are sorted by the table's sort key.
 
-Full blocks are copied as they are stored. The others are joined, and their dictionaries are not expanded for that
+:mod:`cratepy.storage.maintenance.run_planning` decides which rows form a run. Where rows keep their order, full blocks
+are copied as they are stored. Dictionaries are not expanded on the way
 (:mod:`cratepy.storage.segment.dictionary_arrays`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import field
+from itertools import groupby
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
 from cratepy.records import dataclass
+from cratepy.storage.maintenance.run_planning import (
+    RunChoice,
+    RunPart,
+    RunPlanner,
+    SourceBlock,
+    fills_half_a_block,
+    find_sort_key,
+    has_current_order,
+)
 from cratepy.storage.rows.missing_values import fill_missing, has_missing_value
-from cratepy.storage.segment.blocks import ID, Layout, conform_to_schema
+from cratepy.storage.segment.blocks import ID, SEQ_NO, Layout, conform_to_schema
 from cratepy.storage.segment.column_cache import live_rows
-from cratepy.storage.segment.dictionary_arrays import concatenate, expanded_bytes
-from cratepy.storage.segment.segment import LiveSegment
+from cratepy.storage.segment.dictionary_arrays import concatenate, expand, expanded_bytes
+from cratepy.storage.segment.gathered_rows import GatheredRows
+from cratepy.storage.segment.row_order import find_order
+from cratepy.storage.segment.runs import RunMeta
+from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.shredding import with_subcolumns
 from cratepy.storage.segment.stored_blocks import EncodedBlock, StoredBlock
+from cratepy.types.fixed_width import from_numpy, view_numbers
+
+#: The rows from which a merge judges whether a key follows the order of writing.
+_SAMPLE_ROWS: Final = 256
+#: It does if sorting moves the rows by less than this share of the run on average. A random key moves them by a third.
+_MOVED_SHARE_MAX: Final = 1 / 8
+
+_Blocks = Iterator[pa.RecordBatch | EncodedBlock]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class MergePlan:
-    """The contents of a merged segment: the source segments in order, and the live rows of each (None if
-    all are live).
+    """The contents of a merged segment: the source segments in order, and the live rows of each (None if all are live).
+
+    :func:`merged_batches` fills in ``runs`` and ``places``.
     """
 
     sources: tuple[LiveSegment, ...]
     live: tuple[np.ndarray | None, ...]
+    runs: list[RunMeta] = field(default_factory=list)
+    #: For each live row of the sources, its position in the merged segment (uint32). None if all keep their order.
+    places: np.ndarray | None = None
 
     @property
     def rows(self) -> int:
@@ -50,17 +77,18 @@ def merged_hashes(plan: MergePlan) -> np.ndarray:
     for source, live in zip(plan.sources, plan.live, strict=True):
         hashes = source.segment.hashes_by_row()
         parts.append(hashes if live is None else hashes[live])
-    return np.concatenate(parts)
+    joined = np.concatenate(parts)
+    if plan.places is not None:
+        joined[plan.places] = joined.copy()
+    return joined
 
 
 def map_rows_to_merged(plan: MergePlan, index: int, rows: Sequence[int]) -> list[int]:
     """Map rows of the ``index``-th source segment to their rows in the merged segment. All must be live in the plan."""
     first = sum(source.live_count for source in plan.sources[:index])
-    live = plan.live[index]
-    if live is None:
-        return [first + row for row in rows]
-    places: Any = live.searchsorted(np.array(rows, dtype=np.int64)) + first
-    return list(places.tolist())
+    live, wanted = plan.live[index], np.array(rows, dtype=np.int64)
+    places: Any = (wanted if live is None else live.searchsorted(wanted)) + first
+    return list((places if plan.places is None else plan.places[places]).tolist())
 
 
 def merged_schema(plan: MergePlan, layout: Layout) -> pa.Schema:
@@ -68,33 +96,126 @@ def merged_schema(plan: MergePlan, layout: Layout) -> pa.Schema:
     return layout.stored_schema([source.segment.schema for source in plan.sources])
 
 
-def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout) -> Iterator[pa.RecordBatch | EncodedBlock]:
-    """Yield the live rows of the merged segment as blocks, holding two in memory at a time. Missing sub-columns are
-    extracted.
+def has_merged_encodings(segment: Segment, layout: Layout) -> bool:
+    """Return True if the segment has the format and the codec that a merge would give it."""
+    return segment.entry.format == layout.segment_format and segment.codec == layout.codec
 
-    A block that has no deletes, is at least half full, and already has the target columns and codec is copied byte for
-    byte. So only the last block can be less than half full, and merging large segments costs no more than copying them.
-    Batches omit ``_id`` if it is just the key as a string, because building it took a third of the time.
+
+def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout, check: Callable[[], None]) -> _Blocks:
+    """Yield the live rows of the merged segment as blocks, and note their order in the plan.
+
+    At most one run is in memory. ``check`` is called before a block is read, and may raise to end the merge. Batches
+    omit ``_id`` if it is just the key as a string, because building it took a third of the time.
     """
-    is_key = _ids_are_key(plan, schema, layout)
-    kept_schema, schema = schema, _without_ids(schema) if is_key else schema
-    waiting: list[pa.RecordBatch] = []
-    count = size = 0
-    for source in plan.sources:
-        is_alike = source.segment.codec == layout.codec and source.segment.schema.equals(kept_schema)
-        for index, block in enumerate(source.segment.blocks):
-            live = None if source.deletes is None else live_rows(source.segment, index, source.deletes)
-            is_keepable = is_alike and live is None and _fills_half_a_block(block.row_count, block.raw_bytes)
-            is_keepable = is_keepable and block.has_valid_utf8
-            if is_keepable and (not count or _fills_half_a_block(count, size)):
+    return _Merge(plan, schema, layout, check).produce_blocks()
+
+
+class _Merge:
+    """Turns the blocks of a merge's sources into those of its result, run by run."""
+
+    def __init__(self, plan: MergePlan, schema: pa.Schema, layout: Layout, check: Callable[[], None]) -> None:
+        self._plan, self._layout, self._check = plan, layout, check
+        self._key = find_sort_key(layout)
+        self._schema = _without_ids(schema) if _ids_are_key(plan, schema, layout) else schema
+        segments = (source.segment for source in plan.sources)
+        #: The segments whose blocks can be copied.
+        self._alike = {one for one in segments if has_merged_encodings(one, layout) and one.schema.equals(schema)}
+        self._rows_done = 0
+
+    def produce_blocks(self) -> _Blocks:
+        parts = [part for source in self._plan.sources for part in _list_parts(source)]
+        return self._sort_runs(parts) if self._key else self._restore_written_order(parts)
+
+    def _restore_written_order(self, parts: Sequence[RunPart]) -> _Blocks:
+        """Yield the blocks of a table without a sort key. Only runs from a time when it had one are reordered."""
+        for is_sorted, alike in groupby(parts, lambda part: part.run.is_sorted):
+            if not is_sorted:
+                yield from self._keep_order([block for part in alike for block in part.blocks])
+                continue
+            for part in alike:
+                rows, _ = self._gather([part])
+                yield from _take_blocks(rows, self._reorder(rows, [rows.column(SEQ_NO)]))
+
+    def _sort_runs(self, parts: Sequence[RunPart]) -> _Blocks:
+        planner, first = RunPlanner(parts, self._schema, self._layout, self._read_columns), 0
+        while first < len(parts):
+            choice, run = planner.choose(first), parts[first].run
+            if choice.parts == choice.runs == 1 and has_current_order(run, self._layout):
+                blocks = self._keep_order(parts[first].blocks)
+                yield from self._note_run(blocks, is_sorted=run.is_sorted, is_full=choice.is_full)
+                first += 1
+                continue
+            rows, count = self._gather(parts[first : first + choice.parts])
+            is_full = choice.is_full or count < choice.parts
+            yield from self._sort(rows, choice, is_full=is_full)
+            del rows  # Its memory is needed for the next run.
+            first += count
+
+    def _note_run(self, blocks: _Blocks, *, is_sorted: bool, is_full: bool) -> _Blocks:
+        """Yield the blocks, and add them to the plan as a run."""
+        count = 0
+        for block in blocks:
+            count += 1
+            yield block
+        self._plan.runs.append(RunMeta(count, self._key, is_sorted=is_sorted, is_full=is_full))
+
+    def _gather(self, parts: Sequence[RunPart]) -> tuple[GatheredRows, int]:
+        """Read parts until they are all read or would exceed the memory of a run. Return the rows and the count."""
+        rows = GatheredRows()
+        for count, part in enumerate(parts):
+            if count and rows.held_bytes * (1 + part.row_count / rows.row_count) > limits.RUN_BYTES_MAX:
+                return rows, count
+            for block in part.blocks:
+                rows.add(self._read(block))
+        return rows, len(parts)
+
+    def _sort(self, rows: GatheredRows, choice: RunChoice, *, is_full: bool) -> _Blocks:
+        """Yield the rows as the chosen number of runs. They stay in the order of writing if sorting gains nothing."""
+        # A column that no source has is the same in all rows.
+        columns = [rows.column(source) for source in self._key if source in rows.names] or [rows.column(SEQ_NO)]
+        is_sorted = self._layout.definition.sort_key is not None or choice.has_series or _is_nearly_sorted(columns)
+        count = min(choice.runs, rows.row_count)
+        ends = [rows.row_count * (index + 1) // count for index in range(count)]
+        if not is_sorted:
+            columns = [rows.column(SEQ_NO)]
+        elif count > 1:
+            seq_nos = view_numbers(expand(rows.column(SEQ_NO)))
+            firsts = np.partition(seq_nos, ends[:-1])[ends[:-1]]
+            columns.insert(0, from_numpy(firsts.searchsorted(seq_nos, side="right").astype(np.int32), pa.int32()))
+        for order in np.split(self._reorder(rows, columns), ends[:-1]):
+            yield from self._note_run(_take_blocks(rows, order), is_sorted=is_sorted, is_full=is_full)
+
+    def _reorder(self, rows: GatheredRows, columns: Sequence[pa.Array]) -> np.ndarray:
+        """Return the positions of the next rows in the order of the columns, and note in the plan where each goes."""
+        first, plan = self._rows_done, self._plan
+        self._rows_done += rows.row_count
+        if (order := find_order(columns)) is None:
+            return np.arange(rows.row_count, dtype=np.uint32)
+        if plan.places is None:
+            plan.places = np.arange(plan.rows, dtype=np.uint32)
+        plan.places[first : self._rows_done][order] = np.arange(first, self._rows_done, dtype=np.uint32)
+        return order
+
+    def _keep_order(self, blocks: Sequence[SourceBlock]) -> _Blocks:
+        """Yield the rows of the blocks in their order, holding two blocks in memory at a time.
+
+        A block that has no deletes, is at least half full, and already has the target columns and encodings is copied
+        byte for byte. So only the last block can be less than half full.
+        """
+        self._rows_done += sum(block.row_count for block in blocks)
+        waiting: list[pa.RecordBatch] = []
+        count = size = 0
+        for block in blocks:
+            stored = block.stored
+            is_keepable = block.segment in self._alike and block.live is None and stored.has_valid_utf8
+            is_keepable = is_keepable and (len(blocks) == 1 or fills_half_a_block(stored.row_count, stored.raw_bytes))
+            if is_keepable and (not count or fills_half_a_block(count, size)):
                 if count:
                     yield from _join_into_blocks(waiting, size)
                     waiting, count, size = [], 0, 0
-                yield block.as_encoded()
+                yield stored.as_encoded()
                 continue
-            if live is not None and len(live) == 0:
-                continue
-            waiting.append(_read_rows(block, live, schema, layout))
+            waiting.append(self._read(block))
             count += waiting[-1].num_rows
             size += _expanded_size(waiting[-1])
             if count >= limits.SEGMENT_BLOCK_ROWS or size >= limits.SEGMENT_BLOCK_BYTES or is_keepable:
@@ -102,8 +223,57 @@ def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout) -> Iterat
                 *full, rest = _join_into_blocks(waiting, size)
                 yield from full
                 waiting, count, size = [rest], rest.num_rows, _expanded_size(rest)
-    if waiting:
-        yield from _join_into_blocks(waiting, size)
+        if waiting:
+            yield from _join_into_blocks(waiting, size)
+
+    def _read(self, block: SourceBlock) -> pa.RecordBatch:
+        self._check()
+        return _read_rows(block.stored, block.live, self._schema, self._layout)
+
+    def _read_columns(self, block: SourceBlock, sources: Sequence[str]) -> pa.RecordBatch:
+        """Return some columns of a block's live rows. All are read only if the block has to derive one."""
+        if not all(map(block.stored.has, sources)):
+            return self._read(block).select(sources)
+        self._check()
+        batch = block.stored.batch_with_dictionaries(sources)
+        return batch if block.live is None else batch.take(pa.array(block.live))
+
+
+def _list_parts(source: LiveSegment) -> Iterator[RunPart]:
+    """Yield the sorted runs and the other blocks of a segment, as far as they have live rows."""
+    segment = source.segment
+    for run in segment.runs:
+        blocks = []
+        for index in run.blocks:
+            live = None if source.deletes is None else live_rows(segment, index, source.deletes)
+            if live is None or len(live):
+                blocks.append(SourceBlock(segment, segment.blocks[index], live))
+        if not run.sorted_by:
+            yield from (RunPart((block,), run.meta) for block in blocks)
+        elif blocks:
+            yield RunPart(blocks, run.meta)
+
+
+def _is_nearly_sorted(columns: Sequence[pa.Array]) -> bool:
+    """Return True if a sample shows that sorting by the columns leaves the rows close to where they are."""
+    sample = from_numpy(np.arange(0, len(columns[0]), len(columns[0]) // _SAMPLE_ROWS + 1), pa.int64())
+    order = find_order([expand(column.take(sample)) for column in columns])
+    return order is None or np.abs(order - np.arange(len(order))).mean() < _MOVED_SHARE_MAX * len(order)
+
+
+def _take_blocks(rows: GatheredRows, order: np.ndarray) -> Iterator[pa.RecordBatch]:
+    """Yield the rows at the positions ``order`` as blocks of equal length, unless long rows need shorter ones."""
+    for positions in np.array_split(order, -(-len(order) // limits.SEGMENT_BLOCK_ROWS)):
+        yield from _halve_to_fit(rows.take(positions))
+
+
+def _halve_to_fit(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+    """Split a batch until each piece fits in a block. Sorting may have put all long rows next to each other."""
+    if batch.num_rows == 1 or _expanded_size(batch) <= limits.SEGMENT_BLOCK_BYTES:
+        yield batch
+    else:
+        yield from _halve_to_fit(batch.slice(0, batch.num_rows // 2))
+        yield from _halve_to_fit(batch.slice(batch.num_rows // 2))
 
 
 def _read_rows(block: StoredBlock, live: np.ndarray | None, schema: pa.Schema, layout: Layout) -> pa.RecordBatch:
@@ -114,9 +284,9 @@ def _read_rows(block: StoredBlock, live: np.ndarray | None, schema: pa.Schema, l
     batch = batch if live is None else batch.take(pa.array(live))
     if is_same:
         return batch
-    for field in schema:
-        if has_missing_value(field) and not block.has(field.name):  # Its sub-columns are extracted from that value.
-            batch = batch.append_column(field, fill_missing(field, batch.num_rows))
+    for one in schema:
+        if has_missing_value(one) and not block.has(one.name):  # Its sub-columns are extracted from that value.
+            batch = batch.append_column(one, fill_missing(one, batch.num_rows))
     leaves = [layout.subcolumns[name] for name in schema.names if name in layout.subcolumns]
     return conform_to_schema(with_subcolumns(batch, leaves) if leaves else batch, schema)
 
@@ -145,11 +315,6 @@ def _ids_are_key(plan: MergePlan, schema: pa.Schema, layout: Layout) -> bool:
 
 def _without_ids(schema: pa.Schema) -> pa.Schema:
     return schema.remove(schema.get_field_index(ID))
-
-
-def _fills_half_a_block(rows: int, size_bytes: int) -> bool:
-    """Return True if the rows fill at least half a block, by count or by size."""
-    return rows >= limits.SEGMENT_BLOCK_ROWS // 2 or size_bytes >= limits.SEGMENT_BLOCK_BYTES // 2
 
 
 def split_into_blocks(table: pa.Table) -> Iterator[pa.RecordBatch]:

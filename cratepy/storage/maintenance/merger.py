@@ -286,6 +286,7 @@ class ShardMerger:
                     layout=core.layout,
                     cache=core.cache,
                     paced=paced,
+                    check=check,
                 )
             core.text.add_index(segment, core.layout, core.state.segments, check=check)
             if indexes_vectors:

@@ -67,15 +67,25 @@ def write_merged(
     layout: Layout,
     cache: ColumnCache,
     paced: Callable[[Iterator[pa.RecordBatch]], Iterator[pa.RecordBatch]],
+    check: Callable[[], None],
 ) -> Segment:
     """Write the live rows of the plan's segments as one segment and open it.
 
-    It is not durable yet. ``paced`` throttles the batches.
+    It is not durable yet. ``paced`` throttles the batches, and ``check`` may raise to end the work.
     """
     schema = with_subcolumn_fields(merged_schema(plan, layout), layout.subcolumns)
-    batches = paced(merged_batches(plan, schema, layout))
+    batches = paced(merged_batches(plan, schema, layout, check))
     hashes = partial(merged_hashes, plan)
-    entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
+    entry = write_segment(
+        files,
+        directory,
+        number=number,
+        schema=schema,
+        batches=batches,
+        hashes=hashes,
+        layout=layout,
+        runs=lambda: plan.runs,
+    )
     return open_segment(files, directory, entry, cache)
 
 

@@ -1,15 +1,15 @@
 """Reads the changes of a shard since a cursor: the newest version of each changed row, and the deleted ids.
 
-Segments keep rows in seq_no order, so the rows after a cursor are a suffix of the shard, and the initial copy is the
-same read from the start. Deletes come from the tombstones. No files or logs are retained for a reader, and a cursor is
-valid on every copy of the shard.
+Rows are read in seq_no order (:mod:`cratepy.storage.replica.written_order`), and the initial copy is the same read from
+the start. Deletes come from the tombstones. No files or logs are retained for a reader, and a cursor is valid on every
+copy of the shard, however its segments are sorted.
 
 A page holds the current state of its ids, not their history, so rereading from an older cursor is harmless.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from operator import itemgetter
 from typing import Final
 
@@ -25,14 +25,13 @@ from cratepy.model.cluster.routing import routing_hashes
 from cratepy.records import dataclass
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
-from cratepy.storage.operations import ColumnRange
+from cratepy.storage.replica.written_order import list_rows_after
 from cratepy.storage.row_routing import routing_texts
 from cratepy.storage.rows.missing_values import stored_field
-from cratepy.storage.segment.blocks import ID, SEQ_NO, VERSION, Layout, conform_to_schema
-from cratepy.storage.segment.column_cache import live_rows
+from cratepy.storage.segment.blocks import ID, VERSION, Layout, conform_to_schema
+from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.segment import LiveSegment
-from cratepy.storage.segment.statistics import may_match
-from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
+from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.translog.log_batches import HistoryTrimmed
 from cratepy.types.arrow import stored_type
 
@@ -101,13 +100,15 @@ class ChangeFeed:
         after = -1 if cursor is None else cursor.rows
         try:
             if lists_updates and cursor is not None:
-                tombstones = sorted([*tombstones, *_updates_after(segments, cursor.deletes)], key=itemgetter(1))
+                tombstones = sorted(
+                    [*tombstones, *_updates_after(segments, cursor.deletes, core.cache)], key=itemgetter(1)
+                )
             deleted = _page_of_deleted_ids(tombstones)
             deletes_end = last if len(deleted) == len(tombstones) else tombstones[len(deleted) - 1][1]
             rows, rows_end = (
                 (None, after)
                 if skips_rows or (lists_updates and deletes_end < last)
-                else _rows_after(segments, after, layout, None if wanted.covers(own) else wanted)
+                else _rows_after(segments, after, layout, core.cache, None if wanted.covers(own) else wanted)
             )
         except SegmentDamaged as error:
             raise core.health.fail_with(error) from error
@@ -143,10 +144,8 @@ class ChangeFeed:
         """
         self._maintainer.refresh()
         try:
-            for block, positions, seq_nos in _blocks_after(self._core.state.segments, -1):
-                ids = block.column(ID)
-                assert ids is not None
-                return ids.take(pa.array(positions[seq_nos <= until])).to_pylist()
+            for rows in list_rows_after(self._core.state.segments, -1, (ID,), self._core.cache):
+                return rows.read().column(ID).take(pa.array(rows.positions[rows.seq_nos <= until])).to_pylist()
         except SegmentDamaged as error:
             raise self._core.health.fail_with(error) from error
         return []
@@ -163,41 +162,21 @@ def _page_of_deleted_ids(tombstones: Sequence[tuple[str, int]]) -> list[str]:
     return ids
 
 
-def _updates_after(segments: Sequence[LiveSegment], after: int) -> list[tuple[str, int]]:
+def _updates_after(segments: Sequence[LiveSegment], after: int, cache: ColumnCache) -> list[tuple[str, int]]:
     """Return the (id, seq_no) of the first rows that were updated after a seq_no: all, or more than fit in a page."""
     found: list[tuple[str, int]] = []
-    for block, positions, seq_nos in _blocks_after(segments, after):
-        ids, versions = block.column(ID), block.column(VERSION)
-        assert ids is not None
-        assert versions is not None
-        is_updated = versions.to_numpy()[positions] > 1
-        found += zip(ids.take(pa.array(positions[is_updated])).to_pylist(), seq_nos[is_updated].tolist(), strict=True)
+    for rows in list_rows_after(segments, after, (ID, VERSION), cache):
+        batch = rows.read()
+        is_updated = batch.column(VERSION).to_numpy()[rows.positions] > 1
+        ids = batch.column(ID).take(pa.array(rows.positions[is_updated]))
+        found += zip(ids.to_pylist(), rows.seq_nos[is_updated].tolist(), strict=True)
         if len(found) > limits.CHANGE_PAGE_ROWS:
             break
     return found
 
 
-def _blocks_after(segments: Sequence[LiveSegment], after: int) -> Iterator[tuple[StoredBlock, np.ndarray, np.ndarray]]:
-    """Yield each block that has live rows with a seq_no above ``after``, with the positions and seq_nos
-    of those rows.
-    """
-    newer = ColumnRange(SEQ_NO, minimum=after + 1)
-    for live in segments:
-        statistics = live.segment.stored_statistics(SEQ_NO)
-        for index, block in enumerate(live.segment.blocks):
-            if not may_match(statistics[index], newer):
-                continue
-            column = block.column(SEQ_NO)
-            assert column is not None
-            seq_nos = column.to_numpy()
-            alive = None if live.deletes is None else live_rows(live.segment, index, live.deletes)
-            positions = np.flatnonzero(seq_nos > after) if alive is None else alive[seq_nos[alive] > after]
-            if len(positions):
-                yield block, positions, seq_nos[positions]
-
-
 def _rows_after(
-    segments: Sequence[LiveSegment], after: int, layout: Layout, wanted: HashRange | None
+    segments: Sequence[LiveSegment], after: int, layout: Layout, cache: ColumnCache, wanted: HashRange | None
 ) -> tuple[pa.RecordBatch | None, int | None]:
     """Return a page of the live rows with a seq_no above ``after``, and the last seq_no that it covers.
 
@@ -211,14 +190,14 @@ def _rows_after(
         schema = schema.with_metadata({DOUBLE_SUBCOLUMNS: msgspec.json.encode(leaves)})
     batches: list[pa.RecordBatch] = []
     looked_at = size = 0
-    for block, positions, seq_nos in _blocks_after(segments, after):
+    for rows in list_rows_after(segments, after, names, cache):
+        positions, seq_nos = rows.positions, rows.seq_nos
         if looked_at >= limits.CHANGE_PAGE_ROWS or size >= limits.CHANGE_PAGE_BYTES:
             return _concat_batches(batches), after
         assert (np.diff(seq_nos, prepend=after) > 0).all(), "rows are in the order in which they were written"
         looked_at += len(positions)
         after = int(seq_nos[-1])
-        batch = block.batch_of(pa.schema([block.schema.field(name) for name in names if block.has(name)]))
-        batch = conform_to_schema(batch, schema).replace_schema_metadata(schema.metadata)
+        batch = conform_to_schema(rows.read(), schema).replace_schema_metadata(schema.metadata)
         if wanted is not None:
             is_wanted = find_rows_in_range(layout.definition, batch, wanted)[positions]
             positions, seq_nos = positions[is_wanted], seq_nos[is_wanted]

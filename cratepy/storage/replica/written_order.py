@@ -1,0 +1,159 @@
+"""Reads the live rows of segments in the order of their sequence numbers, however the segments are sorted.
+
+Runs follow each other in that order (:mod:`cratepy.storage.segment.runs`), so only the rows within a sorted run have to
+be put back. Any range of its sequence numbers is spread over all its blocks, and decoding those for each page would be
+quadratic. A run of several blocks is therefore read in a few large *windows* of sequence numbers, which stay in the
+column cache. They include deleted rows, and so remain valid while rows are deleted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+from pyroaring import BitMap
+
+from cratepy import limits
+from cratepy.records import dataclass
+from cratepy.storage.operations import ColumnRange
+from cratepy.storage.segment.blocks import SEQ_NO
+from cratepy.storage.segment.column_cache import ColumnCache, live_rows
+from cratepy.storage.segment.dictionary_arrays import expand, expanded_bytes
+from cratepy.storage.segment.gathered_rows import GatheredRows
+from cratepy.storage.segment.runs import Run
+from cratepy.storage.segment.segment import LiveSegment, Segment
+from cratepy.storage.segment.statistics import may_match
+from cratepy.storage.segment.stored_blocks import StoredBlock
+from cratepy.types.fixed_width import view_numbers
+
+#: A window takes about this share of the column cache, so that those of several readers fit in it.
+_WINDOW_SHARE: Final = 1 / 16
+#: The memory of a window's row beyond its columns: its sequence number and two positions.
+_ROW_BYTES: Final = 24
+_ENTRY_BYTES: Final = 512
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OrderedRows:
+    """Live rows with ascending ``seq_nos``, at ``positions`` of the batch that ``read`` decodes."""
+
+    read: Callable[[], pa.RecordBatch]
+    positions: np.ndarray
+    seq_nos: np.ndarray
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Window:
+    """The rows of a run within a range of sequence numbers. The arrays are in the order of those numbers."""
+
+    rows: GatheredRows
+    #: The position of each row in ``rows``, and in the segment.
+    positions: np.ndarray
+    segment_rows: np.ndarray
+    seq_nos: np.ndarray
+
+
+def list_rows_after(
+    segments: Sequence[LiveSegment], after: int, sources: Sequence[str], cache: ColumnCache
+) -> Iterator[OrderedRows]:
+    """Yield the live rows with a seq_no above ``after`` in that order, at most a block of them at a time.
+
+    A batch has those of the ``sources`` that its segment stores, in storage representation. Raises SegmentDamaged.
+    """
+    newer = ColumnRange(SEQ_NO, minimum=after + 1)
+    for live in segments:
+        segment = live.segment
+        statistics = segment.stored_statistics(SEQ_NO)
+        for run in segment.runs:
+            if not (indexes := [index for index in run.blocks if may_match(statistics[index], newer)]):
+                continue
+            stored = set(segment.schema.names)
+            schema = pa.schema([segment.schema.field(source) for source in sources if source in stored])
+            if run.sorted_by and len(run.blocks) > 1:
+                yield from _list_windows(live, run, after, schema, cache)
+                continue
+            for index in indexes:
+                block = segment.blocks[index]
+                seq_nos = _read_seq_nos(block)
+                alive = None if live.deletes is None else live_rows(segment, index, live.deletes)
+                positions = np.flatnonzero(seq_nos > after) if alive is None else alive[seq_nos[alive] > after]
+                if run.sorted_by:
+                    positions = positions[seq_nos[positions].argsort()]
+                if len(positions):
+                    yield OrderedRows(
+                        read=partial(block.batch_of, schema), positions=positions, seq_nos=seq_nos[positions]
+                    )
+
+
+def _read_seq_nos(block: StoredBlock) -> np.ndarray:
+    return view_numbers(block.column(SEQ_NO))
+
+
+def _list_windows(
+    live: LiveSegment, run: Run, after: int, schema: pa.Schema, cache: ColumnCache
+) -> Iterator[OrderedRows]:
+    """Yield the rows after a seq_no of a sorted run that has several blocks."""
+    segment, names = live.segment, tuple(schema.names)
+    key = (segment.key, SEQ_NO, run.blocks.start, "windows", names)
+    window_bytes = max(int(cache.bytes_max * _WINDOW_SHARE), 1)
+    first = 0
+    for last in cache.get(key, partial(_plan_windows, segment, run, names, window_bytes)):
+        if last > after:
+            window = cache.get((*key, first, last), partial(_read_window, segment, run, names, first, last))
+            yield from _list_window(live, window, after)
+        first = last + 1
+
+
+def _plan_windows(segment: Segment, run: Run, sources: Sequence[str], window_bytes: int) -> tuple[list[int], int]:
+    """Return the last seq_no of each window of a run, and the memory of that list."""
+    seq_nos = np.concatenate([_read_seq_nos(segment.blocks[index]) for index in run.blocks])
+    sample = segment.blocks[run.blocks[len(run.blocks) // 2]].batch_with_dictionaries(sources)
+    size = len(seq_nos) * (sample.nbytes // sample.num_rows + _ROW_BYTES)
+    count = min(-(-size // window_bytes), len(run.blocks))
+    ends = [len(seq_nos) * (index + 1) // count - 1 for index in range(count)]
+    seq_nos.partition(ends)
+    return seq_nos[ends].tolist(), _ENTRY_BYTES
+
+
+def _read_window(segment: Segment, run: Run, sources: Sequence[str], first: int, last: int) -> tuple[_Window, int]:
+    """Return the rows of a run whose seq_no is from ``first`` to ``last``, and the memory that they take."""
+    rows, segment_rows, seq_nos = GatheredRows(), [], []
+    for index in run.blocks:
+        block = segment.blocks[index]
+        numbers = _read_seq_nos(block)
+        if len(inside := np.flatnonzero((numbers >= first) & (numbers <= last))):
+            rows.add(block.batch_with_dictionaries(sources).take(pa.array(inside)))
+            segment_rows.append(inside + segment.starts[index])
+            seq_nos.append(numbers[inside])
+    for source in sources:
+        rows.column(source)  # Threads share the window, so it is completed here.
+    joined = np.concatenate(seq_nos)
+    order = joined.argsort()
+    window = _Window(
+        rows=rows, positions=order, segment_rows=np.concatenate(segment_rows)[order], seq_nos=joined[order]
+    )
+    return window, rows.held_bytes + _ROW_BYTES * rows.row_count + _ENTRY_BYTES
+
+
+def _list_window(live: LiveSegment, window: _Window, after: int) -> Iterator[OrderedRows]:
+    """Yield the live rows of a window after a seq_no, in pieces that are about as large as a page."""
+    start = int(window.seq_nos.searchsorted(after, side="right"))
+    while start < len(window.seq_nos):
+        chosen = np.arange(start, min(start + limits.CHANGE_PAGE_ROWS, len(window.seq_nos)))
+        batch = window.rows.take(window.positions[chosen])
+        while len(chosen) > 1 and sum(map(expanded_bytes, batch.columns)) > 2 * limits.CHANGE_PAGE_BYTES:
+            chosen, batch = chosen[: len(chosen) // 2], batch.slice(0, len(chosen) // 2)
+        start += len(chosen)
+        alive = np.arange(len(chosen))
+        if live.deletes is not None:
+            rows = window.segment_rows[chosen]
+            alive = np.flatnonzero(~np.isin(rows, np.array(live.deletes & BitMap(rows.tolist()), np.int64)))
+        if len(alive):
+            yield OrderedRows(read=partial(_expand, batch), positions=alive, seq_nos=window.seq_nos[chosen[alive]])
+
+
+def _expand(batch: pa.RecordBatch) -> pa.RecordBatch:
+    return pa.RecordBatch.from_arrays([expand(column) for column in batch.columns], batch.schema.names)
