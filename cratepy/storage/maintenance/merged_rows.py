@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.records import dataclass
+from cratepy.storage.maintenance.merged_columns import carried_schema, read_columns
 from cratepy.storage.maintenance.run_planning import (
     RunChoice,
     RunPart,
@@ -26,16 +27,14 @@ from cratepy.storage.maintenance.run_planning import (
     find_sort_key,
     has_current_order,
 )
-from cratepy.storage.rows.missing_values import fill_missing, has_missing_value
-from cratepy.storage.segment.blocks import ID, SEQ_NO, Layout, conform_to_schema
+from cratepy.storage.segment.blocks import ID, SEQ_NO, Layout
 from cratepy.storage.segment.column_cache import live_rows
 from cratepy.storage.segment.dictionary_arrays import concatenate, expand, expanded_bytes
 from cratepy.storage.segment.gathered_rows import GatheredRows
 from cratepy.storage.segment.row_order import find_order
 from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.segment import LiveSegment, Segment
-from cratepy.storage.segment.shredding import with_subcolumns
-from cratepy.storage.segment.stored_blocks import EncodedBlock, StoredBlock
+from cratepy.storage.segment.stored_blocks import EncodedBlock
 from cratepy.types.fixed_width import from_numpy, view_numbers
 
 #: The rows from which a merge judges whether a key follows the order of writing.
@@ -116,8 +115,9 @@ class _Merge:
     def __init__(self, plan: MergePlan, schema: pa.Schema, layout: Layout, check: Callable[[], None]) -> None:
         self._plan, self._layout, self._check = plan, layout, check
         self._key = find_sort_key(layout)
-        self._schema = _without_ids(schema) if _ids_are_key(plan, schema, layout) else schema
-        segments = (source.segment for source in plan.sources)
+        segments = [source.segment for source in plan.sources]
+        needed = _without_ids(schema) if _ids_are_key(plan, schema, layout) else schema
+        self._schema = carried_schema([block for one in segments for block in one.blocks], needed, layout)
         #: The segments whose blocks can be copied.
         self._alike = {one for one in segments if has_merged_encodings(one, layout) and one.schema.equals(schema)}
         self._rows_done = 0
@@ -137,7 +137,7 @@ class _Merge:
                 yield from _take_blocks(rows, self._reorder(rows, [rows.column(SEQ_NO)]))
 
     def _sort_runs(self, parts: Sequence[RunPart]) -> _Blocks:
-        planner, first = RunPlanner(parts, self._schema, self._layout, self._read_columns), 0
+        planner, first = RunPlanner(parts, self._schema, self._layout, self._read), 0
         while first < len(parts):
             choice, run = planner.choose(first), parts[first].run
             if choice.parts == choice.runs == 1 and has_current_order(run, self._layout):
@@ -166,7 +166,7 @@ class _Merge:
             if count and rows.held_bytes * (1 + part.row_count / rows.row_count) > limits.RUN_BYTES_MAX:
                 return rows, count
             for block in part.blocks:
-                rows.add(self._read(block))
+                rows.add(self._read(block, self._schema))
         return rows, len(parts)
 
     def _sort(self, rows: GatheredRows, choice: RunChoice, *, is_full: bool) -> _Blocks:
@@ -215,7 +215,7 @@ class _Merge:
                     waiting, count, size = [], 0, 0
                 yield stored.as_encoded()
                 continue
-            waiting.append(self._read(block))
+            waiting.append(self._read(block, self._schema))
             count += waiting[-1].num_rows
             size += _expanded_size(waiting[-1])
             if count >= limits.SEGMENT_BLOCK_ROWS or size >= limits.SEGMENT_BLOCK_BYTES or is_keepable:
@@ -226,16 +226,10 @@ class _Merge:
         if waiting:
             yield from _join_into_blocks(waiting, size)
 
-    def _read(self, block: SourceBlock) -> pa.RecordBatch:
+    def _read(self, block: SourceBlock, schema: pa.Schema) -> pa.RecordBatch:
+        """Return a block's live rows with the columns of ``schema``, some of them as dictionary arrays."""
         self._check()
-        return _read_rows(block.stored, block.live, self._schema, self._layout)
-
-    def _read_columns(self, block: SourceBlock, sources: Sequence[str]) -> pa.RecordBatch:
-        """Return some columns of a block's live rows. All are read only if the block has to derive one."""
-        if not all(map(block.stored.has, sources)):
-            return self._read(block).select(sources)
-        self._check()
-        batch = block.stored.batch_with_dictionaries(sources)
+        batch = read_columns(block.stored, schema, self._layout)
         return batch if block.live is None else batch.take(pa.array(block.live))
 
 
@@ -274,21 +268,6 @@ def _halve_to_fit(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
     else:
         yield from _halve_to_fit(batch.slice(0, batch.num_rows // 2))
         yield from _halve_to_fit(batch.slice(batch.num_rows // 2))
-
-
-def _read_rows(block: StoredBlock, live: np.ndarray | None, schema: pa.Schema, layout: Layout) -> pa.RecordBatch:
-    """Return the rows ``live`` of a block with the columns of ``schema``, some of them as dictionary arrays."""
-    stored = block.schema if ID in schema.names else _without_ids(block.schema)
-    is_same = stored.equals(schema)
-    batch = block.batch_with_dictionaries(schema.names) if is_same else block.batch_of(stored)
-    batch = batch if live is None else batch.take(pa.array(live))
-    if is_same:
-        return batch
-    for one in schema:
-        if has_missing_value(one) and not block.has(one.name):  # Its sub-columns are extracted from that value.
-            batch = batch.append_column(one, fill_missing(one, batch.num_rows))
-    leaves = [layout.subcolumns[name] for name in schema.names if name in layout.subcolumns]
-    return conform_to_schema(with_subcolumns(batch, leaves) if leaves else batch, schema)
 
 
 def _expanded_size(batch: pa.RecordBatch) -> int:

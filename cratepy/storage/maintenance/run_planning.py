@@ -105,7 +105,7 @@ class RunPlanner:
         parts: Sequence[RunPart],
         schema: pa.Schema,
         layout: Layout,
-        read: Callable[[SourceBlock, Sequence[str]], pa.RecordBatch],
+        read: Callable[[SourceBlock, pa.Schema], pa.RecordBatch],
     ) -> None:
         self._parts, self._schema, self._layout, self._read = parts, schema, layout, read
         definition = layout.definition
@@ -205,7 +205,8 @@ class RunPlanner:
         if not self._series_sources:
             return np.zeros(1, np.uint64)
         if index not in self._hashes:
-            batches = (self._read(block, self._series_sources) for block in self._parts[index].blocks)
+            schema = pa.schema(map(self._schema.field, self._series_sources))
+            batches = (self._read(block, schema) for block in self._parts[index].blocks)
             self._hashes[index] = _unite([_unite([_hash_rows(batch)]) for batch in batches])
         return self._hashes[index]
 
