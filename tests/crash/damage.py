@@ -92,7 +92,7 @@ class Specimen:
 
 def make_specimen(root: Path) -> Specimen:
     """Write a small shard that uses nearly every storage feature, and close it cleanly."""
-    setup = Setup(has_object=True, has_text_index=True)
+    setup = Setup(has_object=True, has_text_index=True, is_sorted=True)
     ledger = Ledger()
     session = Session(setup, RealFileSystem(), ledger, FakeClock(seed=1), root=root)
     session.open(create=True)
@@ -100,7 +100,7 @@ def make_specimen(root: Path) -> Specimen:
     def write(seed: int, rows: int, kind: Literal["insert", "index", "delete"] = "index") -> Step:
         return Write(kind, seed, rows, is_plain=False)
 
-    for step in (write(1, 4), write(2, 4), "flush", write(3, 4), write(4, 1, "delete"), "flush"):
+    for step in (write(1, 4), write(2, 4), "optimize", write(3, 4), write(4, 1, "delete"), "flush"):
         session.perform(step)
     # From here on segments are compressed.
     compressed = replace(setup, codec="best_compression")

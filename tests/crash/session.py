@@ -51,6 +51,8 @@ class Setup:
     is_aligned: bool = False
     #: The copy becomes idle after every flush.
     goes_idle: bool = False
+    #: Merges sort the rows, so that a scan returns them in any order.
+    is_sorted: bool = False
 
     @property
     def columns(self) -> tuple[tuple[str, DataType], ...]:
@@ -77,8 +79,14 @@ class Setup:
                 )
                 for oid, (name, data_type) in enumerate(self.columns, 1)
             ),
+            sort_key=self._sort_key(),
             settings={} if self.codec == "default" else {"codec": self.codec},
         )
+
+    def _sort_key(self) -> tuple[str, ...] | None:
+        if not self.is_sorted:
+            return None
+        return ("o['b']", "n") if self.has_object else ("w",) if self.has_text_index else ("t",)
 
     def schema(self) -> pa.Schema:
         return pa.schema([pa.field(f"c{i}", stored_type(t)) for i, (_, t) in enumerate(self.columns, 1)])
@@ -132,6 +140,7 @@ def draw_setup(seed: int, *, text_share: float) -> Setup:
         has_text_index=chance.random() < text_share,
         codec=chance.choice(("default", "best_compression")),
         goes_idle=goes_idle,
+        is_sorted=chance.random() < 0.5,
     )
 
 
@@ -341,7 +350,7 @@ class Session:
         return True
 
     def check_scan(self, state: dict[str, Row]) -> None:
-        """Check that a full scan returns exactly the state, in seq_no order."""
+        """Check that a full scan returns exactly the state, in seq_no order unless merges sort the rows."""
         columns = [f"c{i}" for i in range(1, len(self.setup.columns) + 1)]
         sources = ["_id", "_seq_no", "_primary_term", "_version", *columns]
         if self.setup.has_object:
@@ -361,6 +370,8 @@ class Session:
         ]
         if self.setup.has_object:
             found = [(*row[:6], None if row[6] is None else json.loads(row[6]), *row[7:]) for row in found]
+        if self.setup.is_sorted:
+            found.sort(key=lambda row: row[1])
         assert found == expected, difference("scan", found, expected)
         assert self.shard.row_count() == len(expected), (self.shard.row_count(), len(expected))
         if self.setup.has_text_index:
@@ -376,6 +387,8 @@ class Session:
         rows = sorted(state.values(), key=lambda row: row.seq_no)
         words = [(row.id, ledgers.words_of(row.number)) for row in rows]
         expected = [(row_id, word in text.split()) for row_id, text in words if text is not None]
+        if self.setup.is_sorted:
+            found, expected = sorted(found), sorted(expected)
         assert found == expected, difference(f"search of {word}", found, expected)
 
     def _leaves(self, number: int) -> tuple[Any, ...]:

@@ -1,9 +1,8 @@
 """Chooses which segments to merge.
 
-Only adjacent segments are merged, so rows stay in the order they were written. The policy follows Lucene's
-LogByteSizeMergePolicy (levels by the logarithm of size), which also preserves order. Sizes count live bytes only, so
-deleted rows make a segment smaller and its next merge cheaper. :mod:`cratepy.storage.maintenance.merger` runs the
-merges.
+Only adjacent segments are merged, so each holds a contiguous range of sequence numbers. The policy follows Lucene's
+LogByteSizeMergePolicy (levels by the logarithm of size), which does the same. Sizes count live bytes only, so deleted
+rows make a segment smaller and its next merge cheaper. :mod:`cratepy.storage.maintenance.merger` runs the merges.
 """
 
 from __future__ import annotations
@@ -30,9 +29,14 @@ class SegmentSize:
 
     rows: int
     deleted: int
+    #: The size before compression. By its size on disk, a merged segment would be smaller than each of its sources.
     size_bytes: int
     is_busy: bool = False
     is_compressed: bool = False
+    #: False if a merge would give the segment another format, encoding or order.
+    is_converted: bool = True
+    #: True if its rows would compress better if they were sorted together with more rows.
+    is_short: bool = False
 
     @property
     def live_rows(self) -> int:
@@ -91,15 +95,34 @@ def _count_outweighing(run: Sequence[SegmentSize]) -> int:
     return len(run) // 2
 
 
-def choose_leftovers(segments: Sequence[SegmentSize], *, bytes_max: int) -> tuple[int, int] | None:
-    """Return the first range of two or more adjacent idle segments of the lowest level, or None if none exists.
+def choose_leftovers(segments: Sequence[SegmentSize], *, bytes_max: int) -> list[tuple[int, int]]:
+    """Return the ranges to merge in a shard that is no longer written, such as one of yesterday's partition.
 
-    Together they have at most ``bytes_max`` bytes. A shard that is no longer written, such as one of yesterday's
-    partition, would otherwise keep those for good.
+    They are adjacent idle segments that are small, short or not converted, with at most ``bytes_max`` bytes together.
+    Writing may resume at any time, so a larger segment that is converted is not rewritten for a few more rows.
     """
-    levels = [_level(segment.live_bytes) for segment in segments]
-    runs = ((first, _mergeable_end(segments, levels, first, 0, bytes_max)) for first in range(len(segments)))
-    return next(((first, end) for first, end in runs if end - first > 1), None)
+    is_small = [_level(segment.live_bytes) == 0 for segment in segments]
+    is_done = [
+        not small and one.is_converted and not one.is_short for small, one in zip(is_small, segments, strict=True)
+    ]
+    ranges, first = [], 0
+    while first < len(segments):
+        head = segments[first]
+        end = max(_mergeable_end(segments, is_done, first, 0, bytes_max), first + 1)
+        later = sum(segment.live_rows for segment in segments[first + 1 : end])
+        is_left = end - first == 1 or (not is_small[first] and head.live_rows > _OUTWEIGHS * later)
+        if head.is_busy or (head.is_converted and is_left):
+            first += 1
+        else:
+            ranges.append((first, end))
+            first = end
+    return ranges
+
+
+def choose_conversions(segments: Sequence[SegmentSize], *, bytes_max: int) -> list[tuple[int, int]]:
+    """Return the ranges that a plain OPTIMIZE merges, so that all idle segments are converted."""
+    leftovers = choose_leftovers(segments, bytes_max=bytes_max)
+    return [(first, end) for first, end in leftovers if not all(one.is_converted for one in segments[first:end])]
 
 
 def choose_compaction(segments: Sequence[SegmentSize], *, bytes_max: int) -> tuple[int, int] | None:
@@ -112,7 +135,7 @@ def choose_compaction(segments: Sequence[SegmentSize], *, bytes_max: int) -> tup
         return None
     for first, segment in enumerate(segments):
         end = max(first + 1, _mergeable_end(segments, [0] * len(segments), first, 0, bytes_max))
-        if end - first > 1 or segment.deleted or not segment.is_compressed:
+        if end - first > 1 or segment.deleted or not segment.is_compressed or not segment.is_converted:
             return first, end
     return None
 
@@ -158,7 +181,8 @@ def choose_optimize(segments: Sequence[SegmentSize], segments_max: int) -> list[
     """Return the ranges to merge so that at most ``segments_max`` segments remain, combining the smallest neighbours
     first.
 
-    This implements ``OPTIMIZE … max_num_segments``. If one segment is to remain, its deleted rows are removed too.
+    This implements ``OPTIMIZE … max_num_segments``. Every segment is converted. If one segment is to remain, its
+    deleted rows are removed too.
     """
     groups = [[index, index + 1, segment.live_bytes] for index, segment in enumerate(segments)]
     while len(groups) > max(segments_max, 1):
@@ -168,5 +192,8 @@ def choose_optimize(segments: Sequence[SegmentSize], segments_max: int) -> list[
     return [
         (first, end)
         for first, end, _ in groups
-        if end - first > 1 or (is_to_be_clean and segments[first].deleted) or segments[first].live_rows == 0
+        if end - first > 1
+        or (is_to_be_clean and segments[first].deleted)
+        or segments[first].live_rows == 0
+        or not segments[first].is_converted
     ]

@@ -140,7 +140,7 @@ class _Merge:
         planner, first = RunPlanner(parts, self._schema, self._layout, self._read), 0
         while first < len(parts):
             choice, run = planner.choose(first), parts[first].run
-            if choice.parts == choice.runs == 1 and has_current_order(run, self._layout):
+            if choice.parts == choice.runs == 1 and has_current_order(run, self._key, self._layout):
                 blocks = self._keep_order(parts[first].blocks)
                 yield from self._note_run(blocks, is_sorted=run.is_sorted, is_full=choice.is_full)
                 first += 1
@@ -252,7 +252,7 @@ def _is_nearly_sorted(columns: Sequence[pa.Array]) -> bool:
     """Return True if a sample shows that sorting by the columns leaves the rows close to where they are."""
     sample = from_numpy(np.arange(0, len(columns[0]), len(columns[0]) // _SAMPLE_ROWS + 1), pa.int64())
     order = find_order([expand(column.take(sample)) for column in columns])
-    return order is None or np.abs(order - np.arange(len(order))).mean() < _MOVED_SHARE_MAX * len(order)
+    return order is None or float(np.abs(order - np.arange(len(order))).mean()) < _MOVED_SHARE_MAX * len(order)
 
 
 def _take_blocks(rows: GatheredRows, order: np.ndarray) -> Iterator[pa.RecordBatch]:

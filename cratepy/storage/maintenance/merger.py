@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
+from functools import partial
 from typing import Final
 
 import pyarrow as pa
@@ -27,15 +28,17 @@ from cratepy.storage.maintenance import segment_files
 from cratepy.storage.maintenance.merge_policy import (
     SegmentSize,
     choose_compaction,
+    choose_conversions,
     choose_expunge,
     choose_leftovers,
     choose_merge,
     choose_optimize,
 )
 from cratepy.storage.maintenance.merged_rows import MergePlan, map_rows_to_merged, plan_merge
+from cratepy.storage.maintenance.segment_sizes import describe_segment, estimate_written_bytes
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.read.vectors import add_vector_indexes, indexed_sources, missing_indexes
-from cratepy.storage.segment.blocks import BEST_COMPRESSION, Layout
+from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.fields import text_fields
@@ -71,6 +74,8 @@ class ShardMerger:
         #: The segments that were last found to need no merge, as given by ``_identify``.
         self._checked_segments: tuple[tuple[int, int], ...] | None = None
         self._checked_layout: Layout | None = None
+        #: The last operation at the time when writing was reported to have stopped.
+        self._quiet_seq_no: int | None = None
 
     @property
     def is_wanted(self) -> bool:
@@ -110,19 +115,20 @@ class ShardMerger:
         """Run the merge that the policy prefers within the size range, and return True if one was run.
 
         Return False if there is none, if too many merges are running, or if the disk lacks space for it. ``is_quiet``
-        says that writing has stopped, so that even a few small segments are merged. With nothing to merge, a call that
-        allows large merges rewrites a segment that lacks a vector index. Raises ShardFailed and DiskFull.
+        says that writing has stopped. Until the next write, all calls then also merge a few small segments, and convert
+        the others. With nothing to merge, a call that allows large merges rewrites a segment that lacks a vector index.
+        Raises ShardFailed and DiskFull.
         """
         core = self._core
         with core.maintenance_lock:
             core.raise_if_unusable()
+            if is_quiet:
+                self._quiet_seq_no, self._checked_segments = core.history.max_seq_no, None
             if len(core.merges) >= self.merges_max:
                 return False
             segments = core.state.segments
             sizes = self._sizes(segments)
             choice = self._choose(sizes, bytes_min=bytes_min, bytes_max=bytes_max)
-            if choice is None and is_quiet:
-                choice = choose_leftovers(sizes, bytes_max=bytes_max)
             # Small merges must not delay each other, so they leave building vector indexes to the large ones.
             may_take_long = bytes_max > limits.MERGE_SMALL_BYTES_MAX
             if choice is None and may_take_long:
@@ -130,7 +136,7 @@ class ShardMerger:
             if choice is None:
                 self.check_settled()
                 return False
-            if self._missing_bytes([choice], sizes):
+            if self._missing_bytes([choice], segments):
                 return False
             task = self._reserve(segments[slice(*choice)])
         self._run(task, pause, indexes_vectors=may_take_long)
@@ -149,11 +155,19 @@ class ShardMerger:
         For a table that is to be compacted (a read-only one), the range comes from ``choose_compaction`` and not from
         the ordinary merge policy.
         """
-        if not self._core.layout.is_compacted:
-            return choose_merge(sizes, bytes_min=bytes_min, bytes_max=min(bytes_max, self._bytes_max))
-        choice = choose_compaction(sizes, bytes_max=self._bytes_max)
-        written = 0 if choice is None else sum(size.live_bytes for size in sizes[slice(*choice)])
-        return choice if bytes_min <= min(written, limits.MERGE_BYTES_MAX) <= bytes_max else None
+        core = self._core
+        if core.layout.is_compacted:
+            ranges = [choice] if (choice := choose_compaction(sizes, bytes_max=self._bytes_max)) else []
+        elif choice := choose_merge(sizes, bytes_min=bytes_min, bytes_max=min(bytes_max, self._bytes_max)):
+            return choice
+        elif self._quiet_seq_no == core.history.max_seq_no:
+            ranges = choose_leftovers(sizes, bytes_max=self._bytes_max)
+        else:
+            return None
+        for first, end in ranges:
+            if bytes_min <= min(sum(size.live_bytes for size in sizes[first:end]), limits.MERGE_BYTES_MAX) <= bytes_max:
+                return first, end
+        return None
 
     def enforce_segment_limit(self) -> None:
         """Run small merges while the shard has too many segments.
@@ -171,21 +185,36 @@ class ShardMerger:
     def optimize(self, *, segments_max: int | None, only_expunge_deletes: bool) -> None:
         """Merge down to ``segments_max`` segments if that is given, or else expunge deletes if that is asked for.
 
-        Both first wait for the running merges, and raise DiskFull if the disk lacks space. With neither option, run
-        every merge that the policy wants.
+        Both raise DiskFull if the disk lacks space. With neither option, convert the segments and run every merge that
+        the policy wants, as far as there is space. Each form first waits for the running merges.
         """
-        if segments_max is None and not only_expunge_deletes:
+        if segments_max is not None:
+            self._merge_ranges(partial(choose_optimize, segments_max=segments_max))
+        elif only_expunge_deletes:
+            self._merge_ranges(choose_expunge)
+        else:
+            # Converting comes first, because it sorts the rows once for good, and the policy then only copies them.
+            self._merge_ranges(self._choose_conversions)
             while self.merge(bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX, pause=no_pause):
                 pass
-            return
+
+    def _choose_conversions(self, sizes: Sequence[SegmentSize]) -> list[tuple[int, int]]:
+        """Return the ranges that convert the segments, without those for which the disk has no space."""
+        ranges: list[tuple[int, int]] = []
+        for choice in choose_conversions(sizes, bytes_max=self._bytes_max):
+            if not self._missing_bytes([*ranges, choice], self._core.state.segments):
+                ranges.append(choice)
+        return ranges
+
+    def _merge_ranges(self, choose: Callable[[Sequence[SegmentSize]], Sequence[tuple[int, int]]]) -> None:
+        """Wait for the running merges, and then merge each of the ranges of segments that ``choose`` returns."""
         core = self._core
         with core.maintenance_lock:
             core.merges.wait_for_all(unless=lambda: core.health.is_closing)
             core.raise_if_unusable()
             segments = core.state.segments
-            sizes = self._sizes(segments)
-            ranges = choose_expunge(sizes) if segments_max is None else choose_optimize(sizes, segments_max)
-            missing = self._missing_bytes(ranges, sizes)
+            ranges = choose(self._sizes(segments))
+            missing = self._missing_bytes(ranges, segments)
             if missing:
                 raise core.health.on_insufficient_space(
                     f"merging the segments of {core} needs {missing} more bytes of free disk space"
@@ -200,19 +229,10 @@ class ShardMerger:
                 raise
 
     def _sizes(self, segments: Sequence[LiveSegment]) -> list[SegmentSize]:
-        busy = self._core.merges.sources()
-        return [
-            SegmentSize(
-                rows=live.segment.rows,
-                deleted=live.deleted,
-                size_bytes=live.segment.size_bytes,
-                is_busy=live.segment.number in busy,
-                is_compressed=live.segment.codec == BEST_COMPRESSION,
-            )
-            for live in segments
-        ]
+        busy, layout = self._core.merges.sources(), self._core.layout
+        return [describe_segment(live, layout, is_busy=live.segment.number in busy) for live in segments]
 
-    def _missing_bytes(self, ranges: Sequence[tuple[int, int]], sizes: Sequence[SegmentSize]) -> int:
+    def _missing_bytes(self, ranges: Sequence[tuple[int, int]], segments: Sequence[LiveSegment]) -> int:
         """Return how many more bytes of free disk space these merges need, including a safety margin, or 0 if there is
         enough.
 
@@ -221,7 +241,9 @@ class ShardMerger:
         flush.
         """
         core = self._core
-        written = sum(size.live_bytes for first, end in ranges for size in sizes[first:end])
+        written = sum(
+            estimate_written_bytes(live, core.layout) for first, end in ranges for live in segments[first:end]
+        )
         if not written:
             return 0
         if text_fields(core.layout.definition) or indexed_sources(core.layout):
@@ -264,7 +286,7 @@ class ShardMerger:
         files are removed.
         """
         core = self._core
-        check = core.health.raise_if_stopping
+        check, layout = core.health.raise_if_stopping, core.layout
 
         def paced(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
             for batch in batches:
@@ -283,7 +305,7 @@ class ShardMerger:
                     core.directory,
                     plan,
                     number=task.number,
-                    layout=core.layout,
+                    layout=layout,
                     cache=core.cache,
                     paced=paced,
                     check=check,

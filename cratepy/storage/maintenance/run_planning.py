@@ -82,9 +82,9 @@ def find_sort_key(layout: Layout) -> tuple[str, ...]:
     return tuple(source for source in layout.sort_sources if is_sortable(stored_type(layout.types[source])))
 
 
-def has_current_order(run: RunMeta, layout: Layout) -> bool:
-    """Return True if a merge would leave the rows of the run in their order, unless it lengthens the run."""
-    if not (key := find_sort_key(layout)):
+def has_current_order(run: RunMeta, key: tuple[str, ...], layout: Layout) -> bool:
+    """Return True if a merge by ``key`` would leave the rows of the run in their order, unless it lengthens the run."""
+    if not key:
         return not run.is_sorted
     return run.key == key and (run.is_sorted or layout.definition.sort_key is None)
 
@@ -111,8 +111,9 @@ class RunPlanner:
         definition = layout.definition
         self._is_declared = definition.sort_key is not None
         partitioning = {source for name, source in layout.columns if name in definition.partitioned_by}
+        self._sort_key = find_sort_key(layout)
         #: The columns of the key that can differ between rows.
-        self._key = [one for one in find_sort_key(layout) if one in schema.names and one not in partitioning]
+        self._key = [one for one in self._sort_key if one in schema.names and one not in partitioning]
         times = [one for one in self._key if _is_time(schema.field(one).type)]
         #: The time of a series, if the key has one. A first column that other times follow is rather a day or a month.
         self._times = times[1:2] if len(times) > 1 and times[0] == self._key[0] else times[:1]
@@ -141,7 +142,7 @@ class RunPlanner:
         rows, size = part.row_count, sum(block.stored.raw_bytes for block in part.blocks)
         has_most = 2 * rows > sum(block.stored.row_count for block in part.blocks)
         is_large = has_most and fills_half_a_block(rows, size)
-        return part.run.is_full and is_large and has_current_order(part.run, self._layout)
+        return part.run.is_full and is_large and has_current_order(part.run, self._sort_key, self._layout)
 
     def _fill_block(self, first: int) -> tuple[int, int]:
         """Return the end and the row count of the parts from ``first`` that fill a block, or at least half of one."""

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from dataclasses import replace
 
 from cratepy import limits
 from cratepy.storage.maintenance.merge_policy import (
     SegmentSize,
+    choose_conversions,
     choose_expunge,
     choose_leftovers,
     choose_merge,
@@ -129,8 +131,30 @@ def test_a_segment_at_the_size_limit_is_rewritten_only_to_remove_deletes() -> No
 
 def test_leftovers_are_neighbours_of_the_lowest_level() -> None:
     large = size(10 * BIG)
-    assert choose_leftovers([large, size(10), large, size(10), size(5)], bytes_max=limits.MERGE_BYTES_MAX) == (3, 5)
-    assert choose_leftovers([large, large, size(10)], bytes_max=limits.MERGE_BYTES_MAX) is None
+    assert choose_leftovers([large, size(10), large, size(10), size(5)], bytes_max=limits.MERGE_BYTES_MAX) == [(3, 5)]
+    assert choose_leftovers([large, large, size(10)], bytes_max=limits.MERGE_BYTES_MAX) == []
+
+
+def test_segments_that_are_not_converted_are_rewritten_with_their_small_neighbours() -> None:
+    large = size(10 * BIG)
+    fresh = replace(large, is_converted=False)
+    segments = [size(10), size(10), large, fresh, large, fresh, size(10), fresh, replace(fresh, is_busy=True)]
+    assert choose_leftovers(segments, bytes_max=limits.MERGE_BYTES_MAX) == [(0, 2), (3, 4), (5, 8)]
+    assert choose_conversions(segments, bytes_max=limits.MERGE_BYTES_MAX) == [(3, 4), (5, 8)]
+    assert choose_conversions([fresh, fresh], bytes_max=1) == [(0, 1), (1, 2)]
+    assert choose_optimize([fresh], 1) == choose_optimize([fresh, large], 2) == [(0, 1)]
+
+
+def test_a_shard_that_is_often_quiet_rewrites_its_short_runs_only_a_few_times() -> None:
+    segments: list[SegmentSize] = []
+    written = 0
+    for _ in range(1_000):
+        segments.append(replace(size(BIG // 2), is_converted=False))
+        while ranges := choose_leftovers(segments, bytes_max=limits.MERGE_BYTES_MAX):
+            written += sum(segment.rows for segment in segments[slice(*ranges[0])])
+            segments = [replace(segment, is_short=True) for segment in rewritten(segments, *ranges[0])]
+        assert len(segments) <= 10
+    assert written < 12 * 1_000 * BIG // 2
 
 
 def test_a_smaller_limit_finds_the_small_merges() -> None:
