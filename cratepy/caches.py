@@ -38,6 +38,7 @@ class CacheName(StrEnum):
     REMOTE_STATISTICS = auto()
     COLUMNS = auto()
     COLUMN_INDEXES = auto()
+    UNPACKED_CHUNKS = auto()
     TEXT_QUERIES = auto()
     PATTERNS = auto()
     TABLE_LAYOUTS = auto()
@@ -49,8 +50,8 @@ class CacheName(StrEnum):
     @property
     def unit(self) -> str:
         """What the size of such a cache counts."""
-        in_bytes = CacheName.COLUMNS, CacheName.COLUMN_INDEXES, CacheName.PATTERNS, CacheName.SERIES
-        return "bytes" if self in in_bytes else "entries"
+        of_columns = CacheName.COLUMNS, CacheName.COLUMN_INDEXES, CacheName.UNPACKED_CHUNKS
+        return "bytes" if self in (*of_columns, CacheName.PATTERNS, CacheName.SERIES) else "entries"
 
 
 @dataclass(slots=True)

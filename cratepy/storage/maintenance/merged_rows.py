@@ -97,7 +97,7 @@ def merged_schema(plan: MergePlan, layout: Layout) -> pa.Schema:
 
 def has_merged_encodings(segment: Segment, layout: Layout) -> bool:
     """Return True if the segment has the format and the codec that a merge would give it."""
-    return segment.entry.format == layout.segment_format and segment.codec == layout.codec
+    return segment.entry.format == layout.segment_format and segment.codec == layout.merge_codec
 
 
 def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout, check: Callable[[], None]) -> _Blocks:

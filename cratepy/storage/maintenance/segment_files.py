@@ -85,6 +85,7 @@ def write_merged(
         hashes=hashes,
         layout=layout,
         runs=lambda: plan.runs,
+        codec=layout.merge_codec,
     )
     return open_segment(files, directory, entry, cache)
 
