@@ -155,7 +155,7 @@ def test_a_merge_on_a_full_disk_leaves_the_segments_unchanged() -> None:
     disk = SimulatedDisk()
     shard = open_shard(DIRECTORY, files=disk)
     for number in range(limits.MERGE_SEGMENTS):
-        shard.write(insert({f"k{number}": (number, "x" * 500)}))
+        shard.write(insert({f"k{number}": (number, random.Random(number).randbytes(250).hex())}))
         shard.refresh()
     names = disk.names(DIRECTORY)
     disk.quota, disk.is_quota_shown = disk.used() + 1_000, False
