@@ -34,7 +34,9 @@ _FREQUENT_KEYS: Final = 32
 _SAMPLE_ROWS: Final = 2_048
 
 
-def arrange_objects(batch: pa.RecordBatch, schema: pa.Schema, layout: Layout) -> tuple[pa.RecordBatch, pa.Schema]:
+def arrange_objects(
+    batch: pa.RecordBatch, schema: pa.Schema, layout: Layout, *, is_merged: bool
+) -> tuple[pa.RecordBatch, pa.Schema]:
     """Return the batch with its objects in the form in which a block stores them, and the block's own columns.
 
     Those are the shapes and sub-columns that the segment's ``schema`` lacks. The batch has each object column either
@@ -44,7 +46,8 @@ def arrange_objects(batch: pa.RecordBatch, schema: pa.Schema, layout: Layout) ->
         return batch, pa.schema([])
     columns, shared = dict(zip(batch.schema.names, batch.columns, strict=True)), set(schema.names)
     for base, subcolumns in layout.object_subcolumns.items():
-        rows_per_text = _ROWS_PER_LABEL_SET_MIN if all(one.type == TEXT for one in subcolumns) else _ROWS_PER_TEXT_MIN
+        are_labels = all(one.type == TEXT for one in subcolumns)
+        rows_per_text = _ROWS_PER_LABEL_SET_MIN if are_labels else _ROWS_PER_TEXT_MIN
         if base + SHAPES_SUFFIX in columns:
             _join_if_repeated(columns, base, shared, rows_per_text)
         elif base in columns and len(columns[base]) - columns[base].null_count >= limits.SPLIT_OBJECTS_MIN:
@@ -52,6 +55,9 @@ def arrange_objects(batch: pa.RecordBatch, schema: pa.Schema, layout: Layout) ->
             encoded = drop_unused_values(texts) if is_dictionary(texts) else texts.dictionary_encode()
             if len(encoded.dictionary) * rows_per_text <= len(texts) - texts.null_count:
                 columns[base] = encoded
+                continue
+            if are_labels and not is_merged and len(layout.sort_sources) > 1:
+                # With many series, a label set repeats only once a merge has brought the rows of its series together.
                 continue
             texts = encoded if 2 * len(encoded.dictionary) <= len(texts) else expand(texts)
             chosen = choose_subcolumns(subcolumns, _sample_shares(listed_values(texts), subcolumns), shared)

@@ -112,7 +112,7 @@ def write_segment(
     ``hashes`` and ``runs`` are called after the last batch, because only then does a merge know the order of its rows.
     ``codec`` replaces ``layout.codec``; a merge passes ``layout.merge_codec``.
     """
-    codec = codec or layout.codec
+    is_merged, codec = codec is not None, codec or layout.codec
     target = directory / segment_name(number)
     files.remove_tree(target)  # Remove leftovers of a failed attempt with the same number.
     # A flush syncs the shard's directory before its manifest lists the segment, so a refresh need not.
@@ -127,7 +127,7 @@ def write_segment(
             if isinstance(batch, EncodedBlock):
                 chunks, own_schema = _copy_block(column_file, batch), batch.own_schema
             else:
-                arranged, own = arrange_objects(batch, schema, layout)
+                arranged, own = arrange_objects(batch, schema, layout, is_merged=is_merged)
                 chunks = _write_block(column_file, arranged, pa.schema([*schema, *own]), layout, codec)
                 own_schema = own.serialize().to_pybytes() if len(own) else b""
             blocks.append(BlockMeta(batch.num_rows, chunks, own_schema))

@@ -274,6 +274,21 @@ def test_repeated_objects_are_written_and_merged_without_parsing_or_chunks_for_t
     assert not shard.blocks([ColumnRange(f"c1['{absent}']", is_null=False)])
 
 
+def test_labels_that_repeat_only_across_segments_are_never_parsed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    definition = table([("o", labels(990)), ("series", BIGINT), ("time", BIGINT)], sort_key=("series", "time"))
+    shard, sets = open_shard(tmp_path / "s", definition=definition), label_sets(990, 200)
+    forbid(monkeypatch, "find_members", "shred")
+    for time in range(3):
+        rows = pa.record_batch({"c1": sets, "c2": range(200), "c3": [time] * 200})
+        shard.write(WriteBatch(kind="index", ids=[f"{time}-{row}" for row in range(200)], rows=rows, primary_term=1))
+        shard.build_segment()
+    shard.optimize(max_num_segments=1)
+    (block,) = shard.blocks()
+    assert (block.stored.chunks[0].encoding, block.stored.chunks[0].count) == (Encoding.DICTIONARY, 200)
+
+
 def test_varying_objects_are_stored_once_and_merged_as_columns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     kind = object_of((Field("n", BIGINT), Field("in", object_of((Field("d", DOUBLE),))), Field("never", TEXT)))
     shard = open_shard(tmp_path / "s", definition=define(kind))
@@ -304,7 +319,7 @@ def test_objects_that_sorting_brings_into_runs_become_a_dictionary() -> None:
     leaves = list(layout.subcolumns.values())
     shapes, arrays = split_objects(texts, leaves)
     batch = pa.RecordBatch.from_arrays([shapes, *arrays], names=["c1.shape", *(leaf.source for leaf in leaves)])
-    arranged, own = object_storage.arrange_objects(batch, pa.schema([("c1", pa.string())]), layout)
+    arranged, own = object_storage.arrange_objects(batch, pa.schema([("c1", pa.string())]), layout, is_merged=True)
     assert (arranged.schema.names, own.names) == (["c1"], [])
     assert arranged.column(0).dictionary_decode().equals(texts)
 
