@@ -741,6 +741,8 @@ SHARD_INACTIVE_CROWDED_S: Final = 60.0
 SEGMENT_BLOCK_ROWS: Final = 65_536
 #: The approximate size limit of a block. Large rows make shorter blocks, which bounds the memory of merges and scans.
 SEGMENT_BLOCK_BYTES: Final = 256 * MIB
+#: A block whose generated ids come from more processes than this stores them in full. An index takes one byte.
+BLOCK_ID_PREFIXES_MAX: Final = 256
 #: Column readers (1 to 2 kB each) that a block keeps after key lookups. Further readers go to the column cache.
 BLOCK_READERS_MAX: Final = 128
 #: A block with fewer objects in a column stores their texts, because chunks for their keys would cost more.

@@ -29,6 +29,7 @@ from cratepy.storage.maintenance.run_planning import (
 )
 from cratepy.storage.segment.blocks import ID, SEQ_NO, Layout
 from cratepy.storage.segment.column_cache import live_rows
+from cratepy.storage.segment.derived_ids import can_derive_ids
 from cratepy.storage.segment.dictionary_arrays import concatenate, expand, expanded_bytes
 from cratepy.storage.segment.gathered_rows import GatheredRows
 from cratepy.storage.segment.row_order import find_order
@@ -68,18 +69,6 @@ def plan_merge(sources: Sequence[LiveSegment]) -> MergePlan:
     """Return the merge plan with each source's live row positions, or None for a source without deletes."""
     live = tuple(None if source.deletes is None else source.live_positions() for source in sources)
     return MergePlan(tuple(sources), live)
-
-
-def merged_hashes(plan: MergePlan) -> np.ndarray:
-    """Return the stored id hash of every row of the merged segment, in row order."""
-    parts = []
-    for source, live in zip(plan.sources, plan.live, strict=True):
-        hashes = source.segment.hashes_by_row()
-        parts.append(hashes if live is None else hashes[live])
-    joined = np.concatenate(parts)
-    if plan.places is not None:
-        joined[plan.places] = joined.copy()
-    return joined
 
 
 def map_rows_to_merged(plan: MergePlan, index: int, rows: Sequence[int]) -> list[int]:
@@ -284,12 +273,9 @@ def _join_into_blocks(batches: Sequence[pa.RecordBatch], size_bytes: int) -> Ite
 
 
 def _ids_are_key(plan: MergePlan, schema: pa.Schema, layout: Layout) -> bool:
-    """Return True if in every source segment ``_id`` is stored as the string form of the numeric primary key."""
-    key = layout.key_source
-    return key is not None and all(
-        source.segment.key_source == key and source.segment.schema.field(key).type == schema.field(key).type
-        for source in plan.sources
-    )
+    """Return True if the ids of all sources are made by the table's recipe, which the merged segment can record."""
+    searches = (source.segment.key_search for source in plan.sources)
+    return can_derive_ids(schema, layout) and all(one and one.recipe == layout.key_recipe for one in searches)
 
 
 def _without_ids(schema: pa.Schema) -> pa.Schema:

@@ -23,7 +23,6 @@ from cratepy.storage.maintenance.merged_rows import (
     MergePlan,
     map_rows_to_merged,
     merged_batches,
-    merged_hashes,
     merged_schema,
     split_into_blocks,
 )
@@ -75,14 +74,12 @@ def write_merged(
     """
     schema = with_subcolumn_fields(merged_schema(plan, layout), layout.segment_subcolumns)
     batches = paced(merged_batches(plan, schema, layout, check))
-    hashes = partial(merged_hashes, plan)
     entry = write_segment(
         files,
         directory,
         number=number,
         schema=schema,
         batches=batches,
-        hashes=hashes,
         layout=layout,
         runs=lambda: plan.runs,
         codec=layout.merge_codec,

@@ -13,10 +13,11 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 import numpy as np
+import pyarrow as pa
 
 from cratepy.records import dataclass
 from cratepy.storage.buffer.write_buffer import UNKNOWN, WriteBuffer
-from cratepy.storage.io.hashing import DROPPED_BITS, hash_id, hash_ids, stored_hashes
+from cratepy.storage.io.hashing import DROPPED_BITS, hash_id, hash_ids
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.tuple_rows import TupleBlock
@@ -32,18 +33,18 @@ from cratepy.storage.segment.blocks import (
     read_document,
     to_raw_json,
 )
+from cratepy.storage.segment.key_recipes import KeyRecipe
 from cratepy.storage.segment.numeric_take import BlockPositions
 from cratepy.storage.segment.segment import TAKE_ROWS_MIN, LiveSegment, Segment
 from cratepy.storage.segment.shredding import subcolumn_reader
 from cratepy.storage.segment.stored_blocks import StoredBlock
+from cratepy.storage.segment.wanted_keys import WantedIds, parse_key
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TypeKind, innermost
 from cratepy.types.temporal import TICKS_PER_DAY
 
 #: Up to this many ids are looked up one by one; more are looked up as a batch.
 _SINGLE_LOOKUPS_MAX: Final = 128
-#: A block's system column is decoded in full when at least this many of its rows are read.
-_WHOLE_BLOCK_MIN: Final = 256
 
 #: The sources starting with an underscore that are stored as segment columns.
 _STORED: Final = frozenset(SYSTEM_TYPES)
@@ -73,12 +74,20 @@ def find_row(state: ShardState, id: str) -> RowLocation | None:
         row = state.frozen.find(id)
         if row is not None:
             return (state.frozen, row) if row >= 0 else None
-    if state.segments:
-        id_hash = hash_id(id) >> DROPPED_BITS
-        for live in reversed(state.segments):
-            row = live.segment.find(id_hash, id)
-            # A match counts only if the row is alive, because replaced versions stay in their segments.
-            if row >= 0 and not live.is_dead(row):
+    id_hash, shape, key = -1, "", None
+    # A match counts only if the row is alive, because replaced versions stay in their segments.
+    for live in reversed(state.segments):
+        segment = live.segment
+        if segment.id_file is not None:
+            if id_hash < 0:
+                id_hash = hash_id(id) >> DROPPED_BITS
+            for row in segment.id_file.find(id_hash):
+                if not live.is_dead(row) and segment.has_id(row, id):
+                    return live, row
+        elif (search := segment.key_search) is not None:
+            if search.shape != shape:
+                shape, key = search.shape, parse_key(id, search.shape)
+            if key is not None and (row := search.find(key)) >= 0 and not live.is_dead(row):
                 return live, row
     return None
 
@@ -125,11 +134,12 @@ class RowLocations:
         return None if holder < 0 else (self.holders[holder], int(self.rows[position]))
 
 
-def find_rows(state: ShardState, ids: IdArray) -> RowLocations:
-    """Return the locations of the live rows of these ids.
+def find_rows(state: ShardState, wanted: WantedIds) -> RowLocations:
+    """Return the locations of the live rows of the wanted ids.
 
-    Takes 0.1 µs per missing id and 1 to 2 µs per existing one.
+    Takes up to 0.1 µs per missing id and 1 to 2 µs per existing one.
     """
+    ids = wanted.ids
     holders: list[RowHolder] = []
     holder_of: np.ndarray = np.full(len(ids), -1, dtype=np.int16)
     rows: np.ndarray = np.full(len(ids), -1, dtype=np.int64)
@@ -147,11 +157,12 @@ def find_rows(state: ShardState, ids: IdArray) -> RowLocations:
         left = left[found == UNKNOWN]
     if not state.segments or not len(left):
         return RowLocations(tuple(holders), holder_of, rows)
-    hashes = stored_hashes(ids.hashes[left])
-    order = np.argsort(hashes)
-    hashes, order = hashes[order], left[order]
+    is_left: np.ndarray = np.zeros(len(ids), dtype=bool)
+    is_left[left] = True
     for live in reversed(state.segments):
-        places, numbers = live.segment.find_many(hashes, order, ids)
+        places, numbers = live.segment.find_many(wanted)
+        if len(numbers) and len(left) < len(ids):
+            places, numbers = places[is_left[places]], numbers[is_left[places]]
         if len(numbers) and live.deletes is not None:
             # An id is alive in at most one segment.
             alive = np.fromiter((row not in live.deletes for row in numbers.tolist()), dtype=bool, count=len(numbers))
@@ -182,25 +193,8 @@ def _read_system_column(segment: Segment, source: str, rows: np.ndarray) -> np.n
     """Read a numeric system column, which is never NULL, for the given rows (int64)."""
     located = segment.locate_many(rows)
     column = segment.number_column(source, located)
-    numbers = None if column is None else column.numbers(located)
-    if numbers is not None:
-        return numbers
-    # The column is compressed. Avoid reading blocks in which all rows have the same value.
-    statistics = segment.stored_statistics(source)
-    numbers = np.empty(len(rows), dtype=np.int64)
-    for index, start, end in segment.group_by_block(rows.tolist()):
-        known, block = statistics[index], segment.blocks[index]
-        at: np.ndarray = rows[start:end] - segment.starts[index]
-        if known.minimum == known.maximum:
-            numbers[start:end] = known.minimum
-        elif end - start >= _WHOLE_BLOCK_MIN:
-            whole = block.column(source)
-            assert whole is not None
-            numbers[start:end] = whole.to_numpy(zero_copy_only=False)[at]
-        else:
-            read = block.reader(source, SYSTEM_TYPES[source])
-            numbers[start:end] = [read(row) for row in at.tolist()]
-    return numbers
+    assert column is not None
+    return column.numbers(located)
 
 
 def row_version_info(location: RowLocation) -> tuple[int, int, int]:
@@ -266,7 +260,7 @@ def _stored_rows(
     """
     if len(ids) <= _SINGLE_LOOKUPS_MAX:
         return [_row_values(find_row(state, row_id), sources, layout) for row_id in ids]
-    places = find_rows(state, IdArray.of(ids))
+    places = find_rows(state, WantedIds(IdArray.of(ids)))
     result: list[tuple[Any, ...] | None] = [None] * len(ids)
     is_stored = bool(sources) and _STORED.issuperset(source for source in sources if source[0] == "_")
     for number, holder in enumerate(places.holders):
@@ -372,10 +366,17 @@ def _system_value(
     return _reader(block, source, layout)(at)
 
 
-def are_all_new(state: ShardState, ids: Sequence[str], hashes: np.ndarray | None = None) -> bool:
+def are_all_new(
+    state: ShardState,
+    ids: Sequence[str],
+    hashes: np.ndarray | None = None,
+    *,
+    rows: pa.RecordBatch | None = None,
+    recipe: KeyRecipe = (),
+) -> bool:
     """Return True if the ids are distinct and none has a row. May return False when in doubt.
 
-    Takes 0.3 µs per id, plus 20 ns per small segment. Pass ``hashes`` if the ids' hashes are already known.
+    Pass ``hashes`` if the ids' hashes are already known. ``rows`` and ``recipe`` are those of ``WantedIds``.
 
     For a few hundred ids, sets and one search per segment are faster than both single lookups (0.7 µs, plus 0.5 per
     segment) and :func:`find_rows`, which also computes locations.
@@ -383,15 +384,17 @@ def are_all_new(state: ShardState, ids: Sequence[str], hashes: np.ndarray | None
     buffers = [state.active] if state.frozen is None else [state.active, state.frozen]
     if len(set(ids)) < len(ids) or not all(buffer.rows_by_id.keys().isdisjoint(ids) for buffer in buffers):
         return False
-    segments = _overlapping_segments(state, ids)
-    if not segments and not any(buffer.has_index for buffer in buffers):
+    indexed, segments = [buffer for buffer in buffers if buffer.has_index], [live.segment for live in state.segments]
+    if not indexed and not segments:
         return True
-    if hashes is None:
+    if hashes is None and (indexed or any(segment.id_file is not None for segment in segments)):
         hashes = hash_ids(ids)
-    if any(buffer.has_index and buffer.has_any_hash(hashes) for buffer in buffers):
+    if hashes is not None and any(buffer.has_any_hash(hashes) for buffer in indexed):
         return False
-    stored = stored_hashes(hashes)
-    return not any(_has_any(segment, stored, ids) for segment in segments)
+    if not segments:
+        return True
+    wanted = WantedIds(IdArray(pa.array(ids, pa.string()), hashes=hashes), rows, recipe)
+    return not any(len(segment.find_many(wanted)[1]) for segment in segments)
 
 
 def are_all_new_ids(state: ShardState, ids: Sequence[str]) -> bool:
@@ -400,31 +403,5 @@ def are_all_new_ids(state: ShardState, ids: Sequence[str]) -> bool:
     Like :func:`are_all_new`, but also efficient for an ``IdArray``.
     """
     if isinstance(ids, IdArray):
-        return not ids.has_repeats and find_rows(state, ids).is_empty
+        return not ids.has_repeats and find_rows(state, WantedIds(ids)).is_empty
     return are_all_new(state, ids)
-
-
-def _overlapping_segments(state: ShardState, ids: Sequence[str]) -> list[Segment]:
-    """Return the segments whose id range overlaps that of ``ids``.
-
-    New rows usually have higher keys than all earlier ones.
-    """
-    segments = [live.segment for live in state.segments]
-    if not any(segment.id_bounds for segment in segments):
-        return segments
-    first, last = min(ids), max(ids)
-    return [
-        one for one in segments if one.id_bounds is None or (one.id_bounds[0] <= last and first <= one.id_bounds[1])
-    ]
-
-
-def _has_any(segment: Segment, wanted: np.ndarray, ids: Sequence[str]) -> bool:
-    """Return True if any row of the segment, live or deleted, has one of the ids.
-
-    ``wanted`` are their stored hashes.
-    """
-    hashes = np.frombuffer(segment.hashes, np.uint32)
-    is_hit = hashes.take(hashes.searchsorted(wanted), mode="clip") == wanted
-    if not np.count_nonzero(is_hit):
-        return False
-    return any(segment.find(int(wanted[hit]), ids[hit]) >= 0 for hit in np.flatnonzero(is_hit).tolist())

@@ -48,7 +48,7 @@ from cratepy.storage.repository.envelope import (
     encode_envelope,
 )
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore, confirm_missing
-from cratepy.storage.segment.segment import segment_name
+from cratepy.storage.segment.segment import COLUMNS, IDS, META, segment_name
 
 HEADS: Final = "snapshots"
 CONTENTS: Final = "contents"
@@ -137,8 +137,6 @@ _contents: Final = make_msgpack_decoder(SnapshotContents)
 _verifications: Final = make_msgpack_decoder(Verification)
 _names: Final = make_msgpack_decoder(tuple[str, ...])
 
-#: A segment's folder is named after the checksums of its first three files (columns, meta, ids), 96 bits in total.
-_NAMING_FILES: Final = 3
 _PLAIN: Final = re.compile(r"[a-z0-9_-]")
 _ESCAPED: Final = re.compile(r"=([0-9a-f]{2})")
 
@@ -398,7 +396,9 @@ def data_names(manifest: Manifest) -> Mapping[str, str]:
     folder = shard_folder(manifest)
     names: dict[str, str] = {}
     for segment in manifest.segments:
-        known = "-".join(f"{entry.checksum:08x}" for entry in segment.files[:_NAMING_FILES])
+        checksums = {entry.name: entry.checksum for entry in segment.files}
+        # The folder's name has 96 bits. In a segment without an ``ids`` file, the number takes its place.
+        known = "-".join(f"{checksums.get(name, segment.number % 2**32):08x}" for name in (COLUMNS, META, IDS))
         for entry in segment.all_files:
             names[f"{segment_name(segment.number)}/{entry.name}"] = f"{folder}/{known}/{_data_name(entry)}"
     if manifest.tombstones is not None:

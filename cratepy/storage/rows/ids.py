@@ -13,13 +13,12 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.storage.io.hashing import hash_array
-from cratepy.storage.io.integer_strings import parse_canonical_integers
 
 
 class IdArray(Sequence[str]):
     """An immutable sequence of ids backed by an Arrow string array without NULLs."""
 
-    __slots__ = ("_hashes", "_is_parsed", "_numbers", "_texts", "array")
+    __slots__ = ("_hashes", "_texts", "array")
 
     def __init__(self, array: pa.StringArray, *, hashes: np.ndarray | None = None) -> None:
         assert array.type == pa.string()
@@ -27,8 +26,6 @@ class IdArray(Sequence[str]):
         self.array = array
         self._hashes = hashes
         self._texts: list[str] | None = None
-        self._numbers: np.ndarray | None = None
-        self._is_parsed = False
 
     @staticmethod
     def of(ids: Sequence[str]) -> IdArray:
@@ -64,14 +61,6 @@ class IdArray(Sequence[str]):
         if self._texts is None:
             self._texts = self.array.to_pylist()
         return self._texts
-
-    @property
-    def numbers(self) -> np.ndarray | None:
-        """Return the ids as int64 if all are integers in canonical form, otherwise None."""
-        if not self._is_parsed:
-            self._numbers = parse_canonical_integers(self.array)
-            self._is_parsed = True
-        return self._numbers
 
     @property
     def has_repeats(self) -> bool:

@@ -26,6 +26,7 @@ from cratepy.model.catalog.subcolumns import (
 )
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.rows.missing_values import fill_missing, repeat_value, stored_field
+from cratepy.storage.segment.key_recipes import find_key_recipe
 from cratepy.storage.segment.shredding import shred, subcolumn_reader
 from cratepy.types.arrow import arrow_type
 from cratepy.types.casts import to_document_value
@@ -130,6 +131,7 @@ class Layout:
         "inferred_numerics",
         "is_sealed",
         "is_synchronous",
+        "key_recipe",
         "missing",
         "subcolumns",
         "types",
@@ -138,6 +140,8 @@ class Layout:
     def __init__(self, definition: TableDefinition) -> None:
         self.definition = definition
         self.is_sealed = definition.is_sealed
+        #: The key columns that the ids of new rows are made from, or nothing if ids are generated.
+        self.key_recipe = find_key_recipe(definition)
         #: The target of a resize only copies what the table has accepted.
         is_resize_target = definition.mirror_of is not None and not definition.subscription
         self.has_sealed_times = definition.seal is not None and not definition.seal.is_open and not is_resize_target
@@ -206,16 +210,6 @@ class Layout:
         key = (get_key_column(self.definition, name).source for name in self.definition.primary_key)
         wanted = {*key, *self.sort_sources}
         return {source: leaf for source, leaf in self.subcolumns.items() if leaf.base not in chosen or source in wanted}
-
-    @property
-    def key_source(self) -> str | None:
-        """Return the storage name (``c<oid>``) of the primary key if it is one top-level column, otherwise None.
-
-        ``_id`` is then its value as a string.
-        """
-        key = self.definition.primary_key
-        column = self.definition.column(key[0]) if len(key) == 1 else None
-        return None if column is None else f"c{column.oid}"
 
     def type_of(self, source: str) -> DataType:
         """Return the SQL type of the column whose storage name is ``source``, such as ``c3``.

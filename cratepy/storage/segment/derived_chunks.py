@@ -9,12 +9,15 @@ import pyarrow as pa
 
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.derivation import Derivation, DerivedChunk
-from cratepy.storage.segment.derived_ids import KEY_AS_TEXT, derive_ids
+from cratepy.storage.segment.derived_ids import IDS_FROM_KEY, derive_ids
 from cratepy.storage.segment.encoding import Encoding
+from cratepy.storage.segment.generated_ids import IDS_FROM_COUNTERS
 from cratepy.storage.segment.object_shapes import SPLIT_OBJECTS, derive_objects
 
 DERIVATIONS: Final[Mapping[Encoding, Derivation]] = {
-    Encoding.SAME: KEY_AS_TEXT,
+    Encoding.SAME: IDS_FROM_KEY,
+    Encoding.PRIMARY_KEY: IDS_FROM_KEY,
+    Encoding.COUNTERS: IDS_FROM_COUNTERS,
     Encoding.OBJECT: SPLIT_OBJECTS,
 }
 

@@ -59,6 +59,8 @@ class Encoding(IntEnum):
     ARROW = 5
     SAME = 6
     KEYS = 7
+    PRIMARY_KEY = 16
+    COUNTERS = 17
     OBJECT = 20
 
 
@@ -79,7 +81,7 @@ class ColumnChunk(msgspec.Struct, frozen=True, array_like=True):
     width: int = 0
     #: The number of dictionary values, or of KEYS prefixes.
     count: int = 0
-    #: The column that SAME refers to.
+    #: The column that SAME refers to, the recipe of PRIMARY_KEY, or the prefixes of COUNTERS.
     source: str = ""
     #: The offset of the bytes in the ``columns`` file, their size and their crc32c.
     offset: int = 0

@@ -4,7 +4,8 @@
                  encoded, and either packed or aligned to 64 bytes
   meta           magic (8) | format (u32) | size before compression, or zero (u32) | msgpack: column names and types,
                  rows per block, and each chunk's offset, checksum, encoding, min/max and NULL count
-  ids            magic (8) | rows (u64) | sorted 32-bit hashes of ``_id`` | the row of each hash (u32)
+  ids            magic (8) | rows (u64) | sorted 32-bit hashes of ``_id`` | the row of each hash (u32); in format 3,
+                 only if the bounds of the key columns cannot find rows
   vectors-<col>  the usearch index of a vector column, if there is one
   deletes-<gen>  roaring bitmap of deleted rows; written by a flush, and only the newest is valid
 
@@ -18,7 +19,6 @@ is checked when it is first read.
 from __future__ import annotations
 
 import bisect
-import math
 import operator
 import re
 import struct
@@ -39,18 +39,19 @@ from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry
 from cratepy.storage.operations import Bounds, ColumnRange
-from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.blocks import ID, Layout
 from cratepy.storage.segment.column_cache import ColumnCache
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding
+from cratepy.storage.segment.encoding import ColumnChunk
+from cratepy.storage.segment.id_file import IdFile, is_id_file
+from cratepy.storage.segment.key_search import KeySearch, find_common_recipe
 from cratepy.storage.segment.numeric_take import BlockPositions, NumberColumn
 from cratepy.storage.segment.object_keys import KeyStatistics
 from cratepy.storage.segment.packed_numbers import decompress
 from cratepy.storage.segment.runs import RunMeta, locate_runs
 from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match, value_bounds
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock, StoredColumns
+from cratepy.storage.segment.wanted_keys import WantedIds
 from cratepy.types.data_types import TEXT
-from cratepy.types.fixed_width import is_fixed_width
 
 PREFIX: Final = "seg-"
 COLUMNS: Final = "columns"
@@ -61,9 +62,7 @@ VECTORS_PREFIX: Final = "vectors-"
 
 COLUMNS_MAGIC: Final = b"CRPYCOLS"
 META_MAGIC: Final = b"CRPYMETA"
-IDS_MAGIC: Final = b"CRPYIDS2"
 HEADER: Final = struct.Struct("<8sII")
-IDS_HEADER: Final = struct.Struct("<8sQ")
 _IS_TABLE_COLUMN: Final = re.compile("c[0-9]+").fullmatch
 
 
@@ -119,22 +118,17 @@ class Segment:
     __slots__ = (
         "_bounds",
         "_columns",
-        "_filter",
-        "_filter_shift",
         "_measured",
         "_numbers",
-        "_row_of_hash",
         "_sizes",
-        "_spread",
         "_starts",
         "_statistics",
         "blocks",
         "codec",
         "entry",
-        "hashes",
-        "id_bounds",
+        "id_file",
         "key",
-        "key_source",
+        "key_search",
         "number",
         "rows",
         "runs",
@@ -149,7 +143,7 @@ class Segment:
         meta: SegmentMeta,
         *,
         columns: pa.Buffer,
-        ids: pa.Buffer,
+        ids: pa.Buffer | None,
         path: Path,
         cache: ColumnCache,
     ) -> None:
@@ -159,7 +153,6 @@ class Segment:
         self.rows = entry.rows
         #: The codec that the segment was written with.
         self.codec = meta.codec
-        self._spread = 4 * math.isqrt(entry.rows) + 8
         #: The path and size of each mapped file, precomputed because building paths is expensive.
         self._sizes = [(path / file.name, file.size) for file in entry.files if file.name in (COLUMNS, IDS)]
         #: The mapped vector index files and the opened vector indexes, by source.
@@ -195,19 +188,13 @@ class Segment:
         #: The results of :meth:`statistics` and of :meth:`bounds` so far, by source.
         self._statistics: dict[str, Sequence[BlockStatistics] | None] = {}
         self._bounds: dict[str, Bounds | None] = {}
-        #: The numeric column whose values, as strings, are the ids of all rows, if there is one.
-        self.key_source = self._key_source()
-        #: A lower and an upper bound of the ids in string order, or None if unknown.
-        self.id_bounds = self._id_bounds()
-        view = memoryview(ids).cast("B")
-        magic, rows = IDS_HEADER.unpack_from(view)
-        middle = IDS_HEADER.size + 4 * rows
-        if magic != IDS_MAGIC or rows != self.rows or starts[-1] != rows or len(view) != middle + 4 * rows:
+        if starts[-1] != self.rows or not (ids is None or is_id_file(ids, self.rows)):
             raise ShardFailed(f"{path} is damaged: its files disagree about the number of rows")
-        #: The id hashes in sorted order.
-        self.hashes = view[IDS_HEADER.size : middle].cast("I")
-        self._row_of_hash = view[middle:].cast("I")
-        self._filter_shift, self._filter = _hash_filter(np.frombuffer(self.hashes, dtype=np.uint32))
+        #: The stored index of the ids. Without one, rows are found through ``key_search``.
+        self.id_file = None if ids is None else IdFile(ids, self.rows)
+        recipe = find_common_recipe(self.blocks)
+        #: None if some ids are stored, or blocks derive them in different ways.
+        self.key_search = None if recipe is None else KeySearch(self.blocks, recipe, cache, self.key)
 
     @property
     def size_bytes(self) -> int:
@@ -312,82 +299,47 @@ class Segment:
 
     # --- rows by id --------------------------------------------------------------------------------------------------
 
-    def find(self, id_hash: int, id: str) -> int:
-        """Return the position of the row with this id, even if it is deleted, or -1 if there is none.
+    def find_many(self, wanted: WantedIds) -> tuple[np.ndarray, np.ndarray]:
+        """Return the positions among the wanted ids of those that are stored here, and their rows (both int64).
 
-        ``id_hash`` is the id's stored 32-bit hash. Takes about 1.5 µs for a million rows.
+        Deleted rows are found too. Takes about 0.5 µs per hit, and up to 0.2 µs per miss.
         """
-        bucket = id_hash >> self._filter_shift
-        if not self._filter[bucket >> 3] >> (bucket & 7) & 1:
-            return -1
-        hashes = self.hashes
-        # Hashes are uniform, so the position can be predicted to within about the square root of the row count. This
-        # keeps the search within a few pages.
-        guess = id_hash * self.rows >> 32
-        low, high = max(guess - self._spread, 0), min(guess + self._spread, self.rows)
-        if (low > 0 and hashes[low] >= id_hash) or (high < self.rows and hashes[high] < id_hash):
-            low, high = 0, self.rows
-        at = bisect.bisect_left(hashes, id_hash, low, high)
-        while at < self.rows and hashes[at] == id_hash:
-            row = self._row_of_hash[at]
-            block, position = self.locate(row)
-            if block.reader(ID, TEXT)(position) == id:
-                return row
-            at += 1
-        return -1
+        if self.id_file is None:
+            assert self.key_search is not None
+            keys = wanted.keys(self.key_search.shape)
+            found, rows = self.key_search.find_many(keys)
+            return keys.positions[found], rows
+        hashes, order = wanted.sorted_hashes
+        found, rows = self.id_file.find_many(hashes)
+        if not len(rows):
+            return found, rows
+        is_right = self._match_ids(rows.tolist(), wanted, order[found])
+        return order[found[is_right]], rows[is_right]
 
-    def find_many(self, sorted_hashes: np.ndarray, order: np.ndarray, ids: IdArray) -> tuple[np.ndarray, np.ndarray]:
-        """Return the positions in ``ids`` of the ids stored here, and their rows (both int64, sorted by row).
-
-        Deleted rows are found too. ``sorted_hashes`` are the ids' stored hashes and ``order`` their positions in
-        ``ids``. Takes about 0.5 µs per hit and 0.2 µs per miss.
-        """
-        nothing: np.ndarray = np.empty(0, dtype=np.int64)
-        buckets = sorted_hashes >> np.uint32(self._filter_shift)
-        bits = np.frombuffer(self._filter, np.uint8)[buckets >> 3] >> (buckets & 7).astype(np.uint8) & 1
-        maybe = np.flatnonzero(bits)
-        if not len(maybe):
-            return nothing, nothing
-        wanted = sorted_hashes[maybe]
-        hashes = np.frombuffer(self.hashes, dtype=np.uint32)
-        first = hashes.searchsorted(wanted)
-        # A hash usually occurs once. If it repeats, each of its rows is a candidate.
-        candidates: np.ndarray = np.flatnonzero(first < self.rows)
-        candidates = candidates[hashes[first[candidates]] == wanted[candidates]]
-        found, of = [first[candidates]], [candidates]
-        while len(candidates):
-            after = found[-1] + 1
-            is_same = after < self.rows
-            is_same[is_same] = hashes[after[is_same]] == wanted[of[-1][is_same]]
-            candidates = of[-1][is_same]
-            found.append(after[is_same])
-            of.append(candidates)
-        rows = np.frombuffer(self._row_of_hash, dtype=np.uint32)[np.concatenate(found)].astype(np.int64)
-        by_row = np.argsort(rows)
-        rows, positions = rows[by_row], order[maybe[np.concatenate(of)[by_row]]]
-        is_right = self._match_ids(rows, ids, positions)
-        return positions[is_right], rows[is_right]
-
-    def _match_ids(self, rows: np.ndarray, ids: IdArray, positions: np.ndarray) -> np.ndarray:
-        """Return a mask that says whether each of the ascending ``rows`` has the id at the corresponding entry of
+    def _match_ids(self, rows: list[int], wanted: WantedIds, positions: np.ndarray) -> np.ndarray:
+        """Return a mask that says whether each of the ascending ``rows`` has the wanted id at the same index of
         ``positions``.
         """
-        if self.key_source is not None and len(rows) >= TAKE_ROWS_MIN and ids.numbers is not None:
-            located = self.locate_many(rows)
-            column = self.number_column(self.key_source, located)
-            keys = None if column is None else column.numbers(located)
-            if keys is not None:
-                same: np.ndarray = keys == ids.numbers[positions]
-                return same
-        texts = ids.texts
-        row_list, wanted = rows.tolist(), [texts[position] for position in positions.tolist()]
-        stored: list[str] = []
-        for block, start, end in self.group_by_block(row_list):
-            read, shift = self.blocks[block].reader(ID, TEXT), self.starts[block]
-            stored += [read(row - shift) for row in row_list[start:end]]
-        if wanted == stored:
-            return np.ones(len(rows), dtype=bool)
-        return np.fromiter(map(operator.eq, wanted, stored), dtype=bool, count=len(rows))
+        matches: list[bool] = []
+        search = self.key_search
+        # Comparing the key columns is several times faster than making ids from them.
+        if search is not None and (keys := wanted.keys(search.shape)).count == len(wanted.ids):
+            values = keys.values_at(positions)
+            for block, start, end in self.group_by_block(rows):
+                first = self.starts[block]
+                at = [row - first for row in rows[start:end]]
+                matches += search.blocks[block].are_at(at, [column[start:end] for column in values])
+        else:
+            ids = wanted.ids.array.take(positions).to_pylist()
+            for block, start, end in self.group_by_block(rows):
+                read, first = self.blocks[block].reader(ID, TEXT), self.starts[block]
+                matches += map(operator.eq, [read(row - first) for row in rows[start:end]], ids[start:end])
+        return np.array(matches, dtype=bool)
+
+    def has_id(self, row: int, id: str) -> bool:
+        """Return True if the row at this position has the id."""
+        block, position = self.locate(row)
+        return bool(block.reader(ID, TEXT)(position) == id)
 
     # --- many rows ---------------------------------------------------------------------------------------------------
 
@@ -427,37 +379,6 @@ class Segment:
             len(self.blocks), dtype=bool
         )
 
-    def _key_source(self) -> str | None:
-        """Return the storage name of the numeric key column from which ``_id`` is derived in every block.
-
-        Return None if some block stores ``_id`` itself, or the key is not of a fixed-width type.
-        """
-        position = self._columns.column_indexes[ID]
-        source = self.blocks[0].chunks[position].source
-        chunks = (block.chunks[position] for block in self.blocks)
-        if any(chunk.encoding is not Encoding.SAME or chunk.source != source for chunk in chunks):
-            return None
-        return source if is_fixed_width(self.schema.field(source).type) else None
-
-    def _id_bounds(self) -> tuple[str, str] | None:
-        """Derive bounds of the ids in string order from the key column's min/max, or return None.
-
-        This works for non-negative keys with the same number of digits, whose numeric and string orders agree.
-        """
-        if self.key_source is None:
-            return None
-        known = self.stored_statistics(self.key_source)
-        low, high = known[0].minimum, known[0].maximum
-        for block in known[1:]:
-            if type(low) is int and type(high) is int and type(block.minimum) is int and type(block.maximum) is int:
-                low, high = min(low, block.minimum), max(high, block.maximum)
-            else:
-                return None
-        if type(low) is not int or type(high) is not int or low < 0:
-            return None
-        first, last = str(low), str(high)
-        return (first, last) if len(first) == len(last) else None
-
     def group_by_block(self, rows: Sequence[int]) -> Iterator[tuple[int, int, int]]:
         """Group ascending ``rows`` by block, yielding (block index, start, end) for each slice of ``rows``."""
         start = 0
@@ -466,14 +387,6 @@ class Segment:
             end = bisect.bisect_left(rows, self.starts[block + 1], start)
             yield block, start, end
             start = end
-
-    def hashes_by_row(self) -> np.ndarray:
-        """Return the stored id hash of each row in row order (uint32), so that a merge can write ``ids`` without
-        rehashing.
-        """
-        by_row: np.ndarray = np.empty(self.rows, dtype=np.uint32)
-        by_row[np.frombuffer(self._row_of_hash, dtype=np.uint32)] = np.frombuffer(self.hashes, dtype=np.uint32)
-        return by_row
 
 
 @dataclass(frozen=True, slots=True)
@@ -506,18 +419,6 @@ class LiveSegment:
         return np.flatnonzero(alive)
 
 
-def _hash_filter(hashes: np.ndarray) -> tuple[int, bytes]:
-    """Build a bitmap filter with bit ``hash >> shift`` set for every hash, and return (shift, bitmap).
-
-    It takes 1 to 2 bytes per row and passes at most 1 in 8 unknown ids. That makes a miss five times cheaper than a
-    search, and most lookups in most segments are misses.
-    """
-    width = min(max(3, (8 * len(hashes)).bit_length()), 32)
-    is_set: np.ndarray = np.zeros(1 << width, dtype=bool)
-    is_set[hashes >> np.uint32(32 - width)] = True
-    return 32 - width, np.packbits(is_set, bitorder="little").tobytes()
-
-
 # --- reading ---------------------------------------------------------------------------------------------------------
 
 
@@ -533,7 +434,7 @@ def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache:
             raise ShardFailed(f"{path} is damaged: it is missing or not {file.size} bytes long")
     by_name = {file.name: file for file in entry.files}
     columns = files.map(target / COLUMNS)
-    ids = _map_checked(files, target, by_name[IDS])
+    ids = _map_checked(files, target, by_name[IDS]) if IDS in by_name else None
     encoded = _map_checked(files, target, by_name[META])
     meta_size = HEADER.unpack_from(encoded)[2] if encoded.size >= HEADER.size else 0
     for name, data, magic, size in ((COLUMNS, columns, COLUMNS_MAGIC, 0), (META, encoded, META_MAGIC, meta_size)):
@@ -543,6 +444,8 @@ def open_segment(files: FileSystem, directory: Path, entry: SegmentEntry, cache:
         stored = memoryview(encoded).cast("B")[HEADER.size :]
         meta = decode_meta(decompress(stored, meta_size or len(stored)))
         segment = Segment(entry, meta, columns=columns, ids=ids, path=target, cache=cache)
+        if segment.id_file is None and segment.key_search is None:
+            raise ShardFailed(f"{target / IDS} is missing")
         segment.map_vector_files(files, target)
         return segment
     except (pa.ArrowException, msgspec.MsgspecError) as error:

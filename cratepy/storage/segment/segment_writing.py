@@ -21,9 +21,12 @@ from cratepy.storage.io.filesystem import AppendFile, FileSystem
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, SegmentEntry
 from cratepy.storage.segment.blocks import BEST_COMPRESSION, DEFAULT_CODEC, ID, SYSTEM_TYPES, Layout
+from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.derived_chunks import find_derived_chunks
 from cratepy.storage.segment.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.segment.encoding import ColumnChunk, encode
+from cratepy.storage.segment.id_file import encode_id_file
+from cratepy.storage.segment.key_scatter import hash_stored_ids, needs_id_file
 from cratepy.storage.segment.object_storage import arrange_objects
 from cratepy.storage.segment.packed_numbers import compress
 from cratepy.storage.segment.packing import BALANCED, SMALLEST, compress_whole, find_series, is_packed, pack_chunk
@@ -34,11 +37,10 @@ from cratepy.storage.segment.segment import (
     DELETES_PREFIX,
     HEADER,
     IDS,
-    IDS_HEADER,
-    IDS_MAGIC,
     META,
     META_MAGIC,
     BlockMeta,
+    Segment,
     SegmentMeta,
     segment_name,
 )
@@ -99,17 +101,18 @@ def write_segment(
     number: int,
     schema: pa.Schema,
     batches: Iterable[pa.RecordBatch | EncodedBlock],
-    hashes: Callable[[], np.ndarray],
     layout: Layout,
+    hashes: Callable[[], np.ndarray] | None = None,
     runs: Callable[[], Sequence[RunMeta]] = tuple,
     codec: str | None = None,
 ) -> SegmentEntry:
     """Write a segment's files without syncing them, and return its manifest entry.
 
     Each batch has ``schema`` and at most one block of rows. Its strings and floats may be dictionary arrays, and it may
-    omit ``_id`` if that is the table's numeric key as a string.
+    omit ``_id`` if that is made by the layout's recipe and ``can_derive_ids`` is True.
 
-    ``hashes`` and ``runs`` are called after the last batch, because only then does a merge know the order of its rows.
+    ``runs`` is called after the last batch, because only then does a merge know the order of its rows. ``hashes`` gives
+    the stored hash of each id, which saves computing them if the segment needs an ``ids`` file.
     ``codec`` replaces ``layout.codec``; a merge passes ``layout.merge_codec``.
     """
     codec = codec or layout.codec
@@ -135,25 +138,16 @@ def write_segment(
         column_file.flush()
     finally:
         column_file.close()
-    meta = msgspec.msgpack.encode(SegmentMeta(schema.serialize().to_pybytes(), blocks, codec, True, tuple(runs())))
-    sorted_hashes, order = _sorted_with_rows(hashes())
-    assert rows == len(order) > 0
-    entries = (
-        column_file.entry(COLUMNS),
-        write_file(files, target, META, _meta_file(meta, layout, codec)),
-        write_file(files, target, IDS, (IDS_HEADER.pack(IDS_MAGIC, rows), sorted_hashes.tobytes(), order.tobytes())),
-    )
-    return SegmentEntry(number=number, rows=rows, files=entries, format=layout.segment_format)
-
-
-def _sorted_with_rows(hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return the sorted hashes and the row of each (both uint32).
-
-    Seven times faster than argsort, as numpy sorts u64 with SIMD.
-    """
-    pairs = hashes.astype(np.uint64) << np.uint64(32) | np.arange(len(hashes), dtype=np.uint64)
-    pairs.sort()
-    return (pairs >> np.uint64(32)).astype(np.uint32), pairs.astype(np.uint32)
+    assert rows > 0
+    meta = SegmentMeta(schema.serialize().to_pybytes(), blocks, codec, True, tuple(runs()))
+    meta_file = write_file(files, target, META, _meta_file(msgspec.msgpack.encode(meta), layout, codec))
+    entries = (column_file.entry(COLUMNS), meta_file)
+    entry = SegmentEntry(number=number, rows=rows, files=entries, format=layout.segment_format)
+    written = Segment(entry, meta, columns=files.map(target / COLUMNS), ids=None, path=target, cache=ColumnCache(0))
+    if not needs_id_file(written):
+        return entry
+    id_file = write_file(files, target, IDS, encode_id_file(hash_stored_ids(written) if hashes is None else hashes()))
+    return msgspec.structs.replace(entry, files=(*entries, id_file))
 
 
 def _write_block(

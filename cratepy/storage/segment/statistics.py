@@ -22,7 +22,7 @@ from cratepy.types.fixed_width import is_fixed_width, view_numbers
 from cratepy.types.temporal import TICKS_PER_DAY
 
 #: The number of characters of a string that a minimum or maximum keeps.
-_TEXT_BOUND_CHARS: Final = 32
+TEXT_BOUND_CHARS: Final = 32
 _LAST_BEFORE_SURROGATES: Final = 0xD7FF
 _FIRST_AFTER_SURROGATES: Final = 0xE000
 
@@ -60,7 +60,7 @@ def value_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
     found = pc.min_max(array)
     minimum, maximum = found["min"].as_py(), found["max"].as_py()
     if isinstance(minimum, str):
-        return minimum[:_TEXT_BOUND_CHARS], _string_upper_bound(maximum)
+        return minimum[:TEXT_BOUND_CHARS], _string_upper_bound(maximum)
     return minimum, maximum
 
 
@@ -80,9 +80,9 @@ def _float_bounds(array: pa.Array) -> tuple[Scalar, Scalar]:
 
 def _string_upper_bound(text: str) -> str | None:
     """Return a short string that is greater than or equal to ``text``, or None if there is none."""
-    if len(text) <= _TEXT_BOUND_CHARS:
+    if len(text) <= TEXT_BOUND_CHARS:
         return text
-    kept = text[:_TEXT_BOUND_CHARS]
+    kept = text[:TEXT_BOUND_CHARS]
     while kept:
         last = ord(kept[-1])
         if last < 0x10FFFF:

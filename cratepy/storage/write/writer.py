@@ -25,6 +25,7 @@ from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.storage.segment.wanted_keys import WantedIds
 from cratepy.storage.translog.log_batches import LoggedOperation
 from cratepy.storage.translog.records import RecordHeader
 from cratepy.storage.write.decisions import Decision, decide, decide_all_new, decide_distinct
@@ -227,8 +228,9 @@ class ShardWriter:
         if isinstance(ids, IdArray):
             return self._decide_many(batch, ids, first_seq_no)
         can_be_plain = batch.expected is None and batch.kind != "delete"
-        if can_be_plain and len(ids) >= _BULK_CHECK_IDS_MIN and are_all_new(state, ids, hashes):
-            return decide_all_new(len(ids))
+        if can_be_plain and len(ids) >= _BULK_CHECK_IDS_MIN:
+            if are_all_new(state, ids, hashes, rows=_keyed_rows(batch), recipe=self._core.layout.key_recipe):
+                return decide_all_new(len(ids))
         found = ((row_id, find_row(state, row_id)) for row_id in ids)
         locations = {row_id: location for row_id, location in found if location is not None}
         is_plain = not locations and (len(ids) == 1 or len(set(ids)) == len(ids))
@@ -238,7 +240,7 @@ class ShardWriter:
 
     def _decide_many(self, batch: WriteBatch, ids: IdArray, first_seq_no: int) -> Decision:
         """Look up all ids of a large batch together, and decide the outcome of each row."""
-        locations = find_rows(self._core.state, ids)
+        locations = find_rows(self._core.state, WantedIds(ids, _keyed_rows(batch), self._core.layout.key_recipe))
         if not ids.has_repeats:
             if locations.is_empty and batch.kind != "delete" and batch.expected is None:
                 return decide_all_new(len(ids))
@@ -426,6 +428,11 @@ class ShardWriter:
         state.active.index_pending_rows()
         if state.frozen is not None:
             state.frozen.index_pending_rows()
+
+
+def _keyed_rows(batch: WriteBatch) -> pa.RecordBatch | None:
+    """Return the batch's rows if its ids were just made from them. An update has the ids that its rows always had."""
+    return batch.rows if isinstance(batch.rows, pa.RecordBatch) and batch.kind == "insert" else None
 
 
 def _mark_dead(active: WriteBuffer, holder: RowHolder, rows: Sequence[int]) -> None:

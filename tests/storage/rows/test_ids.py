@@ -7,6 +7,7 @@ import pyarrow as pa
 import pytest
 
 from cratepy.storage.io.hashing import hash_id
+from cratepy.storage.io.integer_strings import parse_canonical_integers
 from cratepy.storage.rows.ids import IdArray
 
 
@@ -45,7 +46,7 @@ def test_repeated_ids_are_detected(texts: list[str], has_repeats: bool) -> None:
     ],
 )
 def test_only_canonical_integer_strings_are_parsed_as_numbers(texts: list[str], numbers: list[int] | None) -> None:
-    found = IdArray.of(texts).numbers
+    found = parse_canonical_integers(IdArray.of(texts).array)
     assert (None if found is None else found.tolist()) == numbers
 
 

@@ -1,29 +1,121 @@
-"""Checks that ids are derived from key columns exactly when that gives the same ids."""
+"""Checks that ids are derived exactly when that gives the same ids, and how little space they then take."""
 
 from __future__ import annotations
 
-import pyarrow as pa
+import random
+from pathlib import Path
+from typing import Any
+
+import msgspec
 import pytest
 
-from cratepy.storage.segment.derived_ids import is_text_of
+from cratepy import limits
+from cratepy.model.cluster.routing import IdGenerator, composite_id, routing_hash
+from cratepy.storage.segment import derived_ids
+from cratepy.storage.segment.encoding import Encoding
+from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMP, DataType, Field, object_of
+from tests import effort
+from tests.fake_clock import FakeClock
+from tests.storage.segment.keyed_shards import batch_of, id_bytes, id_encodings
+from tests.storage.shards import open_shard, scanned, table
 
 
 @pytest.mark.parametrize(
-    "key",
+    ("data_type", "keys", "encoding"),
     [
-        pa.array([1, -5, 2**63 - 1, -(2**63)]),
-        pa.array([0, 17], pa.int8()),
-        pa.array([0, -1, 1700000000000], pa.timestamp("ms")),
-        pa.array(["a", "", "1"]),
+        (BIGINT, [1, -5, 2**63 - 1, -(2**63)], Encoding.SAME),
+        (TIMESTAMP, [0, -1, 1700000000000], Encoding.SAME),
+        (TEXT, ["a", "", "1"], Encoding.SAME),
+        (DOUBLE, [1.0, 2.5], Encoding.PLAIN),
     ],
 )
-def test_ids_that_equal_the_key_as_a_string_take_no_space(key: pa.Array) -> None:
-    whole = key.view(pa.int64()) if pa.types.is_timestamp(key.type) else key
-    assert is_text_of(whole.cast(pa.string()), key)
+def test_format_2_derives_only_what_earlier_versions_can_read(
+    data_type: DataType, keys: list[Any], encoding: Encoding, tmp_path: Path
+) -> None:
+    definition = table((("k", data_type),), primary_key=("k",), segment_format=2)
+    shard = open_shard(tmp_path, definition=definition)
+    shard.write(batch_of([(key,) for key in keys], definition))
+    shard.build_segment()
+    assert id_encodings(shard) == {encoding}
+    assert [file.name for file in shard.segments()[0].entry.files] == ["columns", "meta", "ids"]
 
 
-@pytest.mark.parametrize(
-    ("ids", "key"), [(["1", "3"], [1, 2]), (["01"], [1]), (["+1"], [1]), (["1"], [None]), (["a"], [1]), (["٣"], [3])]
-)
-def test_ids_that_differ_from_the_key_as_a_string_are_stored(ids: list[str], key: list[int | None]) -> None:
-    assert not is_text_of(pa.array(ids), pa.array(key, pa.int64()))
+@pytest.mark.parametrize("segment_format", [2, 3])
+@pytest.mark.parametrize(("row_id", "key"), [("3", 2), ("01", 1), ("+1", 1), ("1", None), ("a", 1), ("٣", 3)])
+def test_ids_that_differ_from_their_key_are_stored(
+    row_id: str, key: int | None, segment_format: int, tmp_path: Path
+) -> None:
+    definition = table((("k", BIGINT),), primary_key=("k",), segment_format=segment_format)
+    shard = open_shard(tmp_path, definition=definition)
+    for one, value in (("7", 7), (row_id, key)):
+        shard.write(batch_of([(value,)], definition, ids=[one]))
+        shard.build_segment()
+    shard.optimize(max_num_segments=1)
+    assert id_encodings(shard) == {Encoding.PLAIN}
+    assert shard.get(["7", row_id], ["_id", "c1"]) == [("7", 7), (row_id, key)]
+
+
+def test_a_merge_makes_no_ids_for_a_key_with_a_sub_column(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    columns = (("time", BIGINT), ("tags", object_of((Field("host", TEXT),))))
+    definition = table(columns, primary_key=("time", "tags['host']"), clustered_by="tags['host']")
+    shard, ids = open_shard(tmp_path, definition=definition), []
+    for first in (0, 100):
+        rows = [(time, {"host": f"h{host}"}) for time in range(first, first + 100) for host in range(3)]
+        ids += [composite_id([tags["host"], str(time)], None) for time, tags in rows]
+        shard.write(batch_of(rows, definition, ids=ids[-len(rows) :]))
+        shard.build_segment()
+    with monkeypatch.context() as patch:
+        patch.delattr(derived_ids, "make_ids")
+        shard.optimize(max_num_segments=1)
+    assert (shard.segment_count, id_bytes(shard)) == (1, 0)
+    assert shard.get(ids, ["_id"]) == [(one,) for one in ids]
+
+
+def test_ids_survive_a_change_of_the_type_of_a_key_column(tmp_path: Path) -> None:
+    before = table((("a", TEXT), ("b", BIGINT)), primary_key=("a", "b"))
+    shard = open_shard(tmp_path, definition=before)
+    old = batch_of([("x", number) for number in range(50)], before)
+    shard.write(old)
+    shard.build_segment()
+    after = table((("a", TEXT), ("b", DOUBLE)), primary_key=("a", "b"))
+    shard.update_definition(msgspec.structs.replace(after, version=before.version + 1))
+    new = batch_of([("x", 1.0), ("x", 1.5)], after)
+    assert not shard.write(new).failures
+    shard.build_segment()
+    ids = [(one,) for one in (*old.ids, *new.ids)]
+    for _ in range(2):
+        assert shard.get([one for (one,) in ids], ["_id"]) == ids
+        assert sorted(scanned(shard, ["_id"])) == sorted(ids)
+        shard.optimize(max_num_segments=1)
+
+
+@pytest.mark.parametrize(("shards", "sort_key", "bytes_max"), [(1, "host", 0.1), (4, "", 0.6), (4, "host", 1.0)])
+def test_generated_ids_take_less_than_a_byte(
+    shards: int, sort_key: str, bytes_max: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 4_096)
+    chance, ids = random.Random(effort.seed(1)), []
+    definition = table((("host", BIGINT),), sort_key=(sort_key,) if sort_key else ())
+    shard, generators = open_shard(tmp_path, definition=definition), [IdGenerator(FakeClock(seed=n)) for n in range(3)]
+    for number in range(16):
+        new = [one for one in chance.choice(generators).take(1_000 * shards) if routing_hash(one) % shards == 0]
+        shard.write(batch_of([(chance.randrange(500),) for _ in new], definition, ids=new))
+        ids += new
+        if number % 8 == 7:
+            shard.build_segment()
+    shard.optimize(max_num_segments=1)
+    assert id_bytes(shard) <= bytes_max * len(ids)
+    stored = [one for (one,) in scanned(shard, ["_id"])]
+    assert (stored != ids) == bool(sort_key)
+    assert sorted(stored) == sorted(ids)
+
+
+@pytest.mark.parametrize("processes", [limits.BLOCK_ID_PREFIXES_MAX, limits.BLOCK_ID_PREFIXES_MAX + 1])
+def test_generated_ids_of_many_processes_and_with_extreme_counters_are_kept(processes: int, tmp_path: Path) -> None:
+    definition = table((("n", BIGINT),))
+    ids = [f"{process:012}{tail}" for tail in ("________", "AAAAAAAA", "-AAAAAAz") for process in range(processes)]
+    shard = open_shard(tmp_path, definition=definition)
+    shard.write(batch_of([(0,)] * len(ids), definition, ids=ids))
+    shard.build_segment()
+    assert (id_encodings(shard) == {Encoding.COUNTERS}) == (processes <= limits.BLOCK_ID_PREFIXES_MAX)
+    assert shard.get(ids, ["_id"]) == scanned(shard, ["_id"]) == [(one,) for one in ids]

@@ -199,7 +199,7 @@ def test_ids_that_are_the_key_are_stored_once(tmp_path: Path) -> None:
     shard.flush()
     (live,) = shard._core.state.segments
     place = live.segment.schema.names.index("_id")
-    assert live.segment.blocks[0].chunks[place].encoding is Encoding.SAME
+    assert live.segment.blocks[0].chunks[place].encoding is Encoding.PRIMARY_KEY
     assert [value for batch in shard.scan(["_id"]) for value in batch.column(0).to_pylist()] == ids
     assert shard.get(["17"], ["_id", "c1"]) == [("17", 17)]
     assert shard.get([*ids, "no"], ["_id"]) == [*((row_id,) for row_id in ids), None]

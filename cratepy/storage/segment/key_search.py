@@ -1,0 +1,305 @@
+"""Finds rows by key in a segment whose ids are derived, without a stored index.
+
+The bounds of the key columns exclude blocks, so keys that are newer than all of a segment's read nothing of it. A block
+that remains is searched by bisection if it is sorted by the key, and otherwise through a hash index, which is built on
+demand and kept in the node's cache of indexes. See decision 0086.
+"""
+
+from __future__ import annotations
+
+import operator
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator, Sequence
+from itertools import accumulate
+from typing import Any, Final, TypeAlias
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.model.cluster.routing import key_text
+from cratepy.storage.rows.cells import CellReader
+from cratepy.storage.segment.blocks import ID
+from cratepy.storage.segment.column_cache import ColumnCache
+from cratepy.storage.segment.derived_ids import read_recipe
+from cratepy.storage.segment.encoding import Encoding
+from cratepy.storage.segment.generated_ids import read_counter_ranges, read_counters
+from cratepy.storage.segment.key_recipes import KeyRecipe
+from cratepy.storage.segment.stored_blocks import StoredBlock
+from cratepy.storage.segment.wanted_keys import Key, KeyBatch, KeyValues, hash_key, hash_keys, key_values, shape_of
+from cratepy.types import lazy_compute as pc
+from cratepy.types.data_types import DataType
+
+#: An entry of a block's hash index is the high bits of a key's hash, followed by this many bits of its position.
+_POSITION_BITS: Final = 24
+_POSITION: Final = (1 << _POSITION_BITS) - 1
+#: A sorted block gets a hash index once it has been bisected this often, which has cost about as much as the index.
+_BISECTIONS_MAX: Final = 128
+#: With fewer keys than this for each block that they may be in, searching for one key after the other is faster.
+_KEYS_PER_BLOCK_MIN: Final = 8
+#: The masks of a group of boxes take memory in proportion to the square of this number.
+_GROUP_BOXES: Final = 1_024
+_ENTRY_BYTES: Final = 512
+
+#: The lower and the upper bound of each value of a key. Either is None if it is unknown.
+_Box: TypeAlias = Sequence[tuple[Any, Any]]
+
+
+class _BlockKeys:
+    """Searches the keys of one block."""
+
+    __slots__ = ("_bisections", "_block", "_cache", "_entry", "_is_sorted", "_parts", "_recipe", "start")
+
+    def __init__(self, block: StoredBlock, start: int, recipe: KeyRecipe, cache: ColumnCache, owner: object) -> None:
+        self._block, self._recipe, self._cache = block, recipe, cache
+        #: The number of the block's first row in the segment.
+        self.start = start
+        self._entry = owner, ID, block.index, "keys"
+        self._parts = [(part.source, part.type, part.is_ordered) for part in recipe]
+        chunk = block.chunk_metadata(ID)
+        self._is_sorted = chunk is not None and chunk.encoding is Encoding.PRIMARY_KEY and chunk.step == 1
+        self._bisections = 0
+
+    def boxes(self) -> list[_Box]:
+        """Return boxes that together contain all keys: one for each prefix of generated ids, otherwise just one."""
+        if not self._recipe:
+            chunk = self._block.chunk_metadata(ID)
+            assert chunk is not None
+            return [((prefix, prefix), (low, high)) for prefix, low, high in read_counter_ranges(chunk)]
+        chunks = (self._block.chunk_metadata(source) if is_ordered else None for source, _, is_ordered in self._parts)
+        return [[(None, None) if chunk is None else (chunk.minimum, chunk.maximum) for chunk in chunks]]
+
+    def columns(self) -> list[KeyValues]:
+        """Decode the keys of all rows."""
+        if not self._recipe:
+            split = read_counters(self._block)
+            return [split.prefix_array, split.counters]
+        batch = self._block.batch_with_dictionaries([part.source for part in self._recipe])
+        return list(map(key_values, self._recipe, batch.columns))
+
+    def readers(self) -> list[CellReader]:
+        """Return a cell reader for each value of the key. They are not kept, because they may hold cached data."""
+        block = self._block
+        if not self._recipe:
+            split = read_counters(block)
+            return [lambda row: split.prefixes[split.codes.item(row)], split.counters.item]
+        return [
+            block.reader(source, data_type) if is_ordered else _as_text(block.reader(source, data_type), data_type)
+            for source, data_type, is_ordered in self._parts
+        ]
+
+    def find(self, key: Key) -> int:
+        """Return the position of the row with this key, or -1."""
+        if self._is_sorted:
+            if len(key) == 1 and type(key[0]) is int:
+                return self._find_number(key[0])
+            if self._cache.find(self._entry) is None and self._bisections < _BISECTIONS_MAX:
+                self._bisections += 1
+                return self._bisect(key)
+        index: memoryview = self._cache.get(self._entry, self._build_index)
+        hashed = hash_key(key) & ~_POSITION
+        at = bisect_left(index, hashed)
+        while at < len(index) and (position := index[at] - hashed) <= _POSITION:
+            for read, value in zip(self.readers(), key, strict=True):
+                if read(position) != value:
+                    break
+            else:
+                return position
+            at += 1
+        return -1
+
+    def _find_number(self, number: int) -> int:
+        """Search a block that is sorted by one numeric key column, which needs no index to be fast."""
+        source, data_type, _ = self._parts[0]
+        block = self._block
+        read, rows = block.readers.get(source) or block.reader(source, data_type), block.row_count
+        # Distinct integers are at least one apart, so this is the last possible position, and exact without gaps.
+        last = min(number - read(0), rows - 1)
+        if last < 0 or read(last) == number:
+            return max(last, -1)
+        at = bisect_left(range(rows), number, 0, last, key=read)
+        return at if read(at) == number else -1
+
+    def _bisect(self, key: Key) -> int:
+        rows = range(self._block.row_count)
+        low, high = 0, len(rows)
+        for read, value in zip(self.readers(), key, strict=True):
+            low = bisect_left(rows, value, low, high, key=read)
+            if low == high or read(low) != value:
+                return -1
+            high = bisect_right(rows, value, low, high, key=read)
+        return low
+
+    def _build_index(self) -> tuple[memoryview, int]:
+        """Return the sorted entries of the hash index, and its size. Takes 20 to 50 ns for each row."""
+        assert self._block.row_count <= _POSITION
+        self._bisections = 0
+        entries = hash_keys(self.columns()) & ~np.uint64(_POSITION)
+        entries |= np.arange(len(entries), dtype=np.uint64)
+        entries.sort()
+        return entries.data, entries.nbytes + _ENTRY_BYTES
+
+    def find_many(self, keys: KeyBatch, chosen: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return those of the ``chosen`` keys that the block has, and their positions."""
+        if self._is_sorted and self._bisections + len(chosen) <= _BISECTIONS_MAX and not self._cache.find(self._entry):
+            self._bisections += len(chosen)
+            return _find_each(self._bisect, keys, chosen)
+        index = np.asarray(self._cache.get(self._entry, self._build_index))
+        hashed = keys.hashes[chosen] & ~np.uint64(_POSITION)
+        at = index.searchsorted(hashed)
+        found, positions = [chosen[:0]], [chosen[:0]]
+        # Two rows rarely share a hash, so the second round nearly always finds nothing.
+        while len(chosen):
+            rest = index.take(at, mode="clip") ^ hashed
+            is_hit = (rest <= _POSITION) & (at < len(index))
+            chosen, hashed, at = chosen[is_hit], hashed[is_hit], at[is_hit] + 1
+            found.append(chosen)
+            positions.append(rest[is_hit].view(np.int64))
+        chosen, places = np.concatenate(found), np.concatenate(positions)
+        if not len(chosen):
+            return chosen, places
+        is_right = self.are_at(places.tolist(), keys.values_at(chosen))
+        return (chosen, places) if all(is_right) else (chosen[is_right], places[is_right])
+
+    def are_at(self, positions: list[int], values: Sequence[list[Any]]) -> list[bool]:
+        """Return whether the row at each position has the key whose values, by column, are at the same index."""
+        stored = [list(map(read, positions)) for read in self.readers()]
+        if stored == values:
+            return [True] * len(positions)
+        return list(map(operator.eq, zip(*stored, strict=True), zip(*values, strict=True)))
+
+
+def _as_text(read: CellReader, data_type: DataType) -> CellReader:
+    return lambda row: key_text(read(row), data_type)
+
+
+def _find_each(find: Callable[[Key], int], keys: KeyBatch, chosen: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the chosen keys for which ``find`` gives a row, and those rows."""
+    rows = np.fromiter(map(find, zip(*keys.values_at(chosen), strict=True)), np.int64, len(chosen))
+    return chosen[rows >= 0], rows[rows >= 0]
+
+
+class _BoxGroup:
+    """Finds the boxes that contain a key with two bisections for each value, however the boxes overlap.
+
+    A set of boxes is an integer with one bit for each.
+    """
+
+    __slots__ = ("blocks", "boxes", "everything", "parts")
+
+    def __init__(self, entries: Sequence[tuple[_BlockKeys, _Box]], parts: Sequence[int]) -> None:
+        self.blocks, self.boxes = [block for block, _ in entries], [box for _, box in entries]
+        self.everything = (1 << len(entries)) - 1
+        #: For each value: its index in the key, the sorted lower bounds, the set of the boxes before each of these, the
+        #: sorted upper bounds, and the set of the boxes from each of those on.
+        self.parts = []
+        for part in parts:
+            lows, before = _sort_bounds([box[part][0] for box in self.boxes], is_descending=False)
+            highs, after = _sort_bounds([box[part][1] for box in self.boxes], is_descending=True)
+            self.parts.append((part, lows, before, highs[::-1], after[::-1]))
+
+    def overlapping(self, keys: KeyBatch) -> Iterator[tuple[_BlockKeys, _Box]]:
+        """Yield the boxes that overlap the bounds of the keys, each with its block."""
+        mask = self.everything
+        for part, lows, before, highs, after in self.parts:
+            if mask:
+                low, high = keys.bounds(part)
+                mask &= before[bisect_right(lows, high)] & after[bisect_left(highs, low)]
+        while mask:
+            bit = mask.bit_length() - 1
+            mask ^= 1 << bit
+            yield self.blocks[bit], self.boxes[bit]
+
+
+def _sort_bounds(bounds: Sequence[Any], *, is_descending: bool) -> tuple[list[Any], list[int]]:
+    """Sort the known bounds. Also return, for each n, the set of the first n boxes and those with unknown bounds."""
+    known = sorted(((bound, 1 << bit) for bit, bound in enumerate(bounds) if bound is not None), reverse=is_descending)
+    unknown = sum(1 << bit for bit, bound in enumerate(bounds) if bound is None)
+    return [bound for bound, _ in known], list(accumulate((bit for _, bit in known), operator.or_, initial=unknown))
+
+
+class KeySearch:
+    """Searches a segment in which all blocks derive their ids in the same way. Deleted rows are found too.
+
+    Thread-safe.
+    """
+
+    __slots__ = ("_groups", "_parts", "blocks", "recipe", "shape")
+
+    def __init__(self, blocks: Sequence[StoredBlock], recipe: KeyRecipe, cache: ColumnCache, owner: object) -> None:
+        #: The key columns, or nothing for generated ids.
+        self.recipe = recipe
+        self.shape = shape_of(recipe)
+        starts = accumulate((block.row_count for block in blocks), initial=0)
+        self.blocks = [
+            _BlockKeys(block, start, recipe, cache.indexes, owner) for block, start in zip(blocks, starts, strict=False)
+        ]
+        # Times exclude the most, and numbers are cheaper to compare than strings.
+        ranked = [
+            (not part.type.is_timestamp, not part.is_number, at) for at, part in enumerate(recipe) if part.is_ordered
+        ]
+        self._parts = [at for _, _, at in sorted(ranked)] if recipe else [1, 0]
+        entries = [(block, box) for block in self.blocks for box in block.boxes()]
+        self._groups = [
+            _BoxGroup(entries[first : first + _GROUP_BOXES], self._parts)
+            for first in range(0, len(entries), _GROUP_BOXES)
+        ]
+
+    def find(self, key: Key) -> int:
+        """Return the row with this key, or -1."""
+        for group in self._groups:
+            mask = group.everything
+            for part, lows, before, highs, after in group.parts:
+                value = key[part]
+                mask &= after[bisect_left(highs, value)] & before[bisect_right(lows, value)]
+                if not mask:
+                    break
+            while mask:
+                bit = mask.bit_length() - 1
+                block = group.blocks[bit]
+                if (position := block.find(key)) >= 0:
+                    return block.start + position
+                mask ^= 1 << bit
+        return -1
+
+    def find_many(self, keys: KeyBatch) -> tuple[np.ndarray, np.ndarray]:
+        """Return the indexes of the keys that the segment has, and their rows (both int64)."""
+        nothing: np.ndarray = np.empty(0, np.int64)
+        boxes = [box for group in self._groups for box in group.overlapping(keys)] if keys.count else []
+        if not boxes:
+            return nothing, nothing
+        if keys.count < _KEYS_PER_BLOCK_MIN * len(boxes):
+            return _find_each(self.find, keys, np.arange(keys.count))
+        found, rows = [nothing], [nothing]
+        for block, box in boxes:
+            if len(chosen := self._inside(keys, box)):
+                chosen, positions = block.find_many(keys, chosen)
+                found.append(chosen)
+                rows.append(positions + block.start)
+        return np.concatenate(found), np.concatenate(rows)
+
+    def _inside(self, keys: KeyBatch, box: _Box) -> np.ndarray:
+        """Return the indexes of the keys that are inside a box."""
+        is_inside: np.ndarray = np.ones(keys.count, dtype=bool)
+        for part in self._parts:
+            (low, high), (least, greatest), column = box[part], keys.bounds(part), keys.columns[part]
+            if low is not None and least < low:
+                is_inside &= column >= low if type(low) is int else _compare(pc.greater_equal, column, low)
+            if high is not None and high < greatest:
+                is_inside &= column <= high if type(high) is int else _compare(pc.less_equal, column, high)
+        return np.flatnonzero(is_inside)
+
+
+def _compare(function: Callable[..., pa.Array], texts: pa.Array, bound: str) -> np.ndarray:
+    mask: np.ndarray = function(texts, pa.scalar(bound, pa.string())).to_numpy(zero_copy_only=False)
+    return mask
+
+
+def find_common_recipe(blocks: Sequence[StoredBlock]) -> KeyRecipe | None:
+    """Return the recipe of all blocks, which is empty for generated ids, or None if some ids are stored or differ."""
+    chunks = [chunk for block in blocks if (chunk := block.chunk_metadata(ID)) is not None]
+    if all(chunk.encoding is Encoding.COUNTERS for chunk in chunks):
+        return ()
+    first = chunks[0]
+    if any(chunk.encoding is not first.encoding or chunk.source != first.source for chunk in chunks):
+        return None
+    return read_recipe(first, blocks[0].schema) or None
