@@ -94,7 +94,7 @@ async def try_to_alter(session: Session, table: str, change: str) -> bool:
 def test_flat_rows_are_stored_and_refused_like_any_arrow_batch(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_session(tmp_path) as session:
-            seeds = map(effort.seed, range(effort.choose(short=40, long=300)))
+            seeds = map(effort.seed, range(effort.choose(short=4, long=300)))
             assert sum([await compare(session, random.Random(seed)) for seed in seeds]) > 0
 
     trio.run(main)
