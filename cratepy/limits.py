@@ -737,10 +737,13 @@ SEGMENT_BLOCK_BYTES: Final = 256 * MIB
 BLOCK_READERS_MAX: Final = 128
 #: Bytes of a shard's manifest; a bigger file is refused before it is read.
 MANIFEST_BYTES_MAX: Final = 64 * MIB
-#: Bytes of rows a shard may keep in its buffer, however few shards there are; above it a write refreshes first.
+#: Bytes of rows a shard may keep in its buffer, however few shards there are; above it a segment is built.
 SHARD_BUFFER_BYTES_MAX: Final = 128 * MIB
 #: The least buffer that a shard gets, however many shards there are.
 SHARD_BUFFER_BYTES_MIN: Final = 1 * MIB
+#: A refresh builds a segment if the buffer has more rows than this, or if it was first refreshed this long ago.
+REFRESHED_BUFFER_ROWS_MAX: Final = 262_144
+REFRESHED_BUFFER_AGE_S: Final = 300.0
 #: Bytes of string views and filtered columns kept for scans, over all shards of a node.
 COLUMN_CACHE_BYTES_MAX: Final = 512 * MIB
 #: The tantivy queries, and their costs, that are cached for one group of segments.

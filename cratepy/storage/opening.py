@@ -92,7 +92,7 @@ def _replay(
     """
     replay = Replay(core.files, core.directory, core.manifest, is_new=core.counters.was_created)
     is_past_checkpoint = False
-    with _BackgroundRefresher(core, maintainer) as refresher:
+    with _BackgroundBuilder(core, maintainer) as builder:
         ends = () if following is None else {following.global_checkpoint, *following.lineage.term_ends()}
         for header, ids, rows, size in replay.operations(ends):
             last_seq_no = header.first_seq_no + len(ids) - 1
@@ -105,7 +105,7 @@ def _replay(
             with core.write_lock:
                 writer.apply_logged(header, ids, rows, size)
             if core.state.active.buffered_bytes > maintainer.buffer_bytes_max:
-                refresher.refresh()
+                builder.build()
     core.log = ShardLog(core.files, core.directory, replay, max_seq_no=core.history.max_seq_no)
     core.health.is_open = True
     # Drop the memory maps of the translogs, so that a flush can free them.
@@ -117,8 +117,8 @@ def _replay(
         follower.load(following)
     # Searches may have seen any of the replayed operations before the copy was closed.
     core.visibility.required_seq_no = core.history.max_seq_no
-    maintainer.refresh_if_possible()
-    # If the refresh succeeded there is nothing to index. Otherwise gets must find the rows in the buffer.
+    maintainer.build_if_possible()
+    # If the segment was built, there is nothing to index. Otherwise gets must find the rows in the buffer.
     writer.index_pending_rows()
     if core.log.operations and not core.health.is_maintenance_deferred:
         try:
@@ -128,11 +128,11 @@ def _replay(
     return follower
 
 
-class _BackgroundRefresher:
-    """Refreshes on a separate thread while replay keeps reading, because building a segment takes twice as long as
-    reading its records.
+class _BackgroundBuilder:
+    """Builds segments on a separate thread while replay keeps reading, because that takes twice as long as reading
+    their records.
 
-    Only one refresh runs at a time, so at most two buffers are in memory. A log that fits in one buffer starts no
+    Only one build runs at a time, so at most two buffers are in memory. A log that fits in one buffer starts no
     thread.
     """
 
@@ -142,33 +142,33 @@ class _BackgroundRefresher:
         self._threads = ThreadPoolExecutor(1, "replay")
         self._running: Future[None] | None = None
 
-    def __enter__(self) -> _BackgroundRefresher:
+    def __enter__(self) -> _BackgroundBuilder:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        """Wait for the running refresh and raise its error, unless the replay has already failed."""
+        """Wait for the running build and raise its error, unless the replay has already failed."""
         self._threads.shutdown()
         if self._running is not None and kind is None:
             self._running.result()
 
-    def refresh(self) -> None:
-        """Start a background refresh, and return once the buffer is frozen or the refresh has given up.
+    def build(self) -> None:
+        """Start a background build, and return once the buffer is frozen or the build has given up.
 
-        First waits for the previous refresh to finish, and raises its error if it failed.
+        First waits for the previous build to finish, and raises its error if it failed.
         """
         if self._running is not None:
             self._running.result()
         is_frozen = threading.Event()
-        self._running = self._threads.submit(self._refresh, is_frozen)
+        self._running = self._threads.submit(self._build, is_frozen)
         is_frozen.wait()
 
-    def _refresh(self, is_frozen: threading.Event) -> None:
-        """Refresh and start the newest segment's write-back.
+    def _build(self, is_frozen: threading.Event) -> None:
+        """Build a segment and start its write-back.
 
         Set ``is_frozen`` when the buffer is frozen, or at the end.
         """
         try:
-            self._maintainer.refresh_if_possible(on_frozen=is_frozen.set)
+            self._maintainer.build_if_possible(on_frozen=is_frozen.set)
             # Start write-back of the new segment now, so that the flush at the end of the replay has less to wait for.
             for live in self._core.state.segments[-1:]:
                 self._core.files.begin_writing(self._core.directory / segment_name(live.segment.number) / COLUMNS)

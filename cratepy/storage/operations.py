@@ -84,6 +84,8 @@ class SegmentStats:
     is_merging: bool = False
     #: True if columns are compressed, because it was written with the ``best_compression`` codec.
     is_compressed: bool = False
+    #: The memory of the write buffer if this describes its refreshed rows. A stored segment is mapped, and has -1.
+    memory_bytes: int = -1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -4,7 +4,8 @@ A row goes through these stages:
 
   write    checked (versions, uniqueness) → translog (page cache) → write buffer; visible to ``get``
   sync     the translog is fsynced and the row is durable; the store's committer syncs for many writers
-  refresh  buffer → segment; visible to ``scan``, and the rows it replaced disappear at the same moment
+  refresh  visible to ``scan``, and the rows it replaced disappear at the same moment
+  build    buffer → segment, when the buffer is large or old; this is also a refresh
   merge    adjacent segments → one segment, concurrently with everything else
   flush    segments are fsynced → new manifest → old translog removed
 
@@ -29,6 +30,7 @@ from cratepy.errors import ShardFailed
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.storage.buffer.buffered_segment import BufferedSegment, SearchableSegment
 from cratepy.storage.core.change_tracking import Snapshot, cover_added_rows, cover_bounds, newer_than
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
@@ -63,6 +65,7 @@ from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.text.top_k import ShortSearch
 from cratepy.storage.tombstones import read_tombstones
 from cratepy.storage.write.writer import ShardWriter
+from cratepy.types.data_types import DataType
 from cratepy.types.time_spans import Spans, cover
 
 T = TypeVar("T")
@@ -208,6 +211,10 @@ class Shard:
     def definition(self) -> TableDefinition:
         return self._core.layout.definition
 
+    def find_type(self, source: str) -> DataType | None:
+        """Return the SQL type of a column or sub-column, or None if this copy does not know it."""
+        return self._core.layout.types.get(source)
+
     @property
     def is_sealed(self) -> bool:
         """Return True if the table is sealed for a resize, which changes its number of shards.
@@ -230,7 +237,7 @@ class Shard:
         """Check, log and buffer a batch. It is durable once the translog is synced up to the result's ``position``.
 
         ``is_awaited`` means that the write is not acknowledged before it is durable, so it need not reach the page
-        cache before the sync. May refresh or flush if the batch is large or the buffer is far over its quota.
+        cache before the sync. May build a segment or flush if the buffer or the translog is over its quota.
 
         Raises ShardFailed, StaleRouting if a newer primary is known, or DiskFull, in which case nothing was written.
         """
@@ -243,8 +250,8 @@ class Shard:
     ) -> tuple[int, int] | None:
         """Insert one row with a new id and return its (translog position, seq_no). A fast path for :meth:`write`.
 
-        Returns None, having done nothing, if the id exists or the request was already applied. It never refreshes or
-        flushes, so the caller must keep the buffer and translog within their quotas.
+        Returns None, having done nothing, if the id exists or the request was already applied. It never builds a
+        segment or flushes, so the caller must keep the buffer and translog within their quotas.
         """
         return self._writer.write_row(id, row, primary_term=primary_term, is_awaited=is_awaited, operation=operation)
 
@@ -362,7 +369,7 @@ class Shard:
         self._core.raise_if_unusable()
         self.prepare_for_search()
         blocks = self._live_blocks(self._scanned_segments(), ranges)
-        self._core.check_sizes_of({block.live.segment for block in blocks})
+        self._core.check_sizes_of({block.live.segment for block in blocks if isinstance(block.live, LiveSegment)})
         return blocks
 
     def search(self, request: SearchRequest) -> list[pa.RecordBatch]:
@@ -370,7 +377,7 @@ class Shard:
 
         Raises StaleRouting for an index that this node does not know, and BadRequest for an invalid query.
         """
-        self.prepare_for_search()
+        self._prepare_for_text_search()
         return self._search_with_retry(ShardText.search, request)
 
     def matches(self, request: SearchRequest) -> Matches:
@@ -378,7 +385,7 @@ class Shard:
 
         Ignores ``ranges``, and raises the errors of :meth:`search`.
         """
-        self.prepare_for_search()
+        self._prepare_for_text_search()
         return self._search_with_retry(ShardText.matches, request)
 
     def blocks_of(self, matches: Matches, ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
@@ -387,7 +394,7 @@ class Shard:
         """
         return self._live_blocks(matches.segments, ranges)
 
-    def _live_blocks(self, segments: Sequence[LiveSegment], ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
+    def _live_blocks(self, segments: Sequence[SearchableSegment], ranges: Sequence[ColumnRange]) -> list[LiveBlock]:
         """Return the non-empty blocks of the segments whose statistics do not rule out ``ranges``."""
         core = self._core
         return live_blocks(segments, ranges, core.layout, core.cache, core.health.fail_with)
@@ -396,7 +403,7 @@ class Shard:
         """Run a full-text search with a limit, and return the top rows as tuples of SQL values (``_doc`` and ``_raw``
         as JSON strings).
         """
-        self.prepare_for_search()
+        self._prepare_for_text_search()
         return self._search_with_retry(ShardText.search_top_k, request)
 
     def short_search(self, request: SearchRequest) -> ShortSearch | None:
@@ -407,7 +414,7 @@ class Shard:
         core = self._core
         if not core.health.is_usable or core.is_idle or self.in_doubt_seq_no is not None:
             return None
-        if core.buffered_bytes and self.is_search_idle:
+        if core.state.ranges or (core.has_unrefreshed_changes and self.is_search_idle):
             return None
         self.record_search()
         return core.text.short_search(core.state.segments, request, core.layout, core.health.fail_with)
@@ -425,6 +432,12 @@ class Shard:
         one.
         """
         return self._core.text.view_failure
+
+    def _prepare_for_text_search(self) -> None:
+        """Prepare a search, and build a segment of any rows that were refreshed before the table had a text index."""
+        self.prepare_for_search()
+        if self._core.state.ranges:
+            self._maintainer.build_segment()
 
     def _search_with_retry(self, ask: Callable[[ShardText, tuple[LiveSegment, ...], Q, Layout], T], question: Q) -> T:
         """Call ``ask`` on the text indexes of the current segments, retrying if a merge removes segments before they
@@ -453,8 +466,12 @@ class Shard:
         return measure_segments(self._core)[0]
 
     def segments(self) -> list[Segment]:
-        """Return the segments as of the last refresh."""
+        """Return the stored segments."""
         return [live.segment for live in self._core.state.segments]
+
+    def searchable_segments(self) -> list[Segment | BufferedSegment]:
+        """Return the stored segments, followed by the buffered rows as of the last refresh."""
+        return [live.segment for live in self._core.state.searchable]
 
     def bounds(self, source: str) -> Bounds | None:
         """Return a column's min/max over the scannable rows from statistics, or None if unknown.
@@ -471,10 +488,10 @@ class Shard:
             of_segments.append(found)
         return combine_bounds(of_segments)
 
-    def _scanned_segments(self) -> tuple[LiveSegment, ...]:
+    def _scanned_segments(self) -> tuple[SearchableSegment, ...]:
         """Return the segments of the last refresh, or those of the snapshot that this object reads."""
         # Read these first: a refresh hands them to the snapshot before it replaces them.
-        current = self._core.state.segments
+        current = self._core.state.searchable
         return current if self._snapshot is None or self._snapshot.segments is None else self._snapshot.segments
 
     # --- snapshots and changes: see cratepy.storage.core.change_tracking ---------------------------------------------
@@ -586,7 +603,7 @@ class Shard:
 
     @property
     def buffer_bytes_max(self) -> int:
-        """Return how many bytes this shard may buffer before a write triggers a refresh.
+        """Return how many bytes this shard may buffer before a write builds a segment.
 
         The store sets it from the number of shards.
         """
@@ -603,8 +620,8 @@ class Shard:
 
     @property
     def is_over_quota(self) -> bool:
-        """Return True if the write buffer or the translog exceeds its quota, so that an early refresh
-        or flush is due.
+        """Return True if the write buffer or the translog exceeds its quota, so that a segment or a flush
+        is due.
         """
         core = self._core
         return (
@@ -636,6 +653,11 @@ class Shard:
     def buffered_bytes(self) -> int:
         """Return the estimated memory of the rows that are not in a segment yet."""
         return self._core.buffered_bytes
+
+    @property
+    def has_unrefreshed_changes(self) -> bool:
+        """Return True if a refresh would change what scans see."""
+        return self._core.has_unrefreshed_changes
 
     @property
     def is_maintenance_deferred(self) -> bool:
@@ -687,7 +709,7 @@ class Shard:
         core = self._core
         if core.visibility.needs_refresh:
             self.catch_up()
-        elif core.buffered_bytes and self.is_search_idle:
+        elif core.has_unrefreshed_changes and self.is_search_idle:
             self._maintainer.refresh_if_possible()
         self.record_search()
 
@@ -705,7 +727,8 @@ class Shard:
             core.visibility.seq_no = max(core.visibility.seq_no, must_show)  # Those operations changed nothing.
             return
         try:
-            self._maintainer.refresh()
+            if core.has_unrefreshed_changes:
+                self._maintainer.refresh()
         except DEFERRABLE_ERRORS as error:
             if core.visibility.seq_no >= must_show:
                 return  # Only newer rows are still buffered.
@@ -721,14 +744,14 @@ class Shard:
         return self._merger.is_wanted
 
     def enforce_limits(self) -> None:
-        """Refresh or flush if the write buffer or the translog exceeds its quota. Call on a worker thread."""
+        """Build a segment or flush if the write buffer or the translog exceeds its quota. Call on a worker thread."""
         self._maintainer.enforce_limits()
 
     def refresh(self) -> bool:
         """Make all rows written before the call visible to scans. Return False if there was nothing new.
 
-        Afterwards, merge segments if the shard has too many. Raises DiskFull, in which case the rows wait for the next
-        refresh. Call on a worker thread.
+        A segment is built only if one is due. Afterwards, merge segments if the shard has too many. Raises DiskFull, in
+        which case the rows wait for the next refresh. Call on a worker thread.
         """
         is_changed = self._maintainer.refresh()
         self._merger.enforce_segment_limit()
@@ -739,10 +762,12 @@ class Shard:
 
         Raises DiskFull, in which case the rows stay in memory. Call on a worker thread.
         """
-        return self.refresh()
+        is_changed = self._maintainer.build_segment()
+        self._merger.enforce_segment_limit()
+        return is_changed
 
     def flush(self) -> None:
-        """Refresh, make the segments durable and trim the translog. Raises DiskFull. Call on a worker thread."""
+        """Build a segment, sync all segments and trim the translog. Raises DiskFull. Call on a worker thread."""
         self._maintainer.flush()
 
     def merge(
@@ -766,10 +791,10 @@ class Shard:
     ) -> None:
         """Run OPTIMIZE TABLE: merge down to ``max_num_segments``, expunge deletes, or run the policy's merges.
 
-        Refreshes first, and flushes afterwards if ``flush`` is True. Raises DiskFull. Call on a worker thread; it can
-        take as long as rewriting the shard.
+        Builds a segment first, and flushes afterwards if ``flush`` is True. Raises DiskFull. Call on a worker thread;
+        it can take as long as rewriting the shard.
         """
-        self._maintainer.refresh()
+        self._maintainer.build_segment()
         self._merger.optimize(segments_max=max_num_segments, only_expunge_deletes=only_expunge_deletes)
         if flush:
             self._maintainer.flush()

@@ -4,11 +4,13 @@ lock.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
+from cratepy.storage.buffer.buffered_segment import LiveRange
 from cratepy.storage.core.idle_state import IdleState, describe_segment
 from cratepy.storage.core.shard_core import ShardCore
-from cratepy.storage.operations import ShardStats
+from cratepy.storage.operations import SegmentStats, ShardStats
 
 
 def shard_stats(core: ShardCore) -> ShardStats:
@@ -22,6 +24,8 @@ def shard_stats(core: ShardCore) -> ShardStats:
             describe_segment(live, is_committed=live.segment.number in committed, merging=merging)
             for live in state.segments
         )
+        if state.ranges:
+            segments = (*segments, _describe_buffer(core, state.ranges))
         buffered_rows = state.active.row_count + (0 if state.frozen is None else state.frozen.row_count)
     return ShardStats(
         docs=sum(segment.rows - segment.deleted for segment in segments),
@@ -54,13 +58,27 @@ def shard_stats(core: ShardCore) -> ShardStats:
     )
 
 
+def _describe_buffer(core: ShardCore, ranges: Sequence[LiveRange]) -> SegmentStats:
+    """Return the statistics of the refreshed rows of the write buffer, as those of one segment without files."""
+    return SegmentStats(
+        name="_buffer",
+        rows=sum(live.segment.rows for live in ranges),
+        deleted=sum(live.deleted for live in ranges),
+        size_bytes=0,
+        is_committed=False,
+        generation=core.next_segment,
+        format=core.layout.segment_format,
+        memory_bytes=core.buffered_bytes,
+    )
+
+
 #: The name and description of each value that :func:`shard_metrics` returns.
 SHARD_METRICS: Final = {
     "rows": "Rows in all copies, as of their last refresh",
     "segments": "Segments in all copies",
     "segment_bytes": "Size of the segments in all copies",
     "translog_bytes": "Size of the translogs",
-    "write_buffer_bytes": "Memory of rows that wait for a refresh",
+    "write_buffer_bytes": "Memory of rows that are not in a segment yet",
     "merges_running": "Merges that are running",
     "merges_done": "Merges of the open copies since they were opened",
     "shards_idle": "Copies that have released their files until they are next used",
@@ -85,4 +103,5 @@ def measure_segments(core: ShardCore) -> tuple[int, int, int]:
         for live in state.segments:
             rows += live.live_count
             size += live.segment.size_bytes
+        rows += sum(live.live_count for live in state.ranges)
     return rows, len(state.segments), size

@@ -293,8 +293,7 @@ def _segments(view: SystemView) -> Iterator[Row]:
                 "num_docs": segment.rows - segment.deleted,
                 "deleted_docs": segment.deleted,
                 "size": segment.size_bytes,
-                # Columns are memory-mapped, not held on the heap.
-                "memory": -1,
+                "memory": segment.memory_bytes,
                 "committed": segment.is_committed,
                 "primary": shard.is_primary,
                 "search": True,

@@ -1,5 +1,5 @@
-"""Estimates column statistics from the block metadata of segments. No row is read, and the result is as of the last
-refresh.
+"""Estimates column statistics from the block metadata of segments. No stored row is read, and the result is as of the
+last refresh.
 
 Rows are distributed by hash, so this node's shards are a sample of the table. Idle shards are left out of the sample
 as long as another one has rows.
@@ -11,20 +11,23 @@ import math
 from collections.abc import Sequence
 from typing import Final, TypeVar
 
-import pyarrow as pa
-
 from cratepy import limits
 from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.model.plan.statistics import ColumnStatistics
+from cratepy.storage.buffer.buffered_segment import BufferedSegment
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.sketches import distinct_count
 from cratepy.storage.shard import Shard
+from cratepy.types.data_types import DATE
 from cratepy.types.temporal import TICKS_PER_DAY
 
 _T = TypeVar("_T")
 _FLAG_VALUES_MAX: Final = 4
+#: A column of more buffered rows than this is not encoded on the event loop. Each block counts as some further rows.
+_INLINE_ROWS_MAX: Final = 2_048
+_ENCODING_ROWS: Final = 256
 #: A sketch estimate above this fraction of the maximum possible is treated as the maximum. The margin is two standard
 #: errors.
 _SATURATION_RATIO: Final = 0.87
@@ -43,8 +46,11 @@ def estimate_column_statistics(
     if not sampled and may_wake and (other := next(filter(has_rows, shards), None)):
         leave_event_loop()
         sampled = [other]
-    all_segments = [segment for shard in sampled for segment in shard.segments()]
+    all_segments = [segment for shard in sampled for segment in shard.searchable_segments()]
     blocks = _sample([block for segment in _sample(all_segments) for block in _sample(segment.blocks)])
+    buffered = (segment.block for segment in all_segments if isinstance(segment, BufferedSegment))
+    if sum(block.row_count + _ENCODING_ROWS for block in buffered if not block.is_encoded(source)) > _INLINE_ROWS_MAX:
+        leave_event_loop()
     pieces = [(piece, block.row_count) for block in blocks if (piece := block.chunk_metadata(source))]
     if not pieces:
         return None
@@ -61,7 +67,7 @@ def estimate_column_statistics(
     # The ranges of partitions differ, so those of a few say nothing about the table's.
     bounds = (min(numbers), max(numbers)) if numbers and not _are_most_partitions_idle(shards) else None
     if bounds and isinstance(bounds[0], int):
-        is_date = any(block.schema.field(source).type == pa.date32() for block in blocks[-1:] if block.has(source))
+        is_date = sampled[0].find_type(source) == DATE
         span = (bounds[1] - bounds[0]) // (TICKS_PER_DAY if is_date else 1) + 1
         distinct = span if distinct > span * (_SATURATION_RATIO if sketched else 1) else distinct
     return ColumnStatistics(
@@ -86,7 +92,9 @@ def _are_most_partitions_idle(shards: Sequence[Shard]) -> bool:
     return len(partitions) > 1 and 2 * len({s.table_uuid for s in shards if not s.is_idle}) < len(partitions)
 
 
-def _estimate_distinct_from_sketches(segments: Sequence[Segment], source: str, table_rows: int) -> float | None:
+def _estimate_distinct_from_sketches(
+    segments: Sequence[Segment | BufferedSegment], source: str, table_rows: int
+) -> float | None:
     """Estimate the column's distinct count from the sketches. Return None unless most sampled rows are in blocks with a
     sketch.
 

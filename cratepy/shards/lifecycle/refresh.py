@@ -7,8 +7,8 @@ general/refresh, sql/statements/create-table "WITH"):
 - ``refresh_interval`` (1,000 ms): refresh this often if something was written; 0 or less means never. If the table does
   not set it, a shard that was not searched for ``limits.SEARCH_IDLE_S`` is left alone, and the next search refreshes it
   first. Replicas are refreshed when their primary was, so that queries see the same rows on every copy.
-- A shard above its quota of the write buffer is refreshed in any case. The quotas shrink when further shards open, so
-  this also happens to shards that are no longer written.
+- A shard above its quota of the write buffer builds a segment in any case. The quotas shrink when further shards open,
+  so this also happens to shards that are no longer written.
 - ``translog.flush_threshold_size`` (512 MB): flush above this size, even if refreshing is off. A shard without writes
   for ``limits.SHARD_INACTIVE_S`` is flushed so that a restart has little to replay. A shard whose write found the disk
   full is flushed to free its translog's space.
@@ -74,6 +74,8 @@ class DueWork:
     """The shards that need each kind of background work now."""
 
     refresh: list[Shard] = field(default_factory=list)
+    #: The shards whose write buffers must become segments to free memory.
+    build: list[Shard] = field(default_factory=list)
     flush: list[Shard] = field(default_factory=list)
     sync: list[Shard] = field(default_factory=list)
     merge: list[Shard] = field(default_factory=list)
@@ -162,8 +164,11 @@ class Schedule:
             seen.synced_at = now
             due.sync.append(shard)
         is_awaited = shard.needs_refresh and shard.was_searched_recently
-        if (is_awaited or shard.buffered_bytes > shard.buffer_bytes_max) and not shard.is_maintenance_deferred:
-            due.refresh.append(shard)
+        if not shard.is_maintenance_deferred:
+            if shard.buffered_bytes > shard.buffer_bytes_max:
+                due.build.append(shard)
+            elif is_awaited:
+                due.refresh.append(shard)
         if shard.is_replica:
             return _REPLICA_TICK_S if shard.was_searched_recently else _TICK_S_MAX
         interval_s = refresh_interval_ms(settings) / 1000
@@ -172,7 +177,7 @@ class Schedule:
             return _TICK_S_MAX
         if now - seen.refreshed_at >= interval_s:
             seen.refreshed_at = now
-            if shard.buffered_bytes > 0:
+            if shard.has_unrefreshed_changes:
                 due.refresh.append(shard)
         return seen.refreshed_at + interval_s - now
 
@@ -209,6 +214,7 @@ class Refresher:
                 due, wait_s = schedule.find_due_work(shards, self._clock.monotonic())
                 for what, wanted in (
                     (self._refresh, due.refresh),
+                    (self._build, due.build),
                     (self._flush, due.flush),
                     (self._merge_small, due.merge),
                     (self._merge_big, due.merge),
@@ -254,6 +260,9 @@ class Refresher:
         if shard.needs_refresh and shard.is_replica:
             await self._workers.run_file_io(shard.catch_up)
         await self._workers.run_file_io(shard.refresh)
+
+    async def _build(self, shard: Shard) -> None:
+        await self._workers.run_file_io(shard.build_segment)
 
     async def _flush(self, shard: Shard) -> None:
         await self._workers.run_file_io(shard.flush)

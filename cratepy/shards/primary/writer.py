@@ -247,7 +247,7 @@ class PrimaryWriter:
             return
         copy = max(copies, key=lambda copy: (not copy.is_maintenance_deferred, copy.buffered_bytes))
         try:
-            copy.refresh()
+            copy.build_segment()
         except CopiesBehind:
             assert copy.is_maintenance_deferred, "a refresh that waits for replicas is deferred and retried"
         except (CrateError, StaleRouting):
@@ -294,7 +294,7 @@ def _refresh_or_flush(copy: Shard) -> None:
     if copy.is_maintenance_deferred or not copy.is_over_quota:
         return
     try:
-        copy.flush() if copy.translog_bytes > copy.flush_bytes else copy.refresh()
+        copy.flush() if copy.translog_bytes > copy.flush_bytes else copy.build_segment()
     except (DiskFull, CopiesBehind):
         assert copy.is_maintenance_deferred, "a failed refresh or flush is deferred and retried"
 

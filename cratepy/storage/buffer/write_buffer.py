@@ -1,11 +1,11 @@
 """Holds the rows that are in the translog but not yet in a segment.
 
 Buffered rows can be read by id immediately (``get`` is real-time). The buffer also records which older rows its writes
-replaced or deleted; searches see those deletes only when the buffer becomes a segment.
+replaced or deleted; searches see the rows and those deletes from the next refresh on. A buffer outlives refreshes.
 
 One thread writes, under the shard's write lock, and any thread may read, so a row must be complete before its id points
 to it. Row numbers start at 0 and never change. Small batches are merged into larger chunks so that thousands of one-row
-batches slow down neither a refresh nor waste memory. Tuple rows stay tuples until they become a segment.
+batches slow down neither a refresh nor waste memory. Tuple rows stay tuples until a scan or a segment needs them.
 
 Deletes and the rows of small batches are indexed in a dict by id. The rows of large batches
 (:class:`~cratepy.storage.rows.ids.IdArray`) are indexed in a hash table, where a row is valid unless it is marked
@@ -17,28 +17,33 @@ from __future__ import annotations
 import bisect
 import itertools
 from array import array
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, Union
 
 import numpy as np
 import pyarrow as pa
+from pyroaring import BitMap
 
 from cratepy.records import dataclass
 from cratepy.storage.buffer.id_index import ROW_BYTES as INDEXED_ROW_BYTES
 from cratepy.storage.buffer.id_index import IdIndex
 from cratepy.storage.io.hashing import hash_id, hash_ids
+from cratepy.storage.rows.cells import cast_stored_column
 from cratepy.storage.rows.ids import IdArray
+from cratepy.storage.rows.missing_values import fill_missing
 from cratepy.storage.rows.tuple_rows import VALUE_BYTES, TupleBlock, TupleRow
 from cratepy.storage.segment.blocks import (
     ID,
     PRIMARY_TERM,
     SEQ_NO,
     SYSTEM_FIELDS,
+    SYSTEM_TYPES,
     VERSION,
     Block,
     conform_to_schema,
 )
 from cratepy.types import lazy_compute as pc
+from cratepy.types.fixed_width import from_numpy
 
 #: The row number that stands for an id that the buffer does not know.
 UNKNOWN: Final = -1
@@ -97,6 +102,11 @@ def array_of(numbers: Numbers) -> np.ndarray:
     return np.asarray(numbers, dtype=np.int64)
 
 
+def _slice_numbers(numbers: Numbers, start: int, stop: int) -> np.ndarray:
+    """Return some of the numbers as an int64 array. An ``array`` is copied, because it cannot grow while viewed."""
+    return array_of(_Constant(numbers.value, stop - start) if isinstance(numbers, _Constant) else numbers[start:stop])
+
+
 @dataclass(frozen=True, slots=True)
 class RowVersions:
     """The seq_no, primary term and version of each row in a chunk.
@@ -120,6 +130,10 @@ class RowVersions:
         seq_nos.append(version_info[0])
         primary_terms.append(version_info[1])
         versions.append(version_info[2])
+
+    def numbers_of(self, source: str) -> Numbers:
+        """Return the values of ``_seq_no``, ``_primary_term`` or ``_version``."""
+        return self.seq_nos if source == SEQ_NO else self.versions if source == VERSION else self.primary_terms
 
     @staticmethod
     def of_batch(first_seq_no: int, primary_term: int, versions: Sequence[int] | int, count: int) -> RowVersions:
@@ -154,9 +168,37 @@ class _Chunks:
     ids: list[list[str] | IdArray]
     row_versions: list[RowVersions]
 
+    def split(self, first: int, end: int) -> Iterator[tuple[int, int, int]]:
+        """Yield the index of each chunk with some of the rows ``first`` to ``end``, and their range in that chunk."""
+        starts = self.starts
+        index = bisect.bisect_right(starts, first) - 1
+        while first < end:
+            stop = min(end, starts[index + 1]) if index + 1 < len(starts) else end
+            yield index, first - starts[index], stop - starts[index]
+            first, index = stop, index + 1
+
+    def group(self, rows: np.ndarray) -> Iterator[tuple[int, np.ndarray]]:
+        """Yield the index of each chunk that holds some of the ascending ``rows``, and their positions in it."""
+        starts = self.starts[:]
+        cuts = np.append(rows.searchsorted(starts), len(rows))
+        for index in np.flatnonzero(cuts[1:] > cuts[:-1]).tolist():
+            yield index, rows[cuts[index] : cuts[index + 1]] - starts[index]
+
+    def column(self, field: pa.Field, index: int, start: int, stop: int) -> pa.Array:
+        """Return a column of the rows ``start`` to ``stop`` of one chunk, with the field's type."""
+        name = field.name
+        if name == ID:
+            return IdArray.of(self.ids[index][start:stop]).array
+        if name in SYSTEM_TYPES:
+            return from_numpy(_slice_numbers(self.row_versions[index].numbers_of(name), start, stop), field.type)
+        values = self.blocks[index].slice_column(name, start, stop)
+        if values is None:
+            return fill_missing(field, stop - start)
+        return values if values.type == field.type else cast_stored_column(values, field.type)
+
 
 class WriteBuffer:
-    """The in-memory rows and deletes of a shard copy since its last refresh.
+    """The in-memory rows and deletes of a shard copy since its last segment was built.
 
     ``rows_by_id`` holds the live rows of small batches, and the tombstones.
     """
@@ -169,6 +211,8 @@ class WriteBuffer:
         "dead",
         "frozen_deletes",
         "last_seq_no",
+        "refreshed_dead",
+        "refreshed_since",
         "row_count",
         "rows_by_id",
         "segment_deletes",
@@ -182,7 +226,10 @@ class WriteBuffer:
         #: The number of rows, including dead ones.
         self.row_count = 0
         #: Rows of this buffer that were replaced or deleted.
-        self.dead: set[int] = set()
+        self.dead = BitMap()
+        #: Those of them that were dead at the last refresh, and the time of the first refresh.
+        self.refreshed_dead = BitMap()
+        self.refreshed_since: float | None = None
         #: Rows of the frozen buffer (the one being written to a segment) that were replaced or deleted since it was
         #: frozen.
         self.frozen_deletes: list[int] = []
@@ -195,8 +242,8 @@ class WriteBuffer:
 
     @property
     def is_empty(self) -> bool:
-        """Return True if the buffer has no rows and no deletes, so a refresh would change nothing."""
-        return not self.row_count and not self.segment_deletes and not self.frozen_deletes
+        """Return True if the buffer has no rows and no deletes."""
+        return not self.row_count and not self.rows_by_id
 
     def add(
         self,
@@ -271,6 +318,14 @@ class WriteBuffer:
             chunks.starts.append(number)
         self.rows_by_id[id] = number
         self.buffered_bytes += payload_bytes + _ROW_BYTES + len(values) * VALUE_BYTES
+
+    def record_refresh(self, deletes: Mapping[int, Sequence[int]], dead: BitMap, *, now: float) -> None:
+        """Record that scans see these earlier copies of ``segment_deletes`` and ``dead``. Call under the write lock."""
+        later = ((number, rows[len(deletes.get(number, ())) :]) for number, rows in self.segment_deletes.items())
+        self.segment_deletes = {number: rows for number, rows in later if rows}
+        self.refreshed_dead = dead
+        if self.refreshed_since is None:
+            self.refreshed_since = now
 
     # --- lookup by id ---
 
@@ -392,6 +447,11 @@ class WriteBuffer:
         index = bisect.bisect_right(chunks.starts, row) - 1
         return chunks.blocks[index], row - chunks.starts[index]
 
+    def group_by_block(self, rows: np.ndarray) -> Iterator[tuple[Block | TupleBlock, np.ndarray]]:
+        """Yield each block that holds some of the ascending ``rows``, and their positions in it."""
+        chunks = self._chunks
+        return ((chunks.blocks[index], positions) for index, positions in chunks.group(rows))
+
     def system_value(self, row: int, source: str) -> Any:
         """Return the value of a system column (``_id``, ``_seq_no``, ``_version`` or ``_primary_term``) for a row."""
         if source == ID:
@@ -408,7 +468,7 @@ class WriteBuffer:
         if not self.dead:
             return np.arange(self.row_count, dtype=np.int64)
         alive: np.ndarray = np.ones(self.row_count, dtype=bool)
-        alive[np.fromiter(self.dead, dtype=np.int64, count=len(self.dead))] = False
+        alive[np.asarray(self.dead.to_array())] = False
         return np.flatnonzero(alive)
 
     def table(self, live: np.ndarray, schema: pa.Schema) -> pa.Table:
@@ -439,13 +499,24 @@ class WriteBuffer:
         """Return all rows, dead ones included, with the types that they were written with."""
         return [block.batch for block in self._chunks.blocks if block.row_count]
 
-    def schemas(self) -> list[pa.Schema]:
-        """Return the schemas of the chunks, without consecutive duplicates."""
+    def schemas(self, first: int = 0, end: int | None = None) -> list[pa.Schema]:
+        """Return the schemas of all rows, or of the rows ``first`` to ``end``, without consecutive duplicates."""
+        chunks = self._chunks
         found: list[pa.Schema] = []
-        for block in self._chunks.blocks:
-            if not any(block.schema.equals(schema) for schema in found[-1:]):
-                found.append(block.schema)
+        for index, _, _ in chunks.split(first, self.row_count if end is None else end):
+            schema = chunks.blocks[index].schema
+            if not found or not schema.equals(found[-1]):
+                found.append(schema)
         return found
+
+    def column(self, field: pa.Field, first: int, end: int) -> pa.Array:
+        """Return a table or system column of the rows ``first`` to ``end``, dead ones included, with the field's type.
+
+        Rows that lack the column get its missing value.
+        """
+        chunks = self._chunks
+        parts = [chunks.column(field, *part) for part in chunks.split(first, end)]
+        return parts[0] if len(parts) == 1 else pa.concat_arrays(parts)
 
 
 def _concat_ids(parts: Sequence[list[str] | IdArray]) -> list[str] | IdArray:

@@ -12,19 +12,21 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import field
 from itertools import chain
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
+from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.clock import Clock
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.records import dataclass
+from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
@@ -45,7 +47,7 @@ class Snapshot:
     seq_no: int
     rows: int
     #: Set when the next refresh ends the snapshot. Until then, its segments are the shard's.
-    segments: tuple[LiveSegment, ...] | None = None
+    segments: tuple[SearchableSegment, ...] | None = None
     #: Until this time, a query may ask for the snapshot by its sequence number.
     pinned_until: float = -float("inf")
     #: The last answers of :meth:`Shard.find_changes`, by their arguments.
@@ -103,18 +105,24 @@ class ChangeTracker:
         """Stop keeping the segments of earlier snapshots."""
         self._pinned = ()
 
-    def collect_removals(self, segments: Sequence[LiveSegment], frozen: WriteBuffer) -> dict[str, Spans]:
-        """Return, for each logged column, the times of the rows that a buffer deletes or replaces.
+    def collect_removals(
+        self, segments: Sequence[LiveSegment], deletes: Mapping[int, Sequence[int]], buffer: WriteBuffer, dead: BitMap
+    ) -> dict[str, Spans]:
+        """Return, for each logged column, the times of the rows ``deletes`` of the segments and ``dead`` of the buffer.
 
-        Rows that were added and removed within the buffer count, because another copy may have shown them.
+        Rows that were added and removed between two refreshes count, because another copy may have shown them.
         """
         return {
-            source: cover(chain.from_iterable(_cover_removed_rows(segments, frozen, source)))
+            source: cover(chain.from_iterable(_cover_removed_rows(segments, deletes, buffer, dead, source)))
             for source in tuple(self._logs)
         }
 
     def advance(
-        self, seq_no: int, before: tuple[LiveSegment, ...], after: Sequence[LiveSegment], removals: dict[str, Spans]
+        self,
+        seq_no: int,
+        before: tuple[SearchableSegment, ...],
+        after: Sequence[SearchableSegment],
+        removals: dict[str, Spans],
     ) -> None:
         """End the current snapshot and start the next. Call under ``lock``, just before the segments are replaced."""
         ended, self._current = self._current, Snapshot(seq_no, _count_rows(after))
@@ -139,26 +147,27 @@ class ChangeTracker:
             return [span for seq_no, times in log.entries if seq_no > mark.seq_no for span in times]
 
 
-def _count_rows(segments: Sequence[LiveSegment]) -> int:
+def _count_rows(segments: Sequence[SearchableSegment]) -> int:
     return sum(live.live_count for live in segments)
 
 
-def _cover_removed_rows(segments: Sequence[LiveSegment], frozen: WriteBuffer, source: str) -> Iterator[Spans]:
-    """Yield the times of the rows that a buffer removes, block by block."""
+def _cover_removed_rows(
+    segments: Sequence[LiveSegment],
+    deletes: Mapping[int, Sequence[int]],
+    buffer: WriteBuffer,
+    dead: BitMap,
+    source: str,
+) -> Iterator[Spans]:
+    """Yield the times of the rows that a refresh removes, block by block."""
     for live in segments:
         segment = live.segment
-        rows = sorted(frozen.segment_deletes.get(segment.number, ()))
+        rows = sorted(deletes.get(segment.number, ()))
         for index, start, end in segment.group_by_block(rows):
             positions = np.array(rows[start:end]) - segment.starts[index]
             yield _cover_column(segment.blocks[index].column(source), positions)
-    if frozen.dead:
-        dead, first = np.array(sorted(frozen.dead)), 0
-        for batch in frozen.batches():
-            start, end = dead.searchsorted([first, first + batch.num_rows])
-            if start < end:
-                column = batch.column(source) if source in batch.schema.names else None
-                yield _cover_column(column, dead[start:end] - first)
-            first += batch.num_rows
+    for block, positions in buffer.group_by_block(np.array(dead.to_array(), dtype=np.int64)):
+        start = int(positions[0])
+        yield _cover_column(block.slice_column(source, start, int(positions[-1]) + 1), positions - start)
 
 
 def _cover_column(column: pa.Array | None, positions: np.ndarray | None = None) -> Spans:

@@ -23,6 +23,7 @@ from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.records import dataclass
 from cratepy.storage import recovery
+from cratepy.storage.buffer.publishing import BufferPublisher
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.core.change_tracking import ChangeTracker
 from cratepy.storage.core.deduplication import RequestDeduplicator
@@ -85,6 +86,7 @@ class ShardCore:
         "manifest",
         "merges",
         "next_segment",
+        "publisher",
         "role",
         "shard",
         "small_segment_lock",
@@ -131,6 +133,7 @@ class ShardCore:
         self.health = ShardHealth(str(self), directory, clock)
         self.role = ReplicationRole()
         self.visibility = SearchVisibility(clock)
+        self.publisher = BufferPublisher(cache)
         self.merges = RunningMerges(self.maintenance_lock)
         self.counters = ShardCounters()
         self.deduplicator = RequestDeduplicator(clock)
@@ -197,7 +200,8 @@ class ShardCore:
     def release_caches(self, segments: Iterable[LiveSegment]) -> None:
         """Close the text searchers, and evict the cached columns of the copy's segments."""
         self.text.close()
-        if keys := {live.segment.key for live in segments}:
+        ranges = () if isinstance(self.held, IdleState) else self.held.ranges
+        if keys := {live.segment.key for live in segments} | self.publisher.replace(ranges, ()):
             self.evict_columns(keys)
 
     @property
@@ -212,7 +216,13 @@ class ShardCore:
         state = self.held
         if isinstance(state, IdleState):
             return 0
-        return state.active.buffered_bytes + (0 if state.frozen is None else state.frozen.buffered_bytes)
+        size = state.active.buffered_bytes + (0 if state.frozen is None else state.frozen.buffered_bytes)
+        return size + self.publisher.reads.encoded_bytes if state.ranges else size
+
+    @property
+    def has_unrefreshed_changes(self) -> bool:
+        """Return True if a refresh would change what scans see."""
+        return self.visibility.seq_no < self.history.max_seq_no and self.buffered_bytes > 0
 
     def update_definition(self, definition: TableDefinition) -> None:
         """Apply a new table definition, unless it is older than the current one."""

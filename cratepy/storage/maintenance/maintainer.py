@@ -1,24 +1,29 @@
-"""Refreshes and flushes a shard copy: turns the write buffer into a segment, and makes segments durable.
+"""Refreshes and flushes a shard copy: shows the write buffer to scans, writes it as a segment, and syncs segments.
 
 This module decides the order of the steps and what survives an error. The file operations are in
 :mod:`cratepy.storage.maintenance.segment_files`.
 
-A refresh freezes the buffer and then writes it. If the disk is full, the partial files are removed and the frozen
-buffer stays: gets still find its rows, the translog keeps them, and the next refresh writes it first. Automatic
-maintenance (from a write that finds the buffer large, or from the background loop) waits ``limits.MAINTENANCE_RETRY_S``
-between attempts.
+A refresh usually writes no file: it publishes the rows that the buffer has by then, and their deletes
+(:mod:`cratepy.storage.buffer.publishing`).
+
+To build a segment, the buffer is frozen and then written. If the disk is full, the partial files are removed and the
+frozen buffer stays: gets still find its rows, scans see what they saw, the translog keeps everything, and the next
+refresh writes it first. Automatic maintenance (from a write that finds the buffer large, or from the background loop)
+waits ``limits.MAINTENANCE_RETRY_S`` between attempts.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import numpy as np
 
 from cratepy import limits
 from cratepy.storage import recovery
+from cratepy.storage.buffer.buffered_segment import LiveRange
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.idle_state import IdleState
@@ -28,9 +33,11 @@ from cratepy.storage.maintenance import segment_files
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.segment.segment import LiveSegment, Segment
+from cratepy.storage.text.fields import text_fields
 from cratepy.storage.tombstones import Tombstones
+from cratepy.types.time_spans import Spans
 
-#: A write of fewer rows may run on the event loop, so it avoids triggering a refresh or flush for as long as it can.
+#: A write of fewer rows may run on the event loop, so it avoids building a segment or flushing for as long as it can.
 _MAINTENANCE_BATCH_ROWS: Final = 256
 
 
@@ -39,7 +46,7 @@ class ShardMaintainer:
 
     def __init__(self, core: ShardCore) -> None:
         self._core = core
-        #: How many bytes the copy may buffer before a write triggers a refresh.
+        #: How many bytes the copy may buffer before a write builds a segment.
         self.buffer_bytes_max = limits.SHARD_BUFFER_BYTES_MAX
         #: Called with writers blocked after a new translog generation starts, to log again the operations that the
         #: flush does not cover.
@@ -56,7 +63,7 @@ class ShardMaintainer:
         return value if isinstance(value, int) and value > 0 else limits.TRANSLOG_FLUSH_BYTES
 
     def enforce_limits(self, rows: int = _MAINTENANCE_BATCH_ROWS) -> None:
-        """Refresh or flush after a write of ``rows`` rows if the buffer or translog exceeds its limit.
+        """Build a segment or flush after a write of ``rows`` rows if the buffer or translog exceeds its limit.
 
         After a small write, twice the limit is allowed. Nothing is done while maintenance is deferred. The write is
         already logged and applied, so a full disk is not reported as its error.
@@ -68,46 +75,102 @@ class ShardMaintainer:
         if (is_big or is_long) and not core.health.is_maintenance_deferred:
             try:
                 if is_big:
-                    self.refresh()
+                    self.build_segment()
                 if is_long:
                     self.flush()
             except DEFERRABLE_ERRORS:
                 assert core.health.is_maintenance_deferred, "it was noted, and is tried again later"
 
-    def refresh(self, *, on_frozen: Callable[[], None] = lambda: None) -> bool:
-        """Make all rows written before the call visible to scans. Return False if there was nothing new. Raises
-        DiskFull.
+    def refresh(self) -> bool:
+        """Make all rows written before the call visible to scans. Return False if there was nothing new.
+
+        Raises DiskFull if a segment is due and cannot be written.
+        """
+        return self._run_refresh(self._refresh_locked)
+
+    def build_segment(self, *, on_frozen: Callable[[], None] = lambda: None) -> bool:
+        """Refresh, and write the buffer as a segment. Return False if it was empty. Raises DiskFull.
 
         ``on_frozen`` is called once new writes go to a fresh buffer.
         """
+        return self._run_refresh(lambda: self._build_locked(on_frozen=on_frozen))
+
+    def refresh_if_possible(self) -> None:
+        """Refresh unless maintenance is deferred, ignoring errors that only defer it.
+
+        A full disk must not stop a search from running. Gets still find the rows, and scans do after the next refresh.
+        """
+        if not self._core.health.is_maintenance_deferred:
+            with suppress(*DEFERRABLE_ERRORS):
+                self.refresh()
+
+    def build_if_possible(self, *, on_frozen: Callable[[], None] = lambda: None) -> None:
+        """Build a segment unless maintenance is deferred, ignoring errors that only defer it.
+
+        A full disk must not stop a shard from opening.
+        """
+        if not self._core.health.is_maintenance_deferred:
+            try:
+                self.build_segment(on_frozen=on_frozen)
+            except DEFERRABLE_ERRORS:
+                assert self._core.state.frozen is not None, "the rows wait for the next refresh"
+
+    def _run_refresh(self, work: Callable[[], bool]) -> bool:
+        """Call ``work`` under the maintenance lock unless the copy is idle, and return True if it changed anything."""
         core = self._core
         started = core.clock.monotonic()
         with core.maintenance_lock:
             core.raise_if_unusable()
             with core.health.fail_on_error():
-                is_changed = not core.is_idle and self.refresh_locked(on_frozen=on_frozen)
+                is_changed = not core.is_idle and work()
         if is_changed:
             core.counters.refresh_s += core.clock.monotonic() - started
         return is_changed
 
-    def refresh_if_possible(self, *, on_frozen: Callable[[], None] = lambda: None) -> None:
-        """Refresh unless maintenance is deferred, ignoring errors that only defer it.
+    def _refresh_locked(self) -> bool:
+        """Publish the buffer as it is now, or build a segment if one is due. Return True if there was anything new."""
+        core = self._core
+        with core.write_lock:
+            state, layout, seq_no = core.state, core.layout, core.history.max_seq_no
+            buffer = state.active
+            if state.frozen is None and core.visibility.seq_no == seq_no:
+                return False
+            is_due = state.frozen is not None or buffer.is_empty or self._is_segment_due(state)
+            end, dead = buffer.row_count, buffer.dead.copy()
+            deletes = {number: rows.copy() for number, rows in buffer.segment_deletes.items()}
+        if is_due:
+            return self._build_locked()
+        # Nothing changes before the wait has succeeded, so a refresh that fails leaves nothing to finish.
+        self._wait_replicated(seq_no)
+        removals = core.change_tracker.collect_removals(state.segments, deletes, buffer, dead - buffer.refreshed_dead)
+        ranges = core.publisher.extend(state.ranges, buffer, end=end, dead=dead, layout=layout)
+        segments = segment_files.with_deletes(state.segments, deletes)
+        self._sync_up_to(seq_no)
+        with core.write_lock:
+            buffer.record_refresh(deletes, dead, now=core.clock.monotonic())
+            self._publish(ShardState(buffer, None, segments, ranges), seq_no, removals)
+        self._after_publishing(state.ranges, ranges)
+        return True
 
-        A full disk must not stop a shard from opening or a search from running. Gets still find the rows, and scans do
-        after the next refresh.
-        """
-        if not self._core.health.is_maintenance_deferred:
-            try:
-                self.refresh(on_frozen=on_frozen)
-            except DEFERRABLE_ERRORS:
-                assert self._core.state.frozen is not None, "the rows wait for the next refresh"
+    def _is_segment_due(self, state: ShardState) -> bool:
+        """Return True if the buffer is large or old, or if the table has a text index, which only a segment has."""
+        core, buffer = self._core, state.active
+        new_rows = buffer.row_count - sum(live.segment.rows for live in state.ranges)
+        since = buffer.refreshed_since
+        return (
+            new_rows > limits.SEGMENT_BLOCK_ROWS
+            or buffer.row_count > limits.REFRESHED_BUFFER_ROWS_MAX
+            or core.buffered_bytes > self.buffer_bytes_max
+            or (since is not None and core.clock.monotonic() - since > limits.REFRESHED_BUFFER_AGE_S)
+            or bool(text_fields(core.layout.definition))
+        )
 
-    def refresh_locked(
+    def _build_locked(
         self, *, before_freeze: Callable[[], None] = lambda: None, on_frozen: Callable[[], None] = lambda: None
     ) -> bool:
-        """Refresh while the caller holds the maintenance lock, and return True if anything changed.
+        """Write the buffer as a segment while the caller holds the maintenance lock. Return False if it was empty.
 
-        First writes any buffer that an earlier refresh left frozen. ``before_freeze`` runs with writers blocked.
+        First writes any buffer that an earlier attempt left frozen. ``before_freeze`` runs with writers blocked.
         """
         core = self._core
         is_changed = core.state.frozen is not None
@@ -120,7 +183,7 @@ class ShardMaintainer:
                 core.visibility.seq_no = core.history.max_seq_no
                 return is_changed
             state.active.last_seq_no = core.history.max_seq_no
-            core.state = ShardState(WriteBuffer(), state.active, state.segments)
+            core.state = ShardState(WriteBuffer(), state.active, state.segments, state.ranges)
         on_frozen()
         self._write_frozen()
         return True
@@ -130,30 +193,55 @@ class ShardMaintainer:
         searches.
         """
         core = self._core
-        frozen = core.state.frozen
+        state = core.state
+        frozen = state.frozen
         assert frozen is not None
-        if core.role.global_checkpoint is not None:
-            core.role.global_checkpoint.wait(frozen.last_seq_no)
+        self._wait_replicated(frozen.last_seq_no)
         live = frozen.live_rows()
-        removals = core.change_tracker.collect_removals(core.state.segments, frozen)
+        removals = core.change_tracker.collect_removals(
+            state.segments, frozen.segment_deletes, frozen, frozen.dead - frozen.refreshed_dead
+        )
         segment = self._write_segment(frozen, live) if len(live) else None
-        if core.health.is_open and core.layout.is_synchronous:
-            # Searches are about to see these changes, so they must be durable. Usually they already are.
-            core.log.sync_up_to(frozen.last_seq_no)
+        self._sync_up_to(frozen.last_seq_no)
         with core.write_lock:
-            active = core.state.active
-            published = segment_files.with_deletes(core.state.segments, frozen.segment_deletes)
+            active = state.active
+            published = segment_files.with_deletes(state.segments, frozen.segment_deletes)
             if segment is not None:
                 published = (*published, LiveSegment(segment, None, 0))
                 segment_files.carry_deletes(active, segment.number, live)
             assert not active.frozen_deletes
-            with core.change_tracker.lock:
-                core.change_tracker.advance(frozen.last_seq_no, core.state.segments, published, removals)
-                core.state = ShardState(active, None, published)
-            core.visibility.seq_no = frozen.last_seq_no
-        core.counters.refreshes += 1
-        if core.role.global_checkpoint is not None:
-            core.role.global_checkpoint.notify_refresh()
+            self._publish(ShardState(active, None, published), frozen.last_seq_no, removals)
+        self._after_publishing(state.ranges, ())
+
+    def _wait_replicated(self, seq_no: int) -> None:
+        """Wait until all in-sync copies have the operations up to ``seq_no``. Raises CopiesBehind."""
+        if (checkpoint := self._core.role.global_checkpoint) is not None:
+            checkpoint.wait(seq_no)
+
+    def _sync_up_to(self, seq_no: int) -> None:
+        """Make the operations that searches are about to see durable. Usually they already are."""
+        core = self._core
+        if core.health.is_open and core.layout.is_synchronous:
+            core.log.sync_up_to(seq_no)
+
+    def _publish(self, state: ShardState, seq_no: int, removals: dict[str, Spans]) -> None:
+        """Let searches see a state that has the operations up to ``seq_no``. Call under the write lock."""
+        core = self._core
+        with core.change_tracker.lock:
+            # A segment of rows that were all visible continues the snapshot, as a merge does.
+            if seq_no != core.visibility.seq_no:
+                core.change_tracker.advance(seq_no, core.state.searchable, state.searchable, removals)
+                core.counters.refreshes += 1
+            core.state = state
+        core.visibility.seq_no = seq_no
+
+    def _after_publishing(self, before: Sequence[LiveRange], after: Sequence[LiveRange]) -> None:
+        """Tell the replicas of a refresh, and release what is cached of the ranges that it has replaced."""
+        core = self._core
+        if (checkpoint := core.role.global_checkpoint) is not None:
+            checkpoint.notify_refresh()
+        if keys := core.publisher.replace(before, after):
+            core.evict_columns(keys)
 
     def _write_segment(self, frozen: WriteBuffer, live: np.ndarray) -> Segment:
         """Write and index the frozen buffer's ``live`` rows as the next segment. Remove its files on failure."""
@@ -191,7 +279,7 @@ class ShardMaintainer:
         return max(core.role.replicated_up_to(flushed_seq_no), min(flushed_seq_no, core.manifest.local_checkpoint))
 
     def flush(self) -> None:
-        """Refresh, make the segments durable and trim the translog.
+        """Build a segment, make the segments durable and trim the translog.
 
         Raises DiskFull, in which case the translog is kept.
         """
@@ -207,7 +295,7 @@ class ShardMaintainer:
                     core.counters.flush_s += core.clock.monotonic() - started
 
     def _flush(self) -> None:
-        """Roll the translog, refresh, and commit the segments in a new manifest."""
+        """Roll the translog, build a segment, and commit the segments in a new manifest."""
         core = self._core
         # Sync most of the log while writers continue, so that they only wait for the remainder.
         core.log.sync()
@@ -222,7 +310,7 @@ class ShardMaintainer:
             kept = core.tombstones
             tombstones = Tombstones(kept.entries(), known_from=kept.known_from)
 
-        self.refresh_locked(before_freeze=next_generation)
+        self._build_locked(before_freeze=next_generation)
         try:
             core.manifest = segment_files.commit(
                 core.files,

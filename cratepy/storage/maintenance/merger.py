@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
 from typing import Final
 
 import pyarrow as pa
@@ -33,7 +34,6 @@ from cratepy.storage.maintenance.merge_policy import (
     choose_optimize,
 )
 from cratepy.storage.maintenance.merged_rows import MergePlan, map_rows_to_merged, plan_merge
-from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.read.vectors import add_vector_indexes, indexed_sources, missing_indexes
 from cratepy.storage.segment.blocks import BEST_COMPRESSION, Layout
 from cratepy.storage.segment.segment import LiveSegment, Segment
@@ -331,9 +331,7 @@ class ShardMerger:
                 for buffer in (state.active, state.frozen):
                     if buffer is not None:
                         segment_files.move_deletes(buffer, plan, number)
-                core.state = ShardState(
-                    state.active, state.frozen, (*segments[:first], *merged, *segments[first + len(now) :])
-                )
+                core.state = replace(state, segments=(*segments[:first], *merged, *segments[first + len(now) :]))
             committed = {entry.number for entry in core.manifest.segments}
             with core.health.fail_on_error():
                 for source in plan.sources:

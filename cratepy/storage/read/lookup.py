@@ -15,6 +15,7 @@ from typing import Any, Final
 import numpy as np
 
 from cratepy.records import dataclass
+from cratepy.storage.buffer.buffered_segment import LiveRange, SearchableSegment
 from cratepy.storage.buffer.write_buffer import UNKNOWN, WriteBuffer
 from cratepy.storage.io.hashing import DROPPED_BITS, hash_id, hash_ids, stored_hashes
 from cratepy.storage.rows.cells import CellReader
@@ -62,6 +63,13 @@ class ShardState:
     frozen: WriteBuffer | None
     #: The segments, oldest rows first.
     segments: tuple[LiveSegment, ...]
+    #: The refreshed rows of ``frozen``, or of ``active`` if there is none. Lookups by id ask the buffers instead.
+    ranges: tuple[LiveRange, ...] = ()
+
+    @property
+    def searchable(self) -> tuple[SearchableSegment, ...]:
+        """Return what scans read: the rows as of the last refresh, oldest first."""
+        return self.segments + self.ranges
 
 
 def find_row(state: ShardState, id: str) -> RowLocation | None:
@@ -84,7 +92,7 @@ def find_row(state: ShardState, id: str) -> RowLocation | None:
 
 
 def last_buffered_seq_no(state: ShardState, ids: Sequence[str]) -> int:
-    """Return the highest seq_no of any operation on these ids since the last refresh, or -1 if there is none."""
+    """Return the highest seq_no of any operation on these ids that is still buffered, or -1 if there is none."""
     newest = -1
     for row_id in ids:
         change = state.active.last_seq_no_of(row_id)

@@ -1,7 +1,7 @@
-"""Scans the live rows of a shard's segments, as of the last refresh.
+"""Scans the live rows of a shard's segments and of its write buffer, as of the last refresh.
 
 Each block gives one batch, with columns named by source and in execution representation. Concurrent writes do not
-affect a scan, because segments are immutable and the refresh fixed which rows are deleted.
+affect a scan, because rows are immutable and the refresh fixed which of them exist and which are deleted.
 
 Besides the stored sources, a scan provides ``_doc`` and ``_raw`` (built from all columns, which is slow: 0.3 µs per
 cell), ``_uid``, ``_docid`` and ``_score`` (always 1.0, as in CrateDB).
@@ -20,13 +20,13 @@ import pyarrow as pa
 
 from cratepy.errors import ShardFailed
 from cratepy.functions.exact_values import has_large_integer, holds_large_integers
+from cratepy.storage.buffer.buffered_segment import BufferedBlock, SearchableSegment
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.rows.missing_values import repeat_value
 from cratepy.storage.segment.blocks import ID, Layout, make_batch
 from cratepy.storage.segment.column_cache import ColumnCache, live_rows, take_rows
 from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.shredding import extract_subcolumn, shred
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.types import lazy_compute as pc
@@ -53,7 +53,7 @@ class LiveBlock:
     Columns are decoded on demand. Row positions count live rows only.
     """
 
-    live: LiveSegment
+    live: SearchableSegment
     index: int
     #: The stored positions of the live rows, or None if all rows are live.
     selection: np.ndarray | None
@@ -66,7 +66,7 @@ class LiveBlock:
     fail_as_corrupt: Callable[[SegmentDamaged], Exception]
 
     @property
-    def stored(self) -> StoredBlock:
+    def stored(self) -> StoredBlock | BufferedBlock:
         """Return the segment's underlying block, which includes deleted rows."""
         return self.live.segment.blocks[self.index]
 
@@ -201,7 +201,7 @@ class LiveBlock:
 
 
 def live_blocks(
-    segments: Sequence[LiveSegment],
+    segments: Sequence[SearchableSegment],
     ranges: Sequence[ColumnRange],
     layout: Layout,
     cache: ColumnCache,
@@ -224,7 +224,7 @@ def live_blocks(
     return blocks
 
 
-def _selection(live: LiveSegment, index: int, cache: ColumnCache) -> np.ndarray | None:
+def _selection(live: SearchableSegment, index: int, cache: ColumnCache) -> np.ndarray | None:
     """Return the cached positions of a block's live rows, or None if all are live."""
     deletes = live.deletes
     if deletes is None:
@@ -240,7 +240,7 @@ def _selection(live: LiveSegment, index: int, cache: ColumnCache) -> np.ndarray 
 
 
 def _column(
-    live: LiveSegment,
+    live: SearchableSegment,
     index: int,
     selection: np.ndarray | None,
     source: str,
@@ -282,7 +282,7 @@ def _repeat_missing_value(source: str, layout: Layout, count: int) -> tuple[pa.A
     return array, array.get_total_buffer_size() + _ENTRY_BYTES
 
 
-def _documents(live: LiveSegment, index: int, selection: np.ndarray | None, layout: Layout) -> pa.Array:
+def _documents(live: SearchableSegment, index: int, selection: np.ndarray | None, layout: Layout) -> pa.Array:
     """Return each live row of a block as a JSON string, which is also the execution representation of an object."""
     block = live.segment.blocks[index]
     names: list[str] = []

@@ -23,6 +23,7 @@ from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, LogPoint
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.routing import routing_hashes
 from cratepy.records import dataclass
+from cratepy.storage.buffer.buffered_segment import BufferedBlock, SearchableSegment
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.operations import ColumnRange
@@ -30,7 +31,6 @@ from cratepy.storage.row_routing import routing_texts
 from cratepy.storage.rows.missing_values import stored_field
 from cratepy.storage.segment.blocks import ID, SEQ_NO, VERSION, Layout, conform_to_schema
 from cratepy.storage.segment.column_cache import live_rows
-from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.statistics import may_match
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.storage.translog.log_batches import HistoryTrimmed
@@ -91,7 +91,7 @@ class ChangeFeed:
         if core.visibility.seq_no < last:
             self._maintainer.refresh()  # Waits until all of these operations are replicated.
         with core.write_lock:
-            segments, layout = core.state.segments, core.layout
+            segments, layout = core.state.searchable, core.layout
             seen = LogPoint(core.visibility.seq_no, core.history.term_of(core.visibility.seq_no))
             if lists_updates:
                 # The reader must not get a row before the delete that stands for its update.
@@ -143,7 +143,7 @@ class ChangeFeed:
         """
         self._maintainer.refresh()
         try:
-            for block, positions, seq_nos in _blocks_after(self._core.state.segments, -1):
+            for block, positions, seq_nos in _blocks_after(self._core.state.searchable, -1):
                 ids = block.column(ID)
                 assert ids is not None
                 return ids.take(pa.array(positions[seq_nos <= until])).to_pylist()
@@ -163,7 +163,7 @@ def _page_of_deleted_ids(tombstones: Sequence[tuple[str, int]]) -> list[str]:
     return ids
 
 
-def _updates_after(segments: Sequence[LiveSegment], after: int) -> list[tuple[str, int]]:
+def _updates_after(segments: Sequence[SearchableSegment], after: int) -> list[tuple[str, int]]:
     """Return the (id, seq_no) of the first rows that were updated after a seq_no: all, or more than fit in a page."""
     found: list[tuple[str, int]] = []
     for block, positions, seq_nos in _blocks_after(segments, after):
@@ -177,7 +177,9 @@ def _updates_after(segments: Sequence[LiveSegment], after: int) -> list[tuple[st
     return found
 
 
-def _blocks_after(segments: Sequence[LiveSegment], after: int) -> Iterator[tuple[StoredBlock, np.ndarray, np.ndarray]]:
+def _blocks_after(
+    segments: Sequence[SearchableSegment], after: int
+) -> Iterator[tuple[StoredBlock | BufferedBlock, np.ndarray, np.ndarray]]:
     """Yield each block that has live rows with a seq_no above ``after``, with the positions and seq_nos
     of those rows.
     """
@@ -197,7 +199,7 @@ def _blocks_after(segments: Sequence[LiveSegment], after: int) -> Iterator[tuple
 
 
 def _rows_after(
-    segments: Sequence[LiveSegment], after: int, layout: Layout, wanted: HashRange | None
+    segments: Sequence[SearchableSegment], after: int, layout: Layout, wanted: HashRange | None
 ) -> tuple[pa.RecordBatch | None, int | None]:
     """Return a page of the live rows with a seq_no above ``after``, and the last seq_no that it covers.
 

@@ -116,6 +116,13 @@ class TupleBlock:
         """Build a record batch of the current rows. The result is not cached."""
         return tuples_to_batch(self.schema, self.rows)
 
+    def slice_column(self, source: str, start: int, stop: int) -> pa.Array | None:
+        """Build an array of the rows ``start`` to ``stop`` of a column, or return None if it was added later."""
+        if (index := self._column_indexes.get(source)) is None:
+            return None
+        stored = self.schema.field(index).type
+        return pa.array(_to_storage_values([row[index] for row in self.rows[start:stop]], stored), stored)
+
     def has(self, source: str) -> bool:
         """Return True if the block stores the column ``source``."""
         return source in self._column_indexes

@@ -232,6 +232,11 @@ class Block:
         index = self.batch.schema.get_field_index(source)
         return self.batch.column(index) if index >= 0 else None
 
+    def slice_column(self, source: str, start: int, stop: int) -> pa.Array | None:
+        """Return the rows ``start`` to ``stop`` of a column, or None if it was added later."""
+        column = self.column(source)
+        return column if column is None or stop - start == len(column) else column.slice(start, stop - start)
+
     @property
     def schema(self) -> pa.Schema:
         return self.batch.schema

@@ -1,0 +1,269 @@
+"""Presents a range of rows of the write buffer to scans as a segment with one block.
+
+Creating such a segment copies nothing. A column is gathered, shredded and encoded when it is first read, in memory and
+without compression. From then on it is read by the code that reads a stored block, so that statistics, dictionaries and
+column indexes work on buffered rows too. Lookups by id and merges never see these segments.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import field
+from typing import Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+from pyroaring import BitMap
+
+from cratepy.model.catalog.subcolumns import Subcolumn
+from cratepy.records import dataclass
+from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.io.hashing import checksum_of
+from cratepy.storage.operations import Bounds, ColumnRange
+from cratepy.storage.rows.cells import CellReader, read_null
+from cratepy.storage.segment.blocks import ID, SYSTEM_TYPES, Layout
+from cratepy.storage.segment.column_cache import ColumnCache
+from cratepy.storage.segment.dictionary_arrays import concatenate, listed_values
+from cratepy.storage.segment.dictionary_codes import Codes
+from cratepy.storage.segment.encoding import ColumnChunk, encode
+from cratepy.storage.segment.segment import LiveSegment
+from cratepy.storage.segment.shredding import shred
+from cratepy.storage.segment.sketches import build_sketch
+from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match, value_bounds
+from cratepy.storage.segment.stored_blocks import StoredBlock, StoredColumns
+from cratepy.types.arrow import stored_type
+from cratepy.types.data_types import DataType
+
+#: When a second sub-column of an object is read, all are extracted together if there are at most this many.
+_SIBLINGS_MAX: Final = 32
+#: The memory of an encoded column beyond its bytes.
+_COLUMN_BYTES: Final = 2_048
+
+
+@dataclass(slots=True)
+class ColumnReads:
+    """Records which columns scans read from the buffered rows of one shard copy."""
+
+    #: The number of refreshes so far.
+    now: int = 0
+    #: The value of ``now`` when each column was last read, by source.
+    read_at: dict[str, int] = field(default_factory=dict)
+    #: The memory of the encoded columns. Each refresh counts it again.
+    encoded_bytes: int = 0
+
+
+class BufferedBlock:
+    """The rows ``first`` to ``end`` of a write buffer, with the methods that scans call on a ``StoredBlock``.
+
+    Thread-safe: at worst, a column is encoded twice.
+    """
+
+    def __init__(
+        self, buffer: WriteBuffer, *, first: int, end: int, layout: Layout, cache: ColumnCache, reads: ColumnReads
+    ) -> None:
+        self.first, self.end, self.row_count = first, end, end - first
+        #: Identifies these rows in the node's cache.
+        self.key = object()
+        self.encoded_bytes = 0
+        self._buffer = buffer
+        self._layout = layout
+        self._cache = cache
+        self._reads = reads
+        #: A block of one column for each source that is encoded.
+        self._encoded: dict[str, StoredBlock] = {}
+
+    @functools.cached_property
+    def schema(self) -> pa.Schema:
+        """Return the names and storage types of the columns, without the sub-columns."""
+        return self._layout.stored_schema(self._buffer.schemas(self.first, self.end))
+
+    @property
+    def raw_bytes(self) -> int:
+        """Estimate the size of the rows."""
+        return self._buffer.buffered_bytes * self.row_count // self._buffer.row_count
+
+    def has(self, source: str) -> bool:
+        """Return True if the rows have the column or sub-column ``source``."""
+        return source in self._encoded or self._find_field(source) is not None
+
+    def is_encoded(self, source: str) -> bool:
+        """Return True if reading the column needs no work that grows with the number of rows."""
+        return source in self._encoded or not self.has(source)
+
+    def chunk_metadata(self, source: str) -> ColumnChunk | None:
+        """Return a column's encoding and statistics, or None if the rows lack the column."""
+        return self._read(source).chunks[0] if self.has(source) else None
+
+    def column(self, source: str) -> pa.Array | None:
+        """Return a column in storage representation, or None if it was added later."""
+        if (found := self._find_field(source)) is None:
+            return None
+        if source in self._encoded or source in self._layout.subcolumns:
+            return self._read(source).column(source)
+        return self._buffer.column(found, self.first, self.end)
+
+    def batch_of(self, schema: pa.Schema) -> pa.RecordBatch:
+        """Return the columns of ``schema`` in storage representation."""
+        return pa.RecordBatch.from_arrays([self.column(name) for name in schema.names], schema=schema)
+
+    def execution_column(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[pa.Array, int]:
+        """Return a column's rows at the positions ``live`` in execution representation, and the memory they hold."""
+        block = self._read(source)
+        array, size = block.execution_column(source, data_type, live)
+        return array, size + block.raw_bytes
+
+    def codes(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[Codes | None, int]:
+        """Return a column's rows at the positions ``live`` as codes if it has any, and the memory they hold."""
+        block = self._read(source)
+        codes, size = block.codes(source, data_type, live)
+        return codes, size + (0 if codes is None else block.raw_bytes)
+
+    def is_sparse_selection(self, chunk: ColumnChunk, positions: np.ndarray) -> bool:
+        """Return False, because decoding a whole column touches no file."""
+        return False
+
+    def reader(self, source: str, data_type: DataType) -> CellReader:
+        """Return a function that maps a row position to the column's SQL value."""
+        return self._read(source).reader(source, data_type) if self.has(source) else read_null
+
+    def encode_columns(self, sources: Iterable[str], *, replaced: Sequence[BufferedBlock] = ()) -> None:
+        """Encode those of the columns that the rows have, parsing each object once.
+
+        ``replaced`` are adjacent blocks with the first of these rows. What they have encoded is not converted again.
+        """
+        fields = [found for source in sources if source not in self._encoded and (found := self._find_field(source))]
+        parts: dict[str, list[pa.Array]] = {one.name: [] for one in fields}
+        for block in replaced:
+            converted = self._convert([one for one in fields if not block._has_encoded(one)], block.first, block.end)
+            for name, arrays in parts.items():
+                is_new = name in converted
+                arrays.append(converted[name] if is_new else block._encoded[name].batch_with_dictionaries([name])[0])
+        for name, array in self._convert(fields, replaced[-1].end if replaced else self.first, self.end).items():
+            parts[name].append(array)
+        for one in fields:
+            block = _encode_column(one, concatenate(parts.pop(one.name)), self._cache, self.key)
+            if self._encoded.setdefault(one.name, block) is block:
+                self.encoded_bytes += block.raw_bytes + _COLUMN_BYTES
+                self._reads.encoded_bytes += block.raw_bytes + _COLUMN_BYTES
+
+    def _read(self, source: str) -> StoredBlock:
+        """Record that a column is read, and return its encoded form."""
+        self._reads.read_at[source] = self._reads.now
+        if source not in self._encoded:
+            self.encode_columns(self._with_siblings(source))
+        return self._encoded[source]
+
+    def _with_siblings(self, source: str) -> Collection[str]:
+        """Return the columns to encode together with this one, so that a scan does not parse an object for each key."""
+        subcolumns = self._layout.subcolumns
+        if (leaf := subcolumns.get(source)) is None:
+            return (source,)
+        siblings = [one.source for one in subcolumns.values() if one.base == leaf.base]
+        is_worth = len(siblings) <= _SIBLINGS_MAX and any(one in self._encoded for one in siblings)
+        return siblings if is_worth else (source,)
+
+    def _find_field(self, source: str) -> pa.Field | None:
+        """Return the name and storage type of a column or sub-column, or None if the rows lack it."""
+        leaf = self._layout.subcolumns.get(source)
+        index = self.schema.get_field_index(source if leaf is None else leaf.base)
+        if index < 0:
+            return None
+        return self.schema.field(index) if leaf is None else pa.field(source, stored_type(leaf.type))
+
+    def _has_encoded(self, wanted: pa.Field) -> bool:
+        """Return True if the column is encoded with this type, which it is not after it was widened."""
+        block = self._encoded.get(wanted.name)
+        return block is not None and block.schema.field(0).type == wanted.type
+
+    def _convert(self, fields: Sequence[pa.Field], first: int, end: int) -> dict[str, pa.Array]:
+        """Gather or extract columns for the buffer's rows ``first`` to ``end``, and return them by source."""
+        arrays: dict[str, pa.Array] = {}
+        by_object: dict[str, list[Subcolumn]] = {}
+        for one in fields:
+            if (leaf := self._layout.subcolumns.get(one.name)) is None:
+                arrays[one.name] = self._buffer.column(one, first, end)
+            else:
+                by_object.setdefault(leaf.base, []).append(leaf)
+        for base, leaves in by_object.items():
+            objects = arrays[base] if base in arrays else self._buffer.column(self.schema.field(base), first, end)
+            arrays.update(zip((leaf.source for leaf in leaves), shred(objects, leaves), strict=True))
+        return arrays
+
+
+def _encode_column(column: pa.Field, array: pa.Array, cache: ColumnCache, key: object) -> StoredBlock:
+    """Return a block in memory that stores this one column."""
+    minimum, maximum = (None, None) if column.name == ID else value_bounds(listed_values(array))
+    chunk, data = encode(array, minimum, maximum)
+    sketch = b"" if column.name in SYSTEM_TYPES else build_sketch(array, chunk, data)
+    # Readers take an immutable buffer for a mapped file, whose memory they do not count.
+    stored = pa.py_buffer(bytearray(data))
+    chunk = msgspec.structs.replace(chunk, size=len(data), checksum=checksum_of(stored), sketch=sketch)
+    columns = StoredColumns(
+        stored, pa.schema([column]), path="the write buffer", cache=cache, key=key, has_sound_texts=True
+    )
+    return StoredBlock(columns, 0, len(array), [chunk])
+
+
+class BufferedSegment:
+    """One :class:`BufferedBlock`, with the methods that scans call on a ``Segment``."""
+
+    __slots__ = ("block", "blocks", "key", "rows", "starts")
+
+    vector_files: Final[Mapping[str, object]] = {}
+
+    def __init__(self, block: BufferedBlock) -> None:
+        self.block, self.blocks = block, (block,)
+        self.key = block.key
+        self.rows = block.row_count
+        self.starts = (0, block.row_count)
+
+    def statistics(self, source: str, layout: Layout) -> Sequence[BlockStatistics] | None:
+        """Return a column's min/max and NULL count for the one block, or None if the rows lack the column."""
+        return self.stored_statistics(source) if self.block.has(source) else None
+
+    def stored_statistics(self, source: str) -> list[BlockStatistics]:
+        """Return the min/max and NULL count for the one block, of a column that the rows have."""
+        chunk = self.block.chunk_metadata(source)
+        assert chunk is not None
+        return [BlockStatistics(chunk.minimum, chunk.maximum, chunk.null_count, self.rows)]
+
+    def bounds(self, source: str, layout: Layout) -> Bounds | None:
+        """Return a column's min/max and NULL count, deleted rows included, or None if they are unknown."""
+        blocks = self.statistics(source, layout)
+        return None if blocks is None else combine_bounds(blocks)
+
+    def matching_blocks(self, ranges: Iterable[ColumnRange], layout: Layout) -> Sequence[int]:
+        """Return the index of the block unless its statistics rule out the ranges."""
+        return (0,) if self.may_match(0, ranges, layout) else ()
+
+    def may_match(self, index: int, ranges: Iterable[ColumnRange], layout: Layout) -> bool:
+        """Return False if the statistics prove that no row is in all the ranges, otherwise True."""
+        known = ((self.statistics(wanted.source, layout), wanted) for wanted in ranges)
+        return all(blocks is None or may_match(blocks[index], wanted) for blocks, wanted in known)
+
+
+@dataclass(frozen=True, slots=True)
+class LiveRange:
+    """A range of buffered rows together with its deleted rows as of one refresh, like a ``LiveSegment``."""
+
+    segment: BufferedSegment
+    deletes: BitMap | None
+
+    @property
+    def deleted(self) -> int:
+        return 0 if self.deletes is None else len(self.deletes)
+
+    @property
+    def generation(self) -> int:
+        """Return a number that changes with ``deletes``, to which rows are only ever added."""
+        return self.deleted
+
+    @property
+    def live_count(self) -> int:
+        return self.segment.rows - self.deleted
+
+
+#: What a scan reads.
+SearchableSegment = LiveSegment | LiveRange
