@@ -129,7 +129,7 @@ class Bench:
             if shard.row_count() == 0:
                 for batch in event_batches(ROWS, columns=10):
                     check(not shard.write(batch).failures, "an insert of a new id was refused")
-                shard.refresh()
+                shard.build_segment()
                 # A node's background maintenance would run these merges.
                 while shard.merge():
                     pass

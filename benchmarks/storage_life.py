@@ -91,8 +91,8 @@ def merge(bench: Bench) -> Iterator[Figure]:
     for number, batch in enumerate(event_batches(_MERGE_ROWS)):
         shard.write(batch)
         if number % 10 == 9:
-            shard.refresh()
-    shard.refresh()
+            shard.build_segment()
+    shard.build_segment()
     before = shard.stats()
     check(len(before.segments) > 1, "nothing is left to merge")
     with one_core():

@@ -93,7 +93,10 @@ def shard_metrics(core: ShardCore) -> tuple[int, ...]:
 
 
 def measure_segments(core: ShardCore) -> tuple[int, int, int]:
-    """Return the number of live rows, the number of segments and their size in bytes, without waking the copy."""
+    """Return the number of live rows, the number of segments and their size in bytes, without waking the copy.
+
+    The refreshed rows of the write buffer count as one segment.
+    """
     state, rows, size = core.held, 0, 0
     if isinstance(state, IdleState):
         for segment in state.segments:
@@ -103,5 +106,6 @@ def measure_segments(core: ShardCore) -> tuple[int, int, int]:
         for live in state.segments:
             rows += live.live_count
             size += live.segment.size_bytes
-        rows += sum(live.live_count for live in state.ranges)
+        if state.ranges:
+            return rows + sum(live.live_count for live in state.ranges), len(state.segments) + 1, size
     return rows, len(state.segments), size

@@ -106,12 +106,12 @@ class Write:
     is_plain: bool
 
 
-Maintenance = Literal["sync", "refresh", "flush", "merge", "optimize", "expunge", "reopen", "term", "get"]
+Maintenance = Literal["sync", "build", "flush", "merge", "optimize", "expunge", "reopen", "term", "get"]
 Step = Write | Maintenance
 
 _MAINTENANCE: Final[tuple[Maintenance, ...]] = (
     *("sync",) * 9,
-    *("refresh",) * 5,
+    *("build",) * 5,
     *("flush",) * 4,
     *("merge",) * 3,
     "optimize",
@@ -142,7 +142,7 @@ def draw_steps(chance: random.Random, count: int, setup: Setup) -> list[Step]:
             steps.append(Write("index", chance.getrandbits(30), 1, is_plain=True))
             continue
         if setup.is_aligned:
-            steps.append(chance.choice(("flush", "flush", "sync", "refresh", "reopen")))
+            steps.append(chance.choice(("flush", "flush", "sync", "build", "reopen")))
             continue
         if chance.random() < 0.52:
             kind = chance.choices(("index", "insert", "delete"), (6, 3, 3))[0]
@@ -192,11 +192,16 @@ class Session:
         match step:
             case Write():
                 self._write(step)
+            case "sync" if ledger.count % 2 and not self.setup.has_text_index:
+                # A refresh syncs too, because a row that a scan has seen must survive. It writes no other file.
+                shard.refresh()
+                ledger.acknowledge()
+                self.check_scan(ledger.now)
             case "sync":
                 shard.sync()
                 ledger.acknowledge()
-            case "refresh":
-                shard.refresh()
+            case "build":
+                shard.build_segment()
             case "flush":
                 shard.flush()
                 ledger.acknowledge()
@@ -310,7 +315,7 @@ class Session:
         chance = random.Random(self.ledger.next_number * 1_000 + written_bytes)
         beside: list[Step] = [
             Write(chance.choice(("index", "delete")), chance.getrandbits(30), 2, is_plain=False),
-            chance.choice(("sync", "refresh", "flush")),
+            chance.choice(("sync", "build", "flush")),
         ]
         for step in beside[: chance.randrange(3)]:
             self.perform(step)

@@ -43,7 +43,14 @@ def sync(store: ShardStore, shard: Shard, position: int) -> None:
 def keep_busy(shard: Shard) -> None:
     try:
         while True:
-            for work in (shard.refresh, shard.merge, shard.refresh, shard.flush):
+            for work in (
+                shard.refresh,
+                shard.build_segment,
+                shard.merge,
+                shard.refresh,
+                shard.build_segment,
+                shard.flush,
+            ):
                 work()
                 threading.Event().wait(0.001)
     except ShardFailed:

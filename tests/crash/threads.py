@@ -185,13 +185,15 @@ class ThreadedRun:
 
 
 def _maintain(shard: Shard, is_over: threading.Event, chance: random.Random) -> None:
-    """Refresh, merge and flush at random until ``is_over`` is set."""
+    """Refresh, build segments, merge and flush at random until ``is_over`` is set."""
     while not is_over.is_set():
-        match chance.randrange(4):
+        match chance.randrange(5):
             case 0:
                 shard.flush()
             case 1:
                 shard.merge()
+            case 2:
+                shard.build_segment()
             case _:
                 shard.refresh()
         is_over.wait(chance.expovariate(500))

@@ -140,13 +140,13 @@ class Checker:
 
 
 def fill(databases: Sequence[Database], rows: Sequence[tuple[str, str]], names: Sequence[str]) -> None:
-    """Replace the contents of the tables with these rows, in two batches so that they span several segments."""
+    """Replace the contents of the tables with these rows, in three batches: two segments and the write buffer."""
     for database in databases:
         for name in names:
             database.do(f"DELETE FROM {name}")
             own = [row for table, row in rows if table == name]
-            for portion in (own[::2], own[1::2]):
-                if portion:
-                    database.do(f"INSERT INTO {name} VALUES {', '.join(portion)}")
-                    database.refresh(name)
+            for first in range(min(3, len(own))):
+                database.do(f"INSERT INTO {name} VALUES {', '.join(own[first::3])}")
+                if first < 2:
+                    database.build_segments(name)
         database.refresh(*names)

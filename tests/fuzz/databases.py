@@ -90,6 +90,10 @@ class Database:
         if self.is_ours:
             self.do(f"REFRESH TABLE {', '.join(names)}")
 
+    def build_segments(self, *names: str) -> None:
+        if self.is_ours:
+            self.do(f"OPTIMIZE TABLE {', '.join(names)} WITH (flush = false)")
+
 
 def comparable(value: Any) -> Any:
     """Normalize a value: drop numeric types, which PostgreSQL chooses differently, and round fractions

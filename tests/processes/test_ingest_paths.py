@@ -162,10 +162,11 @@ def test_objects_are_stored_and_refused_as_on_the_general_path(node: Node, seed:
             else:
                 values = ", ".join(["(?, ?)"] * count)
                 twins.ask(f"{insert}VALUES {values}", args=[value for row in rows for value in row])
-        # Reads by key come from the write buffer, and the scan from a segment.
+        # Reads by key come from the write buffer, and the scans from there and from a segment.
         buffered = twins.ask("SELECT id, o, o['k0'] FROM t WHERE id = ANY(?) ORDER BY id", args=[list(range(first))])
-        twins.ask("REFRESH TABLE t")
-        assert twins.ask("SELECT id, o, o['k0'] FROM t ORDER BY id")["rows"] == buffered["rows"] != []
+        for statement in ("REFRESH TABLE t", "OPTIMIZE TABLE t WITH (flush = false)"):
+            twins.ask(statement)
+            assert twins.ask("SELECT id, o, o['k0'] FROM t ORDER BY id")["rows"] == buffered["rows"] != []
         assert "error" not in twins.ask("SELECT _raw, o::TEXT FROM t ORDER BY id")
         assert "error" not in twins.ask("SHOW CREATE TABLE t")
         twins.ask("DROP TABLE t")

@@ -21,6 +21,9 @@ def test_optimize_merges_segments_and_frees_deleted_rows_on_all_nodes(cluster: C
         values = ", ".join(f"({i}, 'v')" for i in range(first, first + 100))
         node.sql(f"INSERT INTO optimized VALUES {values}")
         assert node.sql("REFRESH TABLE optimized")["rowcount"] == 1
+        buffered = "FROM sys.segments WHERE table_name = 'optimized' AND primary AND segment_name = '_buffer'"
+        assert _value(node, f"SELECT sum(num_docs) {buffered} AND memory > 0 AND size = 0 AND NOT committed") == 100
+        node.sql("OPTIMIZE TABLE optimized WITH (flush = false)")
     node.sql("DELETE FROM optimized WHERE id < 150")
     node.sql("REFRESH TABLE optimized")
     of_table = "FROM sys.segments WHERE table_name = 'optimized' AND primary"

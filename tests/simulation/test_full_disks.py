@@ -7,6 +7,7 @@ import errno
 import pytest
 import trio
 
+from cratepy import limits
 from cratepy.errors import DiskFull
 from cratepy.model.cluster.commands import DiskFilled
 from cratepy.model.cluster.table_health import table_health
@@ -45,7 +46,11 @@ def _read_health(node: Process) -> str:
 
 
 @pytest.mark.parametrize("is_searched", [True, False])
-def test_a_replica_that_cannot_refresh_is_out_of_service_until_there_is_space(is_searched: bool) -> None:
+def test_a_replica_that_cannot_refresh_is_out_of_service_until_there_is_space(
+    is_searched: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "REFRESHED_BUFFER_ROWS_MAX", 0)  # Every refresh needs a segment.
+
     async def script(world: World) -> None:
         primary, replica, _ = await _create_table(world, replicas=2)
         _fill_disk(replica)
@@ -63,6 +68,18 @@ def test_a_replica_that_cannot_refresh_is_out_of_service_until_there_is_space(is
         await replica.cluster.submit(DiskFilled(replica.cluster.node_id, ""))
         await wait_all_started(world)
         assert await replica.sql(COUNT) == [(3,)]
+
+    run_scenario(script)
+
+
+def test_a_refresh_of_a_few_rows_needs_no_disk_space() -> None:
+    async def script(world: World) -> None:
+        nodes = await _create_table(world, replicas=2)
+        for node in nodes:
+            _fill_disk(node)
+        await nodes[0].sql("REFRESH TABLE t")
+        assert [await node.sql(COUNT) for node in nodes] == [[(3,)]] * 3
+        assert _read_health(nodes[0]) == "GREEN"
 
     run_scenario(script)
 

@@ -46,7 +46,8 @@ async def change_columns(node: LocalNode, **fields: Any) -> None:
     await node.cluster.submit(ChangeTable(definition=msgspec.structs.replace(table, columns=tuple(columns))))
 
 
-def test_stored_and_cached_integers_are_read_as_doubles_before_and_after_a_merge(tmp_path: Path) -> None:
+@pytest.mark.parametrize("publish", ["REFRESH TABLE t", "OPTIMIZE TABLE t"])
+def test_stored_and_cached_integers_are_read_as_doubles_before_and_after_a_merge(tmp_path: Path, publish: str) -> None:
     async def check(node: LocalNode, count: int) -> None:
         # repr distinguishes 1.0 from 1.
         for key in (1, 2):
@@ -64,7 +65,7 @@ def test_stored_and_cached_integers_are_read_as_doubles_before_and_after_a_merge
         await create_table(node)
         await node.sql(f"INSERT INTO t {ROW.format(1, 1)}")
         await node.sql("INSERT INTO t (id, n, a, o) SELECT g, 7, [7], {k = 7} FROM generate_series(4, 3003) g")
-        await node.sql("REFRESH TABLE t")
+        await node.sql(publish)
         await node.sql(f"INSERT INTO t {ROW.format(2, 2)}")
         for query in ("FROM t WHERE id <= 3", "FROM t WHERE id IN (1, 2)", "FROM t WHERE n = 7 AND o['k'] = 7"):
             await node.sql(f"SELECT {PLACES} {query}")

@@ -109,14 +109,14 @@ def test_scans_and_gets_keep_working_while_a_refresh_finds_the_disk_full() -> No
     disk = SimulatedDisk()
     shard = open_shard(DIRECTORY, files=disk)
     shard.write(insert({f"k{i}": (i, "x" * 50) for i in range(50)}))
-    shard.refresh()
+    shard.build_segment()
     names = disk.names(DIRECTORY)
     shard.write(insert({"new": (50, "y")}))
     shard.write(delete("k0"))
     disk.quota = disk.used() + 100
     for _ in range(3):
         with pytest.raises(DiskFull):
-            shard.refresh()
+            shard.build_segment()
         assert shard.failure is None
         assert shard.is_maintenance_deferred
         assert disk.names(DIRECTORY) == names, "half-written files are removed"
@@ -130,7 +130,7 @@ def test_scans_and_gets_keep_working_while_a_refresh_finds_the_disk_full() -> No
         shard.flush()
     assert shard.get(["new", "k1"], ["c1", "_version"]) == [(51, 2), (-1, 2)]
     disk.quota = None
-    assert shard.refresh()
+    assert shard.build_segment()
     expected = [*((f"k{i}", i) for i in range(2, 50)), ("new", 51), ("k1", -1)]
     assert scanned(shard, ("_id", "c1")) == expected
     shard.flush()
@@ -156,7 +156,7 @@ def test_a_merge_on_a_full_disk_leaves_the_segments_unchanged() -> None:
     shard = open_shard(DIRECTORY, files=disk)
     for number in range(limits.MERGE_SEGMENTS):
         shard.write(insert({f"k{number}": (number, "x" * 500)}))
-        shard.refresh()
+        shard.build_segment()
     names = disk.names(DIRECTORY)
     disk.quota, disk.is_quota_shown = disk.used() + 1_000, False
     with pytest.raises(DiskFull):
@@ -174,7 +174,7 @@ def test_a_merge_leaves_the_space_that_a_refresh_needs() -> None:
     shard = open_shard(DIRECTORY, files=disk)
     for number in range(limits.MERGE_SEGMENTS):
         shard.write(insert({f"k{number}": (number, "x" * 100_000)}))
-        shard.refresh()
+        shard.build_segment()
     shard.flush()
     shard.write(insert({"new": (-1, "y" * 300_000)}))
     # There is space for a merge but for nothing after it.
@@ -198,7 +198,7 @@ def test_small_segments_are_merged_on_a_nearly_full_disk() -> None:
     shard = open_shard(DIRECTORY, files=disk)
     for number in range(limits.MERGE_SEGMENTS):
         shard.write(insert({f"k{number}": (number, "x")}))
-        shard.refresh()
+        shard.build_segment()
     disk.quota, disk.total = disk.used() + 100_000, 1 << 40
     assert shard.merge()
     assert shard.segment_count == 1
@@ -209,7 +209,7 @@ def test_a_merge_with_a_text_index_needs_extra_space_to_build_the_index() -> Non
     shard = open_shard(DIRECTORY, files=disk, definition=fulltext())
     for number in range(limits.MERGE_SEGMENTS):
         shard.write(insert({f"k{number}": (number, "a word and another " * 2_000)}))
-        shard.refresh()
+        shard.build_segment()
     written = sum(segment.size_bytes for segment in shard.stats().segments)
     disk.quota = disk.used() + written * 3 // 2
     assert not shard.merge()
@@ -221,9 +221,9 @@ def test_a_fully_deleted_segment_is_removed_even_on_a_full_disk() -> None:
     disk = SimulatedDisk()
     shard = open_shard(DIRECTORY, files=disk)
     shard.write(insert({"a": (1, "x")}))
-    shard.refresh()
+    shard.build_segment()
     shard.write(delete("a"))
-    shard.refresh()
+    shard.build_segment()
     disk.quota = disk.used()
     assert shard.merge()
     assert shard.segment_count == 0
@@ -238,7 +238,7 @@ def test_a_shard_opens_and_serves_gets_on_a_full_disk() -> None:
     again = open_shard(DIRECTORY, files=disk, create=False)
     assert again.get(["k7"], ["c1"]) == [(7,)]
     disk.quota = None
-    again.refresh()
+    again.build_segment()
     assert again.row_count() == 50
 
 
@@ -261,7 +261,7 @@ def test_replayed_large_batches_are_found_by_id_on_a_full_disk() -> None:
     assert sum(row is not None for row in many) == 3_000
     assert all(many[key] == (None if value is None else (value,)) for key, value in wanted.items())
     disk.quota = None
-    again.refresh()
+    again.build_segment()
     assert again.row_count() == 3_000
 
 
@@ -303,7 +303,7 @@ def _work(shard: Shard, now: dict[str, int], chance: random.Random, steps: int) 
                     shard.write(delete(key))
                     now.pop(key, None)
                 case "refresh":
-                    shard.refresh()
+                    shard.build_segment()
                 case "flush":
                     shard.flush()
                 case "merge":
@@ -376,7 +376,7 @@ def test_a_real_file_system_that_is_full_refuses_and_recovers(small_disk: Path) 
             written += 1
     assert written > 10
     with pytest.raises(DiskFull):
-        shard.refresh()
+        shard.build_segment()
     assert shard.failure is None
     assert shard.get(["k0", f"k{written}"], ["c1"]) == [(0,), None]
     ballast.unlink()

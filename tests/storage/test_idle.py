@@ -24,7 +24,7 @@ def _open_idle(path: Path) -> tuple[ShardStore, Shard]:
     store = ShardStore(path, clock=FakeClock())
     shard = store.open_shard(table(), 0, "a", primary_term=1, create=True)
     shard.write(insert({f"k{n}": (n, "x") for n in range(20)}))
-    shard.refresh()
+    shard.build_segment()
     shard.write(delete("k0"))
     assert not shard.make_idle(), "its translog has operations"
     shard.flush()
@@ -43,7 +43,7 @@ def _files_in_use(path: Path) -> list[str]:
 
 def test_an_idle_copy_holds_no_file_and_housekeeping_leaves_it_idle(tmp_path: Path) -> None:
     store, shard = _open_idle(tmp_path)
-    assert (shard.row_count(), shard.refresh(), shard.scrub() > 0) == (19, False, True)
+    assert (shard.row_count(), shard.build_segment(), shard.scrub() > 0) == (19, False, True)
     shard.flush()
     shard.metrics()
     shard.replication.pin_files()

@@ -66,7 +66,7 @@ def test_a_batch_with_invalid_utf8_is_not_logged(tmp_path: Path, count: int) -> 
         with pytest.raises(NotUtf8, match=r"Column c2 of row \d+ of the batch: byte . \(0x(e9|c3)\) is not UTF-8"):
             shard.write(WriteBatch(kind="insert", ids=ids, rows=batch, primary_term=1))
     assert shard.position == position
-    assert shard.refresh()
+    assert shard.build_segment()
     assert scanned(shard) == [("old", 1, "x")]
     shard.close()
 
@@ -85,7 +85,7 @@ def test_lists_of_strings_are_validated_too(tmp_path: Path) -> None:
 def test_half_of_a_surrogate_pair_is_refused_in_values_and_in_ids(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"a segment to look into": (0, "")}))
-    shard.refresh()
+    shard.build_segment()
     schema = rows([], COLUMNS).schema
     writes = [
         ("a", TupleRow(schema, (1, "x\ud800"))),

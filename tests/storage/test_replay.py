@@ -107,5 +107,5 @@ def test_a_full_disk_in_the_background_refresh_does_not_prevent_opening(
     ids = sorted(rows)
     assert shard.get(ids, ["c1", "c2"]) == [rows[row_id] for row_id in ids]
     monkeypatch.undo()
-    assert shard.refresh()
+    assert shard.build_segment()
     assert scanned(shard) == [(row_id, *row) for row_id, row in rows.items()]

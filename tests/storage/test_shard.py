@@ -34,7 +34,7 @@ from tests.storage.simulated_disk import SimulatedDisk
 def test_an_insert_of_an_existing_id_is_refused_wherever_the_id_is(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"in-segment": (1, "a")}))
-    shard.refresh()
+    shard.build_segment()
     shard.write(insert({"in-buffer": (2, "b")}))
     result = shard.write(insert({"in-buffer": (3, "c"), "new": (4, "d"), "in-segment": (5, "e")}))
     assert list(result.failures) == [(0, "duplicate"), (2, "duplicate")]
@@ -48,7 +48,7 @@ def test_an_id_that_repeats_within_an_insert_batch_is_a_duplicate(tmp_path: Path
     assert list(shard.write(batch).failures) == [(2, "duplicate")]
     index = WriteBatch(kind="index", ids=["a", "a"], rows=rows([(7, ""), (8, "")]), primary_term=1)
     assert list(shard.write(index).versions) == [2, 3]
-    shard.refresh()
+    shard.build_segment()
     assert scanned(shard, ("_id", "c1", "_version")) == [("b", 2, 1), ("a", 8, 3)]
 
 
@@ -64,7 +64,7 @@ def test_sequence_numbers_are_consecutive_over_written_rows_only(tmp_path: Path)
 def test_a_write_that_expects_another_sequence_number_is_a_conflict(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"a": (1, "")}))
-    shard.refresh()
+    shard.build_segment()
     result = shard.write(insert({"a": (2, ""), "z": (3, "")}, kind="index", expected=[(5, 1), (0, 1)]))
     assert list(result.failures) == [(0, "conflict"), (1, "missing")]
     assert not shard.write(insert({"a": (2, "")}, kind="index", expected=[(0, 1)])).failures
@@ -78,20 +78,20 @@ def test_a_get_sees_every_write_immediately_and_a_scan_only_refreshed_ones(tmp_p
     assert shard.get(["a", "no"], ["c1", "c2", "_version", "_id"]) == [(1, "x", 1, "a"), None]
     assert scanned(shard) == []
     assert shard.row_count() == 0
-    assert shard.refresh()
-    assert not shard.refresh()
+    assert shard.build_segment()
+    assert not shard.build_segment()
     assert scanned(shard) == [("a", 1, "x")]
 
 
 def test_an_update_is_seen_by_scans_as_one_change(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"a": (1, "old"), "b": (2, "b")}))
-    shard.refresh()
+    shard.build_segment()
     shard.write(insert({"a": (1, "new")}, kind="index"))
     shard.write(delete("b"))
     assert scanned(shard) == [("a", 1, "old"), ("b", 2, "b")]
     assert shard.get(["a", "b"], ["c2", "_version"]) == [("new", 2), None]
-    shard.refresh()
+    shard.build_segment()
     assert scanned(shard) == [("a", 1, "new")]
     assert shard.row_count() == 1
 
@@ -99,22 +99,22 @@ def test_an_update_is_seen_by_scans_as_one_change(tmp_path: Path) -> None:
 def test_a_deleted_id_can_be_inserted_again_at_version_one(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"a": (1, "")}))
-    shard.refresh()
+    shard.build_segment()
     shard.write(delete("a"))
     assert list(shard.write(delete("a")).failures) == [(0, "missing")]
     assert list(shard.write(insert({"a": (2, "")})).versions) == [1]
-    shard.refresh()
+    shard.build_segment()
     assert scanned(shard, ("_id", "c1")) == [("a", 2)]
 
 
 def test_scanned_batches_are_unaffected_by_later_writes(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({f"k{i}": (i, f"t{i}") for i in range(100)}))
-    shard.refresh()
+    shard.build_segment()
     before = shard.scan(["c1", "c2"])
     expected = [batch.to_pylist() for batch in before]
     shard.write(delete(*[f"k{i}" for i in range(100)]))
-    shard.refresh()
+    shard.build_segment()
     shard.flush()
     assert [batch.to_pylist() for batch in before] == expected
     assert shard.scan(["c1"]) == []
@@ -137,7 +137,7 @@ def test_a_flush_removes_the_translog_and_the_shard_reopens_without_it(tmp_path:
     shard = open_shard(tmp_path / "s")
     for i in range(30):
         shard.write(insert({f"k{i}": (i, "x" * 100)}))
-        shard.refresh()
+        shard.build_segment()
     shard.write(delete("k3"))
     shard.optimize()
     shard.flush()
@@ -159,7 +159,7 @@ def test_merging_preserves_row_order_and_interleaved_deletes(tmp_path: Path) -> 
         shard.write(insert({f"k{i}": (i, None if i % 3 else str(i))}))
         if i % 7 == 0:
             shard.write(delete(f"k{i // 2}"))
-        shard.refresh()
+        shard.build_segment()
     deleted = {i // 2 for i in range(100) if i % 7 == 0}
     assert [row[1] for row in scanned(shard)] == [i for i in range(100) if i not in deleted]
     assert shard.stats().merge_count > 0
@@ -170,7 +170,7 @@ def test_merging_preserves_row_order_and_interleaved_deletes(tmp_path: Path) -> 
 def test_a_column_added_later_is_null_in_older_rows(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"a": (1, "x")}))
-    shard.refresh()
+    shard.build_segment()
     shard.write(insert({"b": (2, "y")}))
     with pytest.raises(StaleRouting):
         shard.scan(["c3"])
@@ -178,7 +178,7 @@ def test_a_column_added_later_is_null_in_older_rows(tmp_path: Path) -> None:
     shard.update_definition(table(wider, version=2))
     shard.write(WriteBatch(kind="insert", ids=["c"], rows=rows([(3, "z", 1.5)], wider), primary_term=1))
     assert shard.get(["a", "b", "c"], ["c3", "c1"]) == [(None, 1), (None, 2), (1.5, 3)]
-    shard.refresh()
+    shard.build_segment()
     assert scanned(shard, ("_id", "c3")) == [("a", None), ("b", None), ("c", 1.5)]
     shard.close()
     again = open_shard(tmp_path / "s", definition=table(wider, version=2), create=False)
@@ -242,7 +242,7 @@ def test_a_value_of_every_type_is_the_same_from_buffer_segment_and_scan(tmp_path
     assert batch.column(0).type == arrow_type(data_type)
     assert from_arrow(batch.column(0), data_type) == values
     shard.write(delete("k0"))
-    shard.refresh()
+    shard.build_segment()
     (batch,) = shard.scan(["c1"])
     batch.validate(full=True)
     assert from_arrow(batch.column(0), data_type) == values[1:]
@@ -252,7 +252,7 @@ def test_documents_hold_the_columns_that_are_not_null(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"a": (1, None), "b": (2, "x")}))
     assert shard.get(["a", "b"], ["_doc"]) == [({"n": 1},), ({"n": 2, "t": "x"},)]
-    shard.refresh()
+    shard.build_segment()
     assert shard.get(["b"], ["_doc", "_raw", "_uid"]) == [({"n": 2, "t": "x"}, '{"n":2,"t":"x"}', "b")]
     assert scanned(shard, ("_raw", "_docid")) == [('{"n":1}', 0), ('{"n":2,"t":"x"}', 1)]
 
@@ -260,7 +260,7 @@ def test_documents_hold_the_columns_that_are_not_null(tmp_path: Path) -> None:
 def test_a_scan_without_columns_returns_the_row_count(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({f"k{i}": (i, "") for i in range(5)}))
-    shard.refresh()
+    shard.build_segment()
     assert [(batch.num_rows, batch.num_columns) for batch in shard.scan([])] == [(5, 0)]
 
 
@@ -290,9 +290,9 @@ def test_a_translog_above_its_threshold_is_flushed(tmp_path: Path) -> None:
 def test_bounds_of_a_column_come_from_statistics(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s")
     shard.write(insert({"a": (5, "m"), "b": (-3, None)}))
-    shard.refresh()
+    shard.build_segment()
     shard.write(insert({"c": (9, "z" * 100)}))
-    shard.refresh()
+    shard.build_segment()
     bounds = shard.bounds("c1")
     assert bounds is not None
     assert (bounds.minimum, bounds.maximum, bounds.null_count, bounds.rows) == (-3, 9, 0, 3)
@@ -336,7 +336,7 @@ def test_many_single_row_writes_read_the_same_as_one_batch(tmp_path: Path) -> No
             shard.write(insert({f"b{i}-{j}": (j, "") for j in range(40)}))
     keys = [f"k{i}" for i in range(1_100)]
     assert shard.get(keys, ["c1", "c2"]) == [(i, f"t{i}") for i in range(1_100)]
-    shard.refresh()
+    shard.build_segment()
     assert [row for row in scanned(shard) if row[0][0] == "k"] == [(f"k{i}", i, f"t{i}") for i in range(1_100)]
 
 
@@ -347,5 +347,5 @@ def test_a_column_that_is_dropped_and_added_again_is_a_new_column(tmp_path: Path
     columns = (changed.columns[0], ColumnDefinition(oid=9, name="t", type=TEXT))
     shard.update_definition(type(changed)(name=changed.name, uuid=changed.uuid, oid=1, columns=columns, version=2))
     assert shard.get(["a"], ["c9", "c1"]) == [(None, 1)]
-    shard.refresh()
+    shard.build_segment()
     assert scanned(shard, ("_id", "c9")) == [("a", None)]

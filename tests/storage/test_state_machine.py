@@ -135,10 +135,15 @@ class ShardMachine(RuleBasedStateMachine):
         self.shard.refresh()
         self.visible = dict(self.now)
 
+    @rule()
+    def build_segment(self) -> None:
+        self.shard.build_segment()
+        self.visible = dict(self.now)
+
     @rule(writes=st.lists(st.tuples(IDS, VALUES), max_size=4), is_refreshed=st.booleans())
     def merge(self, writes: list[tuple[str, tuple[int | None, str | None]]], is_refreshed: bool) -> None:
         """Merge, with writes and refreshes happening while the new segment is written."""
-        self.shard.refresh()
+        self.shard.build_segment()
         self.visible = dict(self.now)
 
         def meanwhile(_: int) -> None:

@@ -112,7 +112,7 @@ def test_a_removed_table_leaves_nothing(tmp_path: Path) -> None:
     store = ShardStore(tmp_path, clock=FakeClock())
     shard = store.open_shard(table(), 0, "a", primary_term=1, create=True)
     shard.write(insert({"a": (1, "x")}))
-    shard.refresh()
+    shard.build_segment()
     batches = shard.scan(["c2"])
     assert store.table_uuids_on_disk() == ["table-1"]
     store.remove_table("table-1")
@@ -144,7 +144,7 @@ def test_buffered_bytes_count_every_shard_and_fall_with_refresh(tmp_path: Path) 
         shard.write(insert({f"k{i}": (i, "x" * 100) for i in range(100)}))
     assert store.buffered_bytes > 3 * 100 * 100
     for shard in shards:
-        shard.refresh()
+        shard.build_segment()
     assert store.buffered_bytes == 0
     assert sum(shard.buffer_bytes_max for shard in shards) <= limits.WRITE_BUFFER_BYTES_MAX
     store.close()
@@ -177,7 +177,7 @@ def test_concurrent_writers_readers_and_maintenance_keep_every_row_exactly_once(
 
     def maintain() -> None:
         while not is_over.is_set():
-            shard.refresh()
+            shard.build_segment()
             shard.flush()
 
     def read() -> None:
@@ -197,7 +197,7 @@ def test_concurrent_writers_readers_and_maintenance_keep_every_row_exactly_once(
         thread.join()
     sys.setswitchinterval(interval)
     assert not problems, problems
-    shard.refresh()
+    shard.build_segment()
     expected = {f"{w}-{i}": (-i if i % 3 == 0 else i) for w in range(3) for i in range(60)}
     found = {row[0]: row[1] for row in scanned(shard)}
     assert {key: value for key, value in found.items() if not key.startswith("same")} == expected

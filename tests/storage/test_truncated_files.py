@@ -32,7 +32,7 @@ def test_a_truncated_file_fails_only_its_own_copy(tmp_path: Path, read: Callable
     for shard in shards:
         for half in range(2):
             shard.write(insert({f"k{i}": (i * 0x1234567, f"{i * i}" * 20) for i in range(half, 3_000, 2)}))
-            shard.refresh()
+            shard.build_segment()
         assert shard.get(["k1"], ["c1"]) == [(0x1234567,)]
     (cut, *_) = (tmp_path / "a").rglob(file)
     os.truncate(cut, 4_096)
@@ -58,7 +58,7 @@ def test_row_count_does_not_touch_any_file(tmp_path: Path) -> None:
     clock, files = FakeClock(), Watched()
     shard = open_shard(tmp_path, clock=clock, files=files)
     shard.write(insert({"k1": (1, "x")}))
-    shard.refresh()
+    shard.build_segment()
     clock.advance(2 * limits.FILE_SIZES_FRESH_S)
     before = files.looks
     assert shard.row_count() == 1

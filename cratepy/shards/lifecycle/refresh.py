@@ -8,7 +8,8 @@ general/refresh, sql/statements/create-table "WITH"):
   not set it, a shard that was not searched for ``limits.SEARCH_IDLE_S`` is left alone, and the next search refreshes it
   first. Replicas are refreshed when their primary was, so that queries see the same rows on every copy.
 - A shard above its quota of the write buffer builds a segment in any case. The quotas shrink when further shards open,
-  so this also happens to shards that are no longer written.
+  so this also happens to shards that are no longer written. With so many shards that their least quotas add up to too
+  much, the largest buffers are built.
 - ``translog.flush_threshold_size`` (512 MB): flush above this size, even if refreshing is off. A shard without writes
   for ``limits.SHARD_INACTIVE_S`` is flushed so that a restart has little to replay. A shard whose write found the disk
   full is flushed to free its translog's space.
@@ -27,6 +28,7 @@ import math
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import field
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -51,6 +53,9 @@ _TICK_S_MIN: Final = 0.05
 _TICK_S_MAX: Final = 1.0
 #: The check interval for a replica that is being searched and written to, which is refreshed when its primary was.
 _REPLICA_TICK_S: Final = 0.2
+#: The shares of the node's memory for write buffers above which the largest become segments, and down to which.
+_PRESSURE_SHARE: Final = 0.7
+_RELIEVED_SHARE: Final = 0.6
 
 
 def duration_ms(settings: Mapping[str, SettingValue], name: str, default: float) -> float:
@@ -104,7 +109,9 @@ class Schedule:
     It does no I/O, and uses only the shards' properties and its own timestamps.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, buffered_bytes_max: int = limits.WRITE_BUFFER_BYTES_MAX) -> None:
+        """Create the schedule of a node whose writers wait when all write buffers exceed ``buffered_bytes_max``."""
+        self._buffered_bytes_max = buffered_bytes_max
         self._seen: dict[int, _ShardTimes] = {}
 
     def find_due_work(self, shards: Sequence[Shard], now: float) -> tuple[DueWork, float]:
@@ -141,7 +148,22 @@ class Schedule:
                 and not shard.wants_merge
                 and not shard.is_unflushed
             )
+        self._relieve_memory(shards, due)
         return due, max(wait_s, _TICK_S_MIN)
+
+    def _relieve_memory(self, shards: Sequence[Shard], due: DueWork) -> None:
+        """Have the largest buffers built if the node's memory for them is nearly used up, before writers must wait."""
+        chosen = set(map(id, due.build))
+        sizes = [(shard.buffered_bytes, shard) for shard in shards if id(shard) not in chosen]
+        total = sum(size for size, _ in sizes)
+        if total <= _PRESSURE_SHARE * self._buffered_bytes_max:
+            return
+        for size, shard in sorted(sizes, key=itemgetter(0), reverse=True):
+            if total <= _RELIEVED_SHARE * self._buffered_bytes_max or not size:
+                return
+            if id(shard) in self._seen and not shard.is_maintenance_deferred:
+                due.build.append(shard)
+                total -= size
 
     def _check_shard(self, shard: Shard, seen: _ShardTimes, now: float, due: DueWork, *, inactive_s: float) -> float:
         """Add the shard to the lists of ``due`` that apply, and return the seconds until it should be checked again."""
@@ -204,7 +226,7 @@ class Refresher:
 
     async def run(self) -> None:
         """Start the refreshes, flushes, merges and translog syncs that are due, until cancelled."""
-        schedule = Schedule()
+        schedule = Schedule(self._store.buffered_bytes_max)
         async with trio.open_nursery() as nursery:
             while True:
                 shards = self._store.active_shards()

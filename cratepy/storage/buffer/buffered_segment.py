@@ -28,6 +28,7 @@ from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.dictionary_arrays import concatenate, listed_values
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.storage.segment.encoding import ColumnChunk, encode
+from cratepy.storage.segment.runs import locate_runs
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.sketches import build_sketch
@@ -211,6 +212,7 @@ class BufferedSegment:
 
     __slots__ = ("block", "blocks", "key", "rows", "starts")
 
+    runs: Final = locate_runs((), 1)
     vector_files: Final[Mapping[str, object]] = {}
 
     def __init__(self, block: BufferedBlock) -> None:

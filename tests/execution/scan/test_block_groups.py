@@ -29,7 +29,7 @@ STEP = Aggregation(
 def _block(directory: Path, rows: Sequence[tuple[int, str]]) -> BlockRows:
     shard = open_shard(directory)
     shard.write(insert({str(number): row for number, row in enumerate(rows)}))
-    shard.refresh()
+    shard.build_segment()
     (block,) = shard.blocks()
     return BlockRows(block, COLUMNS, arrow_schema(COLUMNS), 0)
 

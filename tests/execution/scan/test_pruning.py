@@ -98,9 +98,9 @@ def shards(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Shard]]:
             ids = [f"{segment}-{i}" for i in range(len(columns[0]))]
             batch = pa.RecordBatch.from_arrays(arrays, names=list(SOURCES))
             shard.write(WriteBatch(kind="index", ids=ids, rows=batch, primary_term=1))
-            shard.refresh()
+            shard.build_segment()
         shard.write(WriteBatch(kind="delete", ids=["0-0", "2-3"], rows=None, primary_term=1))
-        shard.refresh()
+        shard.build_segment()
         opened.append(shard)
     yield opened
     for shard in opened:

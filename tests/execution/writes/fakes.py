@@ -343,11 +343,11 @@ class Cluster:
         return self.shared.state.tables[self.uuid].definition
 
     def rows(self, sources: Sequence[str] = ("c1", "c2", "c3")) -> list[tuple[Any, ...]]:
-        """Refresh the table and return all its rows, sorted by ``repr``."""
+        """Build segments of the buffered rows, and return all rows of the table, sorted by ``repr``."""
         found: list[tuple[Any, ...]] = []
         for node in self.nodes:
             for shard in node.store.shards():
-                shard.refresh()
+                shard.build_segment()
                 for batch in shard.scan(sources):
                     found.extend(zip(*(column.to_pylist() for column in batch.columns), strict=True))
         return sorted(found, key=repr)

@@ -617,7 +617,7 @@ def test_arrays_and_objects_of_a_big_bulk_are_read_from_buffer_and_segment(tmp_p
                 mine = [i for i in range(count) if shard_of(str(i), cluster.definition) == shard.shard]
                 written = [tuple(rows[i]) for i in mine]
                 assert shard.get(list(map(str, mine)), ["c1", "c2", "c3", "c4"]) == written
-                shard.refresh()
+                shard.build_segment()
                 assert shard.get(list(map(str, mine)), ["c1", "c2", "c3", "c4"]) == written
                 found += mine
             assert sorted(found) == list(range(count))

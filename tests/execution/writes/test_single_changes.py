@@ -187,7 +187,7 @@ def test_the_fast_path_handles_existing_and_missing_rows(tmp_path: Path, ways: F
             change = update(by_key(Parameter(0, INTEGER)), ("a", Parameter(1, TEXT)), ("n", literal(7, BIGINT)))
             assert (await writes.update(change, context(1, "x"))).rowcount == 1
             assert (await writes.update(change, context(99, "x"))).rowcount == 0
-            cluster.rows()  # refreshes: row 2 is changed in a segment
+            cluster.rows()  # builds segments: row 2 is changed in a segment
             assert (await writes.update(change, context(2, None))).rowcount == 1
             removal = delete(by_key(Parameter(0, INTEGER)))
             assert (await writes.delete(removal, context(0))).rowcount == 1

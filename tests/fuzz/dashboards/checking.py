@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 import random
+import zlib
 from collections import Counter
 from collections.abc import Iterable
 from typing import Final
@@ -138,11 +139,13 @@ class DashboardChecker:
         self._number = number
 
     def _write(self, statements: Iterable[str]) -> None:
-        """Run the statements in cratepy and in PostgreSQL, and make the rows of each visible."""
+        """Run the statements in cratepy and in PostgreSQL, and make the rows of each visible, half in segments."""
         for statement in statements:
             text = written_for(statement, is_ours=True)
             self._history.append(f"{text[:_SHOWN_CHARS]} …" if len(text) > _SHOWN_CHARS else f"{text};")
             self.writer.do(statement)
+            if zlib.crc32(text.encode()) % 2:
+                self.writer.build_segments(*NAMES)
             self.writer.refresh(*NAMES)
             if self.postgres:
                 self.postgres.do(statement)

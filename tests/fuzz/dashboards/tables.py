@@ -158,7 +158,7 @@ class Tables:
         yield f"CREATE TABLE hosts ({hosts}) CLUSTERED BY (name) INTO {shards} SHARDS WITH ({settings})"
 
     def load(self) -> Iterator[str]:
-        """Yield the statements that write the first rows. The caller refreshes after each, which ends a segment."""
+        """Yield the statements that write the first rows. The caller refreshes after each, and may end a segment."""
         chance, rows = self.chance, list(self.rows)
         if chance.random() < 0.25:
             chance.shuffle(rows)

@@ -28,6 +28,7 @@ class Shard:
     settings: dict[str, SettingValue] = field(default_factory=dict)
     buffered_bytes: int = 1
     buffer_bytes_max: int = 100
+    is_refreshed: bool = False
     translog_bytes: int = 0
     flush_bytes: int = 100
     failure: str | None = None
@@ -46,6 +47,10 @@ class Shard:
     used_at: float = 0.0
     position: int = 10
     synced_position: int = 10
+
+    @property
+    def has_unrefreshed_changes(self) -> bool:
+        return self.buffered_bytes > 0 and not self.is_refreshed
 
     @property
     def definition(self) -> TableDefinition:
@@ -70,13 +75,22 @@ def rounds(what: str, shard: Shard, times: list[float]) -> list[float]:
 def test_a_written_shard_is_refreshed_every_interval() -> None:
     assert rounds("refresh", Shard(), [0.0, 0.5, 1.0, 1.5, 2.1, 3.0]) == [1.0, 2.1]
     assert rounds("refresh", Shard({"refresh_interval": 200}), [0.0, 0.1, 0.2, 0.3, 0.4]) == [0.2, 0.4]
+    assert rounds("refresh", Shard(is_refreshed=True), [0.0, 1.0, 2.0]) == []
+
+
+def test_the_largest_buffers_become_segments_before_writers_have_to_wait() -> None:
+    shards: list[Any] = [Shard(buffered_bytes=size) for size in (60, 90, 50, 80, 70, 0)]
+    assert not Schedule(520).find_due_work(shards, 0.0)[0].build
+    assert Schedule(400).find_due_work(shards, 0.0)[0].build == [shards[1], shards[3]]
+    shards[1].is_maintenance_deferred, shards[3].failure = True, "broken"
+    assert Schedule(400).find_due_work(shards, 0.0)[0].build == [shards[4], shards[0]]
 
 
 @pytest.mark.parametrize("is_replica", [False, True])
-def test_a_shard_above_its_quota_is_refreshed_although_nobody_searches_it(is_replica: bool) -> None:
+def test_a_shard_above_its_quota_builds_a_segment_although_nobody_searches_it(is_replica: bool) -> None:
     shard = Shard(is_search_idle=True, was_searched_recently=False, is_replica=is_replica, buffered_bytes=100)
-    assert rounds("refresh", shard, [0.0, 1.0]) == []
-    assert rounds("refresh", dataclasses.replace(shard, buffer_bytes_max=99), [0.0]) == [0.0]
+    assert rounds("refresh", shard, [0.0, 1.0]) == rounds("build", shard, [0.0, 1.0]) == []
+    assert rounds("build", dataclasses.replace(shard, buffer_bytes_max=99), [0.0]) == [0.0]
 
 
 def test_a_shard_without_writes_is_due_for_nothing_but_becoming_idle() -> None:
@@ -186,6 +200,7 @@ def rows(first: int, count: int) -> WriteBatch:
 
 def test_the_loop_refreshes_syncs_and_merges(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MERGE_SMALL_BYTES_MAX", 1)  # every merge counts as large
+    monkeypatch.setattr(limits, "REFRESHED_BUFFER_ROWS_MAX", 15)  # every second refresh builds a segment
     definition = msgspec.structs.replace(
         table_definition(), settings={"refresh_interval": 50, "translog.sync_interval": 100}
     )

@@ -249,7 +249,7 @@ def test_a_shard_without_free_descriptors_defers_maintenance_and_loses_nothing(
 ) -> None:
     shard = open_shard(tmp_path / "shard", files=RealFileSystem())
     shard.write(insert({"a": (1, "x")}))
-    for attempt in (shard.refresh, shard.flush, shard.refresh):
+    for attempt in (shard.build_segment, shard.flush, shard.refresh):
         descriptors(10**9)
         with pytest.raises(DiskFull, match="Too many open files"):
             attempt()

@@ -23,7 +23,7 @@ FLOATS = (0.0, -0.0, math.nan, math.inf, 1.5, -2.25)
 
 def write(shard: Shard, values: dict[str, tuple[object, ...]]) -> None:
     shard.write(WriteBatch(kind="index", ids=list(values), rows=rows(list(values.values()), COLUMNS), primary_term=1))
-    shard.refresh()
+    shard.build_segment()
 
 
 def encodings(shard: Shard, source: str) -> set[Encoding]:
@@ -48,7 +48,7 @@ def test_merges_keep_the_values_and_exact_bounds(tmp_path: Path, monkeypatch: py
             write(shard, {str(chance.randrange(20_000)): row() for _ in range(chance.choice((1, 30, 400, 450)))})
         doomed = chance.choice(("", "é1", None))
         shard.write(delete("none", *(row[0] for row in scanned(shard, SOURCES) if row[1] == doomed)))
-        shard.refresh()
+        shard.build_segment()
         before = repr(scanned(shard, SOURCES))
         shard.optimize(max_num_segments=1)
         assert repr(scanned(shard, SOURCES)) == before

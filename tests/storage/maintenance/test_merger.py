@@ -18,7 +18,7 @@ def shard_of_segments(directory: Path, count: int, rows: int = 10) -> Shard:
     shard = open_shard(directory)
     for number in range(count):
         shard.write(insert({f"k{number}-{i}": (number * rows + i, "x") for i in range(rows)}))
-        shard.refresh()
+        shard.build_segment()
     return shard
 
 
@@ -64,20 +64,20 @@ def test_the_segment_count_stays_bounded_without_background_merges(
 def test_rows_deleted_during_a_merge_stay_deleted(tmp_path: Path, is_refreshed: bool, is_flushed: bool) -> None:
     shard = shard_of_segments(tmp_path / "s", 8)
     shard.write(delete("k0-0"))
-    shard.refresh()
+    shard.build_segment()
 
     def meanwhile(written_bytes: int) -> None:
         assert written_bytes > 0
         shard.write(delete("k0-1", "k3-3", "k7-9"))
         shard.write(insert({"k2-2": (1_000, "new")}, kind="index"))
         if is_refreshed:
-            shard.refresh()
+            shard.build_segment()
         if is_flushed:
             shard.flush()
         assert shard.get(["k3-3", "k2-2"], ["c1"]) == [None, (1_000,)]
 
     assert shard.merge(pause=meanwhile)
-    shard.refresh()
+    shard.build_segment()
     expected = [n for n in range(80) if n not in (0, 1, 33, 79, 22)] + [1_000]
     assert numbers(shard) == expected
     assert segment_count(shard) == 2
@@ -100,7 +100,7 @@ def test_neither_writes_nor_refreshes_nor_small_merges_wait_for_a_merge(tmp_path
     assert is_reached.wait(10)
     for number in range(8):
         shard.write(insert({f"new-{number}": (80 + number, "")}))
-        shard.refresh()
+        shard.build_segment()
     shard.flush()
     assert shard.merge(), "other segments are merged meanwhile"
     assert segment_count(shard) == 9
@@ -196,7 +196,7 @@ def test_a_read_only_shard_is_compacted_once_if_its_table_asks_for_it(tmp_path: 
     shard = open_shard(tmp_path, definition=table(settings={"merge.compact_read_only": True}))
     for number in range(3):
         shard.write(insert({f"k{number}": (number, f"{number}" * 9_000), "same": (number, "y")}, kind="index"))
-        shard.refresh()
+        shard.build_segment()
     before = scanned(shard)
     assert not shard.merge()
     shard.update_definition(table(settings={"merge.compact_read_only": True, "blocks.write": True}))

@@ -16,7 +16,7 @@ def shard_with_everything(directory: Path) -> Shard:
     shard = open_shard(directory)
     for number in range(2):
         shard.write(insert({f"k{number}-{i}": (i, "x" * 20) for i in range(20)}))
-        shard.refresh()
+        shard.build_segment()
     shard.write(delete("k0-1"))
     shard.flush()
     shard.write(insert({f"late-{i}": (i, "y" * 50) for i in range(20)}))

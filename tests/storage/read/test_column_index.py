@@ -17,7 +17,7 @@ def test_posting_lists_hold_the_live_rows_of_each_string(tmp_path: Path, names: 
     texts = [None, "", *(f"a series named {n}" for n in range(names - 1))]
     shard.write(insert({str(n): (n, chance.choice(texts)) for n in range(5_000)}))
     for _ in range(3):
-        shard.refresh()
+        shard.build_segment()
         (block,) = shard.blocks()
         column = block.column("c2").to_pylist()
         for wanted in ({""}, {"none"}, {*chance.choices(texts[1:], k=5), "none"}):
@@ -30,7 +30,7 @@ def test_posting_lists_hold_the_live_rows_of_each_string(tmp_path: Path, names: 
 def test_posting_lists_are_built_in_the_background_after_the_second_lookup(tmp_path: Path) -> None:
     shard = open_shard(tmp_path)
     shard.write(insert({str(n): (n, f"host {n % 100}") for n in range(5_000)}))
-    shard.refresh()
+    shard.build_segment()
     (block,) = shard.blocks()
     for is_scheduled in (False, True):
         assert find_in_postings(block, "c2", {"host 7"}, at_once=False) is None

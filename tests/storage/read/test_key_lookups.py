@@ -38,8 +38,8 @@ def test_keys_are_found_and_others_are_not(tmp_path: Path, name: str, codec: str
         rows = pa.RecordBatch.from_arrays([pa.array(some), pa.array([f"t{k}" for k in some])], names=["c1", "c2"])
         shard.write(WriteBatch(kind="insert", ids=[str(k) for k in some], rows=rows, primary_term=1))
         if first % 1_000 == 0:
-            shard.refresh()
-    shard.refresh()
+            shard.build_segment()
+    shard.build_segment()
     chosen = random.Random(3).sample(keys, 700)
     known = set(keys)
     absent = [k + 1 for k in chosen if k + 1 not in known]

@@ -31,7 +31,7 @@ def test_only_the_one_existing_id_among_many_is_refused(tmp_path: Path, big: int
     shard = open_shard(tmp_path / "s")
     assert _write(shard, _ids(0, big)) == []
     if is_refreshed:
-        shard.refresh()
+        shard.build_segment()
     assert _write(shard, [*_ids(5_000, 50), "id 7", *_ids(5_050, 50)]) == [(50, "duplicate")]
     assert _write(shard, _ids(6_000)) == []
     assert shard.get(["id 7", "id 5049", "id 6099"], ["c1"]) == [(7,), (49,), (99,)]
@@ -47,7 +47,7 @@ def test_deleted_ids_are_new_again_before_and_after_a_refresh(tmp_path: Path) ->
     _write(shard, _ids(0))
     for is_refreshed in (False, True):
         if is_refreshed:
-            shard.refresh()
+            shard.build_segment()
         shard.write(delete("id 5"))
         assert _write(shard, _ids(0))[4:6] == [(4, "duplicate"), (6, "duplicate")]
         assert shard.get(["id 5"], ["_version"]) == [(1,)]
@@ -66,7 +66,7 @@ def test_integer_ids_are_found_in_every_segment_whose_range_may_contain_them(tmp
 
     for first in (1_000, 9_500, 50_000):
         assert write(list(range(first, first + COUNT * 10))) == []
-        shard.refresh()
+        shard.build_segment()
     assert write([*range(200, 250), known, *range(20_000, 20_050)]) == [(50, "duplicate")]
     assert write([9_999, *range(100_000, 100_050)]) == [(0, "duplicate")]
     assert write([*range(300, 350), *range(200_000, 200_050)]) == []

@@ -17,7 +17,7 @@ def _source(path: Path) -> Shard:
     shard = open_shard(path)
     for first in range(0, 900, 300):
         shard.write(insert({f"r{n}": (n, "x" * 50) for n in range(first, first + 300)}))
-        shard.refresh()
+        shard.build_segment()
     shard.write(delete("r5", "r400"))
     shard.flush()
     return shard

@@ -63,7 +63,7 @@ def test_tuple_rows_mixed_with_batches_read_the_same_after_refresh_and_replay(tm
         assert document == ({},)
 
     check()
-    shard.refresh()
+    shard.build_segment()
     check()
     assert shard.row_count() == 100
     shard.sync()

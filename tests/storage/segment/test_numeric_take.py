@@ -71,8 +71,8 @@ def test_bulk_reads_equal_single_row_reads(tmp_path: Path, codec: str, nulls: fl
         batch = pa.RecordBatch.from_arrays(arrays, names=[f"c{place + 1}" for place in range(len(kinds))])
         assert not shard.write(WriteBatch(kind="insert", ids=ids, rows=batch, primary_term=1)).failures
         if first:
-            shard.refresh()
-    shard.refresh()
+            shard.build_segment()
+    shard.build_segment()
     for _ in range(5):
         asked = chance.sample(range(-50, ROWS), 400)
         sources = [f"c{place + 1}" for place in range(len(columns))] + ["_id", "_seq_no", "_version"]

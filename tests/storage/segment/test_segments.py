@@ -99,13 +99,13 @@ def test_edge_values_survive_refresh_merge_and_reopening(tmp_path: Path, codec: 
         drawn = [[chance.choice(values) for _ in range(rows)] for _, values in VALUES.values()]
         ids = write(shard, segment * rows, [column(v, t) for v, (t, _) in zip(drawn, VALUES.values(), strict=True)])
         expected.update(zip(ids, zip(*drawn, strict=True), strict=True))
-        shard.refresh()
+        shard.build_segment()
     dead = [row_id for row_id in expected if chance.random() < 0.3]
     shard.write(WriteBatch(kind="delete", ids=dead, rows=None, primary_term=1))
     for row_id in dead:
         del expected[row_id]
     text = {row_id: repr(row) for row_id, row in expected.items()}
-    shard.refresh()
+    shard.build_segment()
     assert {row_id: repr(row) for row_id, row in read(shard, COLUMNS).items()} == text
     shard.optimize(max_num_segments=1)
     assert {row_id: repr(row) for row_id, row in read(shard, COLUMNS).items()} == text
@@ -131,13 +131,13 @@ def test_a_merge_preserves_the_rows_of_both_copied_and_rebuilt_blocks(tmp_path: 
             numbers, texts = pa.array(range(first, first + rows)), long_texts(rows, f"{segment}")
             ids = write(shard, first, [numbers, texts])
             expected.update(zip(ids, zip(numbers.to_pylist(), texts.to_pylist(), strict=True), strict=True))
-            shard.refresh()
+            shard.build_segment()
         dead = chance.sample(sorted(expected), min(chance.choice((0, 0, 3, 30)), len(expected) - 1))
         if dead:
             shard.write(WriteBatch(kind="delete", ids=dead, rows=None, primary_term=1))
         for row_id in dead:
             del expected[row_id]
-        shard.refresh()
+        shard.build_segment()
         shard.optimize(max_num_segments=1)
         assert read(shard, (("n", BIGINT), ("t", TEXT))) == expected
         (live,) = shard._core.state.segments
@@ -155,7 +155,7 @@ def test_a_merge_copies_full_blocks(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     shard = open_shard(tmp_path / "s", definition=table((("t", TEXT),)))
     for first in (0, 100):
         write(shard, first, [long_texts(100, "x")])
-        shard.refresh()
+        shard.build_segment()
     monkeypatch.setattr("cratepy.storage.segment.segment_writing.encode", None)
     shard.optimize(max_num_segments=1)
     assert len(read(shard, (("t", TEXT),))) == 200
@@ -174,13 +174,13 @@ def stored_bytes(shard: Shard) -> int:
 def test_a_changed_codec_applies_to_new_segments_and_merges_rewrite_old_ones(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=table((("t", TEXT),)))
     write(shard, 0, [long_texts(2000, "first")])
-    shard.refresh()
+    shard.build_segment()
     plain = stored_bytes(shard)
     changed = table((("t", TEXT),), settings={"codec": "best_compression"}, version=2)
     shard.update_definition(changed)
     assert stored_bytes(shard) == plain
     write(shard, 2000, [long_texts(2000, "second")])
-    shard.refresh()
+    shard.build_segment()
     assert stored_bytes(shard) < 1.6 * plain
     shard.optimize(max_num_segments=1)
     assert stored_bytes(shard) < 0.7 * plain
@@ -207,7 +207,7 @@ def test_blocks_hold_fewer_rows_when_the_rows_are_large(tmp_path: Path, monkeypa
     shard = open_shard(tmp_path / "s", definition=table((("t", TEXT),)))
     for first in (0, 100):
         write(shard, first, [pa.array([f"{row}" + "x" * 10_000 for row in range(first, first + 100)])])
-        shard.refresh()
+        shard.build_segment()
     assert all(1 <= batch.num_rows <= 10 for batch in shard.scan(["c1"]))
     shard.optimize(max_num_segments=1)
     batches = shard.scan(["c1"])
@@ -225,7 +225,7 @@ def test_the_number_of_cell_readers_per_block_is_bounded(tmp_path: Path, monkeyp
     monkeypatch.setattr(limits, "BLOCK_READERS_MAX", 3)
     shard = open_shard(tmp_path / "s", definition=table(COLUMNS))
     write(shard, 0, [column(values[:2], data_type) for data_type, values in VALUES.values()])
-    shard.refresh()
+    shard.build_segment()
     before = shard._core.cache.cached_bytes
     assert len(read(shard, COLUMNS)) == 2
     (live,) = shard._core.state.segments
@@ -256,14 +256,14 @@ def test_scans_and_gets_return_the_same_documents(tmp_path: Path, monkeypatch: p
     arrays = [column(v, t) for v, (t, _) in zip(drawn, VALUES.values(), strict=True)]
     ids = write(shard, 0, [*arrays, pa.array([None, "line\nline\r\n"] * 30)])
     shard.write(WriteBatch(kind="delete", ids=ids[5:25], rows=None, primary_term=1))
-    shard.refresh()
+    shard.build_segment()
     live = ids[:5] + ids[25:]
     scanned = [tuple(row.values()) for batch in shard.scan(["_doc", "_raw"]) for row in batch.to_pylist()]
     assert [raw for _, raw in scanned] == [row[0] for row in shard.get(live, ["_raw"]) if row is not None]
     assert all(doc == raw for doc, raw in scanned)
     empty = open_shard(tmp_path / "e", definition=table((("n", BIGINT),)))
     write(empty, 0, [pa.array([None, 1, None])])
-    empty.refresh()
+    empty.build_segment()
     assert [batch.column(0).to_pylist() for batch in empty.scan(["_raw"])] == [["{}", '{"n":1}', "{}"]]
 
 
@@ -315,7 +315,7 @@ def test_block_skipping_never_drops_a_row_in_range(tmp_path: Path, name: str) ->
     blocks += [[values[i % len(values)] for i in range(first, first + 16)] for first in range(3)]
     blocks += [[None] * 16, [None, *[values[0]] * 15]]  # type: ignore[list-item]
     write(shard, 0, [column([value for block in blocks for value in block], data_type)])
-    shard.refresh()
+    shard.build_segment()
     pruned = 0
     for wanted in ranges_of(values):
         found = [from_arrow(batch.column(0), data_type) for batch in shard.scan(["c1"], ranges=[wanted])]
@@ -330,7 +330,7 @@ def test_block_skipping_never_drops_a_row_in_range(tmp_path: Path, name: str) ->
 def test_blocks_out_of_range_are_skipped_without_changing_row_numbers(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=table((("n", BIGINT), ("t", TEXT))))
     write(shard, 0, [pa.array(range(64)), pa.array([f"{'x' * 50}{row:03}" for row in range(64)])])
-    shard.refresh()
+    shard.build_segment()
     (batch,) = shard.scan(["_docid", "c1"], ranges=[ColumnRange("c1", 20, 25)])
     assert batch.column(0).to_pylist() == batch.column(1).to_pylist() == list(range(16, 32))
     assert shard.scan([], ranges=[ColumnRange("c1", 64)]) == []
@@ -345,7 +345,7 @@ def test_a_column_added_later_is_null_in_older_blocks(tmp_path: Path) -> None:
     before = table((("n", BIGINT),))
     shard = open_shard(tmp_path / "s", definition=before)
     write(shard, 0, [pa.array([1, 2])])
-    shard.refresh()
+    shard.build_segment()
     added = ColumnDefinition(oid=2, name="m", type=BIGINT)
     shard.update_definition(changed_to(before, (*before.columns, added)))
     assert shard.scan(["c1"], ranges=[ColumnRange("c2", 1, 1)]) == []

@@ -186,26 +186,26 @@ def test_a_subcolumn_is_readable_from_the_buffer_and_from_segments_with_or_witho
     shard = open_shard(tmp_path / "s", definition=definition(SMALL))
     write(shard, {"1": {"a": 1, "t": "x", "late": 7}, "2": None, "3": {"t": "z"}})
     assert shard.get(["1", "2", "3"], ["c2['a']", "c2['t']"]) == [(1, "x"), (None, None), (None, "z")]
-    shard.refresh()
+    shard.build_segment()
     shard.update_definition(definition(WIDER, version=2))
     write(shard, {"4": {"a": 4, "late": 8}})
-    shard.refresh()
+    shard.build_segment()
     sources = ("_id", "c2['a']", "c2['late']")
     expected = [("1", 1, 7), ("2", None, None), ("3", None, None), ("4", 4, 8)]
     assert scanned(shard, sources) == expected
     assert shard.get(["1", "4"], sources) == [expected[0], expected[3]]
     shard.write(WriteBatch(kind="delete", ids=["2"], rows=None, primary_term=1))
-    shard.refresh()
+    shard.build_segment()
     assert scanned(shard, sources) == [expected[0], expected[2], expected[3]]
 
 
 def test_a_merge_extracts_the_subcolumns_that_its_sources_lack(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=definition(SMALL))
     write(shard, {"1": {"a": 1, "late": 7}, "2": {"a": 2}})
-    shard.refresh()
+    shard.build_segment()
     shard.update_definition(definition(WIDER, version=2))
     write(shard, {"3": {"a": 3, "late": 9}})
-    shard.refresh()
+    shard.build_segment()
     assert shard.bounds("c2['late']") is None
     shard.optimize(max_num_segments=1)
     bounds = shard.bounds("c2['late']")
@@ -217,10 +217,10 @@ def test_a_merge_extracts_the_subcolumns_that_its_sources_lack(tmp_path: Path) -
 def test_blocks_are_skipped_by_subcolumn_statistics_only_where_these_exist(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=definition(SMALL))
     write(shard, {"1": {"a": 1, "late": 5}})
-    shard.refresh()
+    shard.build_segment()
     shard.update_definition(definition(WIDER, version=2))
     write(shard, {"2": {"a": 100, "late": 6}})
-    shard.refresh()
+    shard.build_segment()
     over_50 = [ColumnRange("c2['a']", minimum=50)]
     assert [batch.num_rows for batch in shard.scan(("_id",), ranges=over_50)] == [1]
     late = [ColumnRange("c2['late']", minimum=5, maximum=5, is_null=False)]
@@ -230,11 +230,11 @@ def test_blocks_are_skipped_by_subcolumn_statistics_only_where_these_exist(tmp_p
 def test_subcolumns_survive_reopening(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=definition(SMALL))
     write(shard, {"1": {"a": 1}, "2": {"a": 2, "t": "é"}})
-    shard.refresh()
+    shard.build_segment()
     shard.flush()
     write(shard, {"3": {"a": 3}})
     shard.close()
     shard = open_shard(tmp_path / "s", definition=definition(SMALL), create=False)
-    shard.refresh()
+    shard.build_segment()
     assert scanned(shard, ("c2['a']", "c2['t']")) == [(1, None), (2, "é"), (3, None)]
     shard.verify()

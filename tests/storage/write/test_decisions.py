@@ -57,11 +57,11 @@ def test_large_and_small_batches_give_the_same_results(tmp_path: Path, seed: int
             counted += numbers
         assert (failures, versions) == (told, counted)
         if number % 3 == 0:
-            whole.refresh()
+            whole.build_segment()
         if number % 4 == 0:
-            parts.refresh()
-    whole.refresh()
-    parts.refresh()
+            parts.build_segment()
+    whole.build_segment()
+    parts.build_segment()
     assert sorted(scanned(whole, SYSTEM)) == sorted(scanned(parts, SYSTEM))
     whole.close()
     parts.close()
