@@ -65,7 +65,6 @@ from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.text.top_k import ShortSearch
 from cratepy.storage.tombstones import read_tombstones
 from cratepy.storage.write.writer import ShardWriter
-from cratepy.types.data_types import DataType
 from cratepy.types.time_spans import Spans, cover
 
 T = TypeVar("T")
@@ -210,10 +209,6 @@ class Shard:
     @property
     def definition(self) -> TableDefinition:
         return self._core.layout.definition
-
-    def find_type(self, source: str) -> DataType | None:
-        """Return the SQL type of a column or sub-column, or None if this copy does not know it."""
-        return self._core.layout.types.get(source)
 
     @property
     def is_sealed(self) -> bool:

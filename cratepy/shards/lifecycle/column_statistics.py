@@ -13,21 +13,22 @@ from typing import Final, TypeVar
 
 from cratepy import limits
 from cratepy.errors import ShardFailed, StaleRouting
+from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.model.plan.statistics import ColumnStatistics
-from cratepy.storage.buffer.buffered_segment import BufferedSegment
+from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegment
+from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
+from cratepy.storage.segment.object_keys import key_metadata
 from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.sketches import distinct_count
+from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import DATE
 from cratepy.types.temporal import TICKS_PER_DAY
 
 _T = TypeVar("_T")
 _FLAG_VALUES_MAX: Final = 4
-#: A column of more buffered rows than this is not encoded on the event loop. Each block counts as some further rows.
-_INLINE_ROWS_MAX: Final = 2_048
-_ENCODING_ROWS: Final = 256
 #: A sketch estimate above this fraction of the maximum possible is treated as the maximum. The margin is two standard
 #: errors.
 _SATURATION_RATIO: Final = 0.87
@@ -48,10 +49,11 @@ def estimate_column_statistics(
         sampled = [other]
     all_segments = [segment for shard in sampled for segment in shard.searchable_segments()]
     blocks = _sample([block for segment in _sample(all_segments) for block in _sample(segment.blocks)])
-    buffered = (segment.block for segment in all_segments if isinstance(segment, BufferedSegment))
-    if sum(block.row_count + _ENCODING_ROWS for block in buffered if not block.is_encoded(source)) > _INLINE_ROWS_MAX:
-        leave_event_loop()
-    pieces = [(piece, block.row_count) for block in blocks if (piece := block.chunk_metadata(source))]
+    if not blocks:
+        return None
+    layout = Layout(sampled[0].definition)
+    leaf = layout.subcolumns.get(source)
+    pieces = [(piece, block.row_count) for block in blocks if (piece := _read_metadata(block, source, leaf))]
     if not pieces:
         return None
     rows = sum(block.row_count for block in blocks)
@@ -67,7 +69,7 @@ def estimate_column_statistics(
     # The ranges of partitions differ, so those of a few say nothing about the table's.
     bounds = (min(numbers), max(numbers)) if numbers and not _are_most_partitions_idle(shards) else None
     if bounds and isinstance(bounds[0], int):
-        is_date = sampled[0].find_type(source) == DATE
+        is_date = layout.types.get(source) == DATE
         span = (bounds[1] - bounds[0]) // (TICKS_PER_DAY if is_date else 1) + 1
         distinct = span if distinct > span * (_SATURATION_RATIO if sketched else 1) else distinct
     return ColumnStatistics(
@@ -76,6 +78,13 @@ def estimate_column_statistics(
         distinct=max(distinct, len(set(ends) - {None})),
         stored_bytes=sum(piece.size for piece, _ in pieces) / rows,
     )
+
+
+def _read_metadata(block: StoredBlock | BufferedBlock, source: str, leaf: Subcolumn | None) -> ColumnChunk | None:
+    try:
+        return block.chunk_metadata(source) if leaf is None else key_metadata(block, leaf)
+    except SegmentDamaged:
+        return None  # A scan of the block fails the shard copy.
 
 
 def has_rows(shard: Shard) -> bool:

@@ -8,9 +8,9 @@ column indexes work on buffered rows too. Lookups by id and merges never see the
 from __future__ import annotations
 
 import functools
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import field
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 import numpy as np
@@ -18,6 +18,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy.model.catalog.subcolumns import Subcolumn
+from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.records import dataclass
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.io.hashing import checksum_of
@@ -28,6 +29,7 @@ from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.dictionary_arrays import concatenate, listed_values
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.storage.segment.encoding import ColumnChunk, encode
+from cratepy.storage.segment.object_keys import KeyStatistics
 from cratepy.storage.segment.runs import locate_runs
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.shredding import shred
@@ -39,8 +41,12 @@ from cratepy.types.data_types import DataType
 
 #: When a second sub-column of an object is read, all are extracted together if there are at most this many.
 _SIBLINGS_MAX: Final = 32
+#: A column of more rows than this is not encoded on the event loop.
+_INLINE_ROWS_MAX: Final = 256
 #: The memory of an encoded column beyond its bytes.
 _COLUMN_BYTES: Final = 2_048
+
+_T = TypeVar("_T")
 
 
 @dataclass(slots=True)
@@ -89,10 +95,6 @@ class BufferedBlock:
         """Return True if the rows have the column or sub-column ``source``."""
         return source in self._encoded or self._find_field(source) is not None
 
-    def is_encoded(self, source: str) -> bool:
-        """Return True if reading the column needs no work that grows with the number of rows."""
-        return source in self._encoded or not self.has(source)
-
     def chunk_metadata(self, source: str) -> ColumnChunk | None:
         """Return a column's encoding and statistics, or None if the rows lack the column."""
         return self._read(source).chunks[0] if self.has(source) else None
@@ -104,6 +106,10 @@ class BufferedBlock:
         if source in self._encoded or source in self._layout.subcolumns:
             return self._read(source).column(source)
         return self._buffer.column(found, self.first, self.end)
+
+    def values(self, source: str, positions: np.ndarray | None) -> pa.Array:
+        """Return the rows at ``positions`` (all if None) of a column that the rows have, in storage representation."""
+        return self._read(source).values(source, positions)
 
     def batch_of(self, schema: pa.Schema) -> pa.RecordBatch:
         """Return the columns of ``schema`` in storage representation."""
@@ -129,6 +135,11 @@ class BufferedBlock:
         """Return a function that maps a row position to the column's SQL value."""
         return self._read(source).reader(source, data_type) if self.has(source) else read_null
 
+    def cached(self, name: tuple[str, str], make: Callable[[], tuple[_T, int]]) -> _T:
+        """Return what ``make`` builds from this block, through the node's cache. ``make`` also returns its size."""
+        found: _T = self._cache.get((self.key, name[0], 0, name[1]), make)
+        return found
+
     def encode_columns(self, sources: Iterable[str], *, replaced: Sequence[BufferedBlock] = ()) -> None:
         """Encode those of the columns that the rows have, parsing each object once.
 
@@ -153,6 +164,8 @@ class BufferedBlock:
         """Record that a column is read, and return its encoded form."""
         self._reads.read_at[source] = self._reads.now
         if source not in self._encoded:
+            if self.row_count > _INLINE_ROWS_MAX:
+                leave_event_loop()  # The planner asks for statistics.
             self.encode_columns(self._with_siblings(source))
         return self._encoded[source]
 
@@ -223,7 +236,9 @@ class BufferedSegment:
 
     def statistics(self, source: str, layout: Layout) -> Sequence[BlockStatistics] | None:
         """Return a column's min/max and NULL count for the one block, or None if the rows lack the column."""
-        return self.stored_statistics(source) if self.block.has(source) else None
+        if self.block.has(source):
+            return self.stored_statistics(source)
+        return KeyStatistics(self.blocks, layout.subcolumns[source]) if source in layout.subcolumns else None
 
     def stored_statistics(self, source: str) -> list[BlockStatistics]:
         """Return the min/max and NULL count for the one block, of a column that the rows have."""
@@ -242,7 +257,9 @@ class BufferedSegment:
 
     def may_match(self, index: int, ranges: Iterable[ColumnRange], layout: Layout) -> bool:
         """Return False if the statistics prove that no row is in all the ranges, otherwise True."""
-        known = ((self.statistics(wanted.source, layout), wanted) for wanted in ranges)
+        # The statistics of a sub-column cost most, so the other ranges are tested first.
+        ordered = sorted(ranges, key=lambda one: one.source in layout.subcolumns)
+        known = ((self.statistics(wanted.source, layout), wanted) for wanted in ordered)
         return all(blocks is None or may_match(blocks[index], wanted) for blocks, wanted in known)
 
 
