@@ -155,10 +155,10 @@ class BufferedBlock:
         for name, array in self._convert(fields, replaced[-1].end if replaced else self.first, self.end).items():
             parts[name].append(array)
         for one in fields:
-            block = _encode_column(one, concatenate(parts.pop(one.name)), self._cache, self.key)
-            if self._encoded.setdefault(one.name, block) is block:
-                self.encoded_bytes += block.raw_bytes + _COLUMN_BYTES
-                self._reads.encoded_bytes += block.raw_bytes + _COLUMN_BYTES
+            encoded = _encode_column(one, concatenate(parts.pop(one.name)), self._cache, self.key)
+            if self._encoded.setdefault(one.name, encoded) is encoded:
+                self.encoded_bytes += encoded.raw_bytes + _COLUMN_BYTES
+                self._reads.encoded_bytes += encoded.raw_bytes + _COLUMN_BYTES
 
     def _read(self, source: str) -> StoredBlock:
         """Record that a column is read, and return its encoded form."""
@@ -229,10 +229,15 @@ class BufferedSegment:
     vector_files: Final[Mapping[str, object]] = {}
 
     def __init__(self, block: BufferedBlock) -> None:
-        self.block, self.blocks = block, (block,)
+        self.block = block
+        self.blocks: tuple[StoredBlock | BufferedBlock, ...] = (block,)
         self.key = block.key
         self.rows = block.row_count
         self.starts = (0, block.row_count)
+
+    @property
+    def schema(self) -> pa.Schema:
+        return self.block.schema
 
     def statistics(self, source: str, layout: Layout) -> Sequence[BlockStatistics] | None:
         """Return a column's min/max and NULL count for the one block, or None if the rows lack the column."""

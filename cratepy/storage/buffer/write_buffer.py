@@ -180,7 +180,7 @@ class _Chunks:
     def group(self, rows: np.ndarray) -> Iterator[tuple[int, np.ndarray]]:
         """Yield the index of each chunk that holds some of the ascending ``rows``, and their positions in it."""
         starts = self.starts[:]
-        cuts = np.append(rows.searchsorted(starts), len(rows))
+        cuts: np.ndarray = np.append(rows.searchsorted(starts), len(rows))
         for index in np.flatnonzero(cuts[1:] > cuts[:-1]).tolist():
             yield index, rows[cuts[index] : cuts[index + 1]] - starts[index]
 

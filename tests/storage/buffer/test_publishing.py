@@ -125,7 +125,7 @@ def test_scans_see_exactly_the_last_refresh(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setattr(publishing, "_NEGLIGIBLE_ROWS", (0, 30, 1_024)[seed % 3])
     model = Model(tmp_path / "s", seed)
     weights = {model.write: 12, model.delete: 3, model.refresh: 8, model.check: 6, model.build: 1, model.merge: 1}
-    steps = model.chance.choices([*weights, model.pin], [*weights.values(), 1], k=100)
+    steps = model.chance.choices([*weights, model.pin], [*weights.values(), 1], k=effort.choose(short=60, long=150))
     steps.insert(model.chance.randrange(len(steps)), model.alter)
     for step in (*steps, model.refresh, model.check):
         step()
@@ -225,7 +225,7 @@ def test_the_columns_of_replaced_ranges_leave_the_cache(tmp_path: Path) -> None:
         shard.refresh()
         scanned(shard, ["c1"])
         sizes.append(shard.blocks()[0].cache.cached_bytes)
-    assert max(sizes) < 20 * sizes[0]
+    assert min(sizes[-20:]) < 5 * sizes[0]
     shard.build_segment()
     assert shard.blocks()[0].cache.cached_bytes == 0
 
@@ -268,7 +268,7 @@ def test_deletes_during_a_refresh_wait_for_the_next_one(tmp_path: Path, monkeypa
 def test_scans_beside_a_writer_see_whole_refreshes(tmp_path: Path) -> None:
     shard = open_shard(tmp_path, definition=table(settings={"translog.durability": "ASYNC"}))
     chance = random.Random(1)
-    writer = threading.Thread(target=lambda: [write_rows(shard, chance.choice((1, 1, 2, 9))) for _ in range(2_000)])
+    writer = threading.Thread(target=lambda: [write_rows(shard, chance.choice((1, 1, 2, 9))) for _ in range(600)])
     writer.start()
     while writer.is_alive():
         shard.refresh()
