@@ -176,7 +176,7 @@ class BufferedBlock:
             return (source,)
         siblings = [one.source for one in subcolumns.values() if one.base == leaf.base]
         is_worth = len(siblings) <= _SIBLINGS_MAX and any(one in self._encoded for one in siblings)
-        return siblings if is_worth else (source,)
+        return dict.fromkeys((source, *siblings)) if is_worth else (source,)
 
     def _find_field(self, source: str) -> pa.Field | None:
         """Return the name and storage type of a column or sub-column, or None if the rows lack it."""
