@@ -41,7 +41,7 @@ def test_applying_all_pages_reproduces_the_rows_of_a_hash_range(tmp_path, monkey
 
     for step in range(150):
         keys = chance.sample(range(200), chance.choice((1, 1, 5, 140)))
-        match chance.choice("wwwwddppprmob"):
+        match chance.choice("wwwwddppprsmob"):
             case "w":
                 shard.write(insert({f"k{k}": (step, f"g{k % 9}" if k % 5 else None) for k in keys}, kind="index"))
             case "d":
@@ -50,6 +50,8 @@ def test_applying_all_pages_reproduces_the_rows_of_a_hash_range(tmp_path, monkey
                 pull()
             case "r":
                 shard.refresh()
+            case "s":
+                shard.build_segment()
             case "m":
                 shard.optimize(max_num_segments=2, flush=False)
             case "o":
