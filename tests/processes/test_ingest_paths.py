@@ -33,7 +33,12 @@ FITTING: Final[dict[str, list[Any]]] = {
     "TIMESTAMP WITH TIME ZONE": [0, 1_772_323_200_000, "2020-01-01T10:00:00+02:00"],
     "TIMESTAMP WITHOUT TIME ZONE": [-1, "2020-01-01 10:00:00", "2020-01-01T10:00:00+02:00"],
     "IP": ["1.2.3.4", "::ffff:1.2.3.4"],
-    "NUMERIC(6, 2)": [1, 7.005],
+    "NUMERIC(6, 2)": [1, 7.005, "7.1", -0.0],
+    "DATE": ["2020-01-01", "2020-01-01T23:00:00-02:00", 86_400_001],
+    "GEO_POINT": [[1.5, -2.5], [180, 90], "POINT (1 2)"],
+    "ARRAY(REAL)": [[0.1, 3, None], [16777217]],
+    "ARRAY(TIMESTAMP WITH TIME ZONE)": [[1, "2020-01-01T10:00:00+02:00"]],
+    "ARRAY(GEO_POINT)": [[[1, 2.5], None]],
     "ARRAY(TEXT)": [[], ["a", None]],
     "ARRAY(INTEGER)": [[None], [1, 2]],
     "ARRAY(DOUBLE PRECISION)": [[1.5], [1, 2.5], [1]],
@@ -49,6 +54,7 @@ UNDECLARED: Final[dict[str, list[Any]]] = {
     "f": [0.5, 3],
     "s": ["x"],
     "l": [[], [1]],
+    "d": [[0.5, 2], [3]],
     "u": [None],
     "o": [{"a": 1}, {}],
     'q"': [True],
@@ -168,6 +174,23 @@ def test_objects_are_stored_and_refused_as_on_the_general_path(node: Node, seed:
         assert twins.ask("SELECT id, o, o['k0'] FROM t ORDER BY id")["rows"] == buffered["rows"] != []
         assert "error" not in twins.ask("SELECT _raw, o::TEXT FROM t ORDER BY id")
         assert "error" not in twins.ask("SHOW CREATE TABLE t")
+        twins.ask("DROP TABLE t")
+
+
+def test_keys_of_each_declared_type_are_stored_as_on_the_general_path(node: Node) -> None:
+    shape = {f"k{number}": name for number, name in enumerate(FITTING)}
+    with contextlib.ExitStack() as stack:
+        twins, ids = _Twins(node, stack, "declared"), itertools.count()
+        keys = ", ".join(f"{key} {name}" for key, name in shape.items())
+        assert "error" not in twins.ask(f"CREATE TABLE t (id INTEGER, o OBJECT AS ({keys})) CLUSTERED INTO 1 SHARDS")
+        for key, name in shape.items():
+            rows = [[next(ids), json.dumps({key: value})] for value in FITTING[name]]
+            twins.execute_many("INSERT INTO t (id, o) VALUES (%s, %s)", rows * 2)
+        values = [*HOSTILE, *itertools.chain(*FITTING.values())]
+        rows = [[next(ids), {key: value}] for key in shape for value in values]
+        twins.ask("INSERT INTO t (id, o) VALUES (?, ?)", bulk_args=rows)
+        twins.ask("REFRESH TABLE t")
+        assert len(twins.ask("SELECT id, o::TEXT FROM t ORDER BY id")["rows"]) > 400
         twins.ask("DROP TABLE t")
 
 

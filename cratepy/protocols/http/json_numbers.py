@@ -42,7 +42,7 @@ def loads(data: bytes) -> Any:
 
 def has_long_numbers(data: bytes) -> bool:
     """Return True if the JSON text may have a number that orjson would round."""
-    if len(data) >= _VECTORIZED_BYTES_MIN and not _has_digit_words(data):
+    if len(data) >= _VECTORIZED_BYTES_MIN and not (_has_digit_words(data) and _has_many_digits(data)):
         return False
     return _LONG_RUN in data.translate(_DIGITS_ALIKE) and any(map(_may_lose_digits, _LONG_NUMBER.findall(data)))
 
@@ -56,6 +56,18 @@ def _has_digit_words(data: bytes) -> bool:
     is_digit = np.frombuffer(data, np.uint8, len(data) // 4 * 4) - np.uint8(ord(".")) <= ord("9") - ord(".")
     words = is_digit.view(np.uint32) == 0x01010101
     return bool((words[3:] & words[2:-1] & words[1:-2] & words[:-3]).any())
+
+
+def _has_many_digits(data: bytes) -> bool:
+    """Return True if some run of digits and points has more significant digits than a double needs.
+
+    Doubles that are printed in full have 17, and looking at each of them in Python would cost more than parsing them.
+    """
+    digits = np.frombuffer(data.replace(b".", b""), np.uint8) - np.uint8(ord("0"))
+    begins_run = digits <= 9
+    for step in (1, 2, 4, 8, _DOUBLE_DIGITS + 1 - 16):
+        begins_run = begins_run[:-step] & begins_run[step:]
+    return bool((begins_run & (digits[: len(begins_run)] != 0)).any())
 
 
 def _may_lose_digits(digits: bytes) -> bool:

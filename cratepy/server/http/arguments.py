@@ -96,7 +96,7 @@ def find_cut_keys(compiled: CompiledStatement, columns: Sequence[ParameterColumn
     warnings = []
     for index, warning in compiled.key_parameters.items():
         column = columns[index]
-        is_whole = isinstance(column, np.ndarray) and not (column % 1).any()
+        is_whole = isinstance(column, np.ndarray) and (column.dtype.kind != "f" or not (column % 1).any())
         if not is_whole and has_finer_digits(values_of_column(column)):
             warnings.append(warning)
     return tuple(dict.fromkeys(warnings))

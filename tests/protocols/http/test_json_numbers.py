@@ -35,6 +35,8 @@ def test_the_shortest_long_numbers_are_found_at_any_offset_of_a_large_body(paddi
     for text, value in (
         (b"-9223372036854775809", -9223372036854775809),
         (b"1.00000000000000001", Decimal("1.00000000000000001")),
+        (b"0.00100000000000000001", Decimal("0.00100000000000000001")),
+        (b"0.0012345678901234567", 0.0012345678901234567),
     ):
         for body in (b" " * padding + text, text + b" " * padding, b" " * padding + text + b" " * padding):
             assert repr(loads(body)) == repr(value)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated, Any, Final, TypedDict
 
 import msgspec
@@ -28,7 +28,8 @@ from cratepy.model.plan.expressions import Cast, Expression, Parameter
 from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import DataType, TypeKind, innermost
 from cratepy.types.input_casts import convert_raw
-from cratepy.types.values import INTEGER_RANGES
+from cratepy.types.parsing import parse_iso_timestamp
+from cratepy.types.values import INTEGER_RANGES, float32
 
 #: msgspec's cost per object grows with the number of possible keys, so wider objects are checked in Python.
 _VALIDATED_KEYS_MAX: Final = 128
@@ -40,8 +41,19 @@ _FINITE_FLOAT: Final[Any] = (
 #: A float, or an integer that a float holds exactly.
 _EXACT_FLOAT: Final[Any] = Annotated[float, msgspec.Meta(gt=-EXACT_INTEGER_MAX, lt=EXACT_INTEGER_MAX)]
 _encode_lines: Final = msgspec.json.Encoder().encode_lines
-#: The declared kinds that JSON spells as strings. Casting such a value twice gives the same as casting it once.
-_PARSED_KINDS: Final = frozenset({TypeKind.TIMESTAMP, TypeKind.TIMESTAMPTZ, TypeKind.IP, TypeKind.UUID})
+#: Smaller floats cannot overflow a real.
+_REAL_MAX: Final = 1e38
+#: For each declared kind, the JSON values for which casting twice gives the same as casting once.
+_CAST_VALUES: Final[Mapping[TypeKind, tuple[type, ...]]] = {
+    TypeKind.TIMESTAMP: (str,),
+    TypeKind.TIMESTAMPTZ: (str,),
+    TypeKind.DATE: (str, int),
+    TypeKind.IP: (str,),
+    TypeKind.UUID: (str,),
+    TypeKind.REAL: (int, float),
+    TypeKind.NUMERIC: (str, float),
+    TypeKind.GEO_POINT: (str,),
+}
 
 
 def holds_objects(data_type: DataType) -> bool:
@@ -131,24 +143,20 @@ class KnownObjects:
 
     # --- one object, in Python ---
 
-    def _make_converter(self, data_type: DataType, keys: Keys, *, may_change: bool = True) -> ValueConverter:
-        """Return the converter for the non-null values at a path. Without ``may_change``, scalars must fit as given."""
+    def _make_converter(self, data_type: DataType, keys: Keys) -> ValueConverter:
+        """Return the converter for the non-null values at a path."""
         kind = data_type.kind
         if kind == TypeKind.OBJECT:
             return self._make_object_converter(data_type, keys)
         if kind == TypeKind.ARRAY:
             assert data_type.element is not None
-            return functools.partial(convert_list, self._make_converter(data_type.element, keys, may_change=False))
-        otherwise: ValueConverter = _refuse
-        if may_change and kind == TypeKind.DOUBLE:
-            otherwise = _integer_to_double
-        elif may_change and keys not in self._inferred and (kind in _PARSED_KINDS or kind == TypeKind.REAL):
-            otherwise = functools.partial(_cast_scalar, data_type)
+            return functools.partial(convert_list, self._make_converter(data_type.element, keys))
+        otherwise = _refuse if keys in self._inferred else _make_cast(data_type)
         if (bounds := self._integer_range(data_type, keys)) is not None:
             low, high = bounds
             return lambda value: value if type(value) is int and low <= value <= high else otherwise(value)
         if kind == TypeKind.DOUBLE:
-            return lambda value: value if type(value) is float and value - value == 0.0 else otherwise(value)
+            return lambda value: value if type(value) is float and value - value == 0.0 else _integer_to_double(value)
         if kind == TypeKind.TEXT:
             length = sys.maxsize if data_type.length is None else data_type.length
             return lambda value: value if type(value) is str and len(value) <= length else otherwise(value)
@@ -193,58 +201,84 @@ class KnownObjects:
         """
         if self._has_few_keys:
             with contextlib.suppress(ValueError):  # msgspec refuses keys that need escaping.
-                schema = self._make_schema(self.column.type, (), is_for_texts=False)
+                schema = self._make_schema(self.column.type, ())
                 return make_converter(Sequence[schema])  # type: ignore[valid-type]
         return make_converter(Sequence[None])
-
-    @functools.cached_property
-    def _decode(self) -> Callable[[bytes], Any]:
-        """A function that decodes a JSON text to the value that `convert` would return, or raises a DecodeError.
-
-        It keeps the order of the keys, but drops unknown ones. It accepts only NULLs if the column has too many keys.
-        """
-        schema = self._make_schema(self.column.type, (), is_for_texts=True) if self._has_few_keys else None
-        return make_json_decoder(schema).decode
 
     @property
     def _has_few_keys(self) -> bool:
         return sum(1 for _ in types_by_keys(self.column.type)) <= _VALIDATED_KEYS_MAX
 
-    def _rewrite_texts(self, texts: Sequence[bytes]) -> list[bytes] | None:
-        """Decode and encode JSON texts. Return None if a value does not fit, or a key is unknown or repeated."""
-        try:
-            lines = _encode_lines(map(self._decode, texts))
-        except (msgspec.DecodeError, UnicodeError, RecursionError):
-            return None
-        # A dropped key takes two quotes with it. Only this escape could add some to make up for them.
-        given = b"".join(texts)
-        if _count_quotes(lines) != _count_quotes(given) or (b"\\" in given and rb"\u0022" in given):
-            return None
-        return lines.split(b"\n")[:-1]
-
-    def _make_schema(self, data_type: DataType, keys: Keys, *, is_for_texts: bool, is_element: bool = False) -> Any:
-        """Return the msgspec type of NULL and the values that are stored unchanged at a path.
-
-        With ``is_for_texts``, objects become dicts, and a double outside an array may be given as an integer.
-        """
-        kind, make = data_type.kind, functools.partial(self._make_schema, is_for_texts=is_for_texts)
+    def _make_schema(self, data_type: DataType, keys: Keys) -> Any:
+        """Return the msgspec type of NULL and the values that are stored unchanged at a path."""
+        kind = data_type.kind
         if kind == TypeKind.OBJECT:
-            types = {field.name: make(field.type, (*keys, field.name)) for field in data_type.fields}
-            if is_for_texts:
-                return TypedDict("Object", types, total=False) | None  # type: ignore[operator]
-            names = {f"f{index}": name for index, name in enumerate(types)}
-            fields = [(name, types[key], None) for name, key in names.items()]
+            names = {f"f{index}": field.name for index, field in enumerate(data_type.fields)}
+            types = [self._make_schema(field.type, (*keys, field.name)) for field in data_type.fields]
+            fields = [(name, schema, None) for name, schema in zip(names, types, strict=True)]
             return msgspec.defstruct("Object", fields, rename=names, forbid_unknown_fields=True, gc=False) | None
         if kind == TypeKind.ARRAY:
             assert data_type.element is not None
-            return list[make(data_type.element, keys, is_element=True)] | None  # type: ignore[misc]
+            return list[self._make_schema(data_type.element, keys)] | None  # type: ignore[misc]
         if (bounds := self._integer_range(data_type, keys)) is not None:
             return Annotated[int, msgspec.Meta(ge=bounds[0], le=bounds[1])] | None
         if kind == TypeKind.TEXT:
             return Annotated[str, msgspec.Meta(max_length=data_type.length)] | None
         if kind == TypeKind.DOUBLE:
-            return (_EXACT_FLOAT if is_for_texts and not is_element else _FINITE_FLOAT) | None
+            return _FINITE_FLOAT | None
         return bool | None if kind == TypeKind.BOOLEAN else None
+
+    # --- JSON texts ---
+
+    @functools.cached_property
+    def _text_reader(self) -> tuple[Callable[[bytes], Any], ValueConverter | None]:
+        """The decoder of the column's JSON texts, and the converter of the values that it does not check, if any.
+
+        The decoder keeps the order of the keys, but drops unknown ones.
+        """
+        schema, finish = self._plan_reading(self.column.type, ()) if self._has_few_keys else (Any, self.convert)
+        return make_json_decoder(schema).decode, finish
+
+    def _rewrite_texts(self, texts: Sequence[bytes]) -> list[bytes] | None:
+        """Decode and encode JSON texts. Return None if a value does not fit, or a key is unknown or repeated."""
+        decode, finish = self._text_reader
+        try:
+            values = map(decode, texts) if finish is None else list(map(decode, texts))
+            lines, given = _encode_lines(values), b"".join(texts)
+            # A dropped key takes two quotes with it. Only this escape could add some to make up for them.
+            if _count_quotes(lines) != _count_quotes(given) or (b"\\" in given and rb"\u0022" in given):
+                return None
+            if finish is not None:
+                lines = _encode_lines(None if value is None else finish(value) for value in values)
+        except (msgspec.DecodeError, ValueError, RecursionError):
+            return None
+        return lines.split(b"\n")[:-1]
+
+    def _plan_reading(self, data_type: DataType, keys: Keys) -> tuple[Any, ValueConverter | None]:
+        """Return the msgspec type that decodes the values at a path, and the converter that they need then, if any."""
+        kind = data_type.kind
+        if kind == TypeKind.OBJECT and data_type.policy != "ignored":
+            plans = {field.name: self._plan_reading(field.type, (*keys, field.name)) for field in data_type.fields}
+            schema = TypedDict("Object", {key: part for key, (part, _) in plans.items()}, total=False)  # type: ignore[misc]
+            converters = [(key, convert) for key, (_, convert) in plans.items() if convert is not None]
+            return schema | None, functools.partial(_convert_keys, converters) if converters else None
+        if kind == TypeKind.ARRAY:
+            assert data_type.element is not None
+            element, convert = self._plan_reading(data_type.element, keys)
+            return list[element] | None, convert and functools.partial(convert_list, convert)  # type: ignore[valid-type]
+        if kind == TypeKind.DOUBLE:
+            return _EXACT_FLOAT | None, None
+        if data_type.is_integer or kind in (TypeKind.TEXT, TypeKind.BOOLEAN):
+            return self._make_schema(data_type, keys), None
+        return Any, self._make_converter(data_type, keys)
+
+
+def _convert_keys(converters: Sequence[tuple[str, ValueConverter]], value: dict[str, Any]) -> dict[str, Any]:
+    """Convert the values of some keys of an object in place, and return the object."""
+    for key, convert in converters:
+        if (part := value.get(key)) is not None:
+            value[key] = convert(part)
+    return value
 
 
 def _count_quotes(text: bytes) -> int:
@@ -264,9 +298,30 @@ def _integer_to_double(value: Any) -> float:
     return float(value)
 
 
+def _make_cast(data_type: DataType) -> ValueConverter:
+    """Return the cast to a declared type, which takes a shortcut for the usual spelling of some types."""
+    kind, cast = data_type.kind, functools.partial(_cast_scalar, data_type)
+    if kind == TypeKind.REAL:
+        return lambda value: float32(value) if type(value) is float and abs(value) < _REAL_MAX else cast(value)
+    if kind == TypeKind.GEO_POINT:
+        return lambda value: _convert_point(value) if type(value) is list else cast(value)
+    if data_type.is_timestamp and data_type.precision is None and not data_type.has_micros:
+        parse = functools.partial(parse_iso_timestamp, keeps_zone=kind == TypeKind.TIMESTAMPTZ)
+        return lambda value: (type(value) is str and parse(value)) or cast(value)
+    return cast if kind in _CAST_VALUES and (kind != TypeKind.NUMERIC or data_type.scale is not None) else _refuse
+
+
+def _convert_point(value: list[Any]) -> list[float]:
+    """Return a longitude and a latitude as floats, or raise ValueError if they are not valid."""
+    longitude, latitude = (part if type(part) is float else _integer_to_double(part) for part in value)
+    if not (abs(longitude) <= 180 and abs(latitude) <= 90):
+        raise ValueError
+    return [longitude, latitude]
+
+
 def _cast_scalar(data_type: DataType, value: Any) -> Any:
-    """Cast a number to a real, or a string to one of the ``_PARSED_KINDS``."""
-    if type(value) not in ((int, float) if data_type.kind == TypeKind.REAL else (str,)):
+    """Cast one of the ``_CAST_VALUES`` of a declared type."""
+    if type(value) not in _CAST_VALUES[data_type.kind]:
         raise ValueError
     try:
         return _check_untyped(0, to_json_value(convert_raw(value, data_type), data_type))

@@ -109,10 +109,7 @@ class ObjectCache:
 
 def _convert(texts: list[bytes], objects: ObjectTexts, known: KnownObjects) -> list[bytes] | None:
     """Return the text to store for some of the texts of ``objects``, or None if one needs the general path."""
-    if not objects.rounds_fractions and has_long_numbers(b" ".join(texts)):
-        values, others = known.convert_all(objects.decode(texts))  # They may hold decimals.
-    elif (encoded := known.convert_texts(texts)) is not None:
-        return encoded
-    else:
-        values, others = known.convert_parameters(objects.decode(texts))
+    if objects.rounds_fractions or not has_long_numbers(b" ".join(texts)):
+        return known.convert_texts(texts)
+    values, others = known.convert_all(objects.decode(texts))  # They may hold decimals.
     return None if others else list(map(encode_json, values))

@@ -12,27 +12,34 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import CrateError
+from cratepy.execution.writes.rows.inferred_types import InferredTypeTracker
 from cratepy.execution.writes.rows.known_objects import KnownObjects
+from cratepy.execution.writes.rows.layout import make_layout
 from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.execution.writes.rows.objects import fit_objects
+from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.model.plan.parameter_columns import ObjectTexts
 from cratepy.protocols.http import json_numbers
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
+    DATE,
     DOUBLE,
+    GEO_POINT,
     REAL,
     SMALLINT,
     TEXT,
+    TIMESTAMP,
     TIMESTAMPTZ,
     DataType,
     Field,
     array_of,
+    numeric,
     object_of,
     varchar,
 )
 from tests import effort
-from tests.execution.writes.fakes import column
+from tests.execution.writes.fakes import column, table
 
 
 def _known(data_type: DataType) -> KnownObjects:
@@ -83,10 +90,14 @@ _TEXTS: Final = r'"a" "" "ä😀" "\u00e4" "\n" "\"" "\\" "\u0022\u0022" "\\u002
 #: For each type, JSON texts that fit it or nearly do.
 _SCALARS: Final = {
     DOUBLE: _DOUBLES.split(),
-    REAL: ["0.1", "1"],
+    REAL: ["0.1", "1", "16777217", "1e-60", "3.4028235e38", "1e39"],
+    GEO_POINT: ["[1.5,2.5]", "[180,-90]", "[0,90.5]", "[1,2,3]", "[true,1]", "[null,1]", '"POINT (1 2)"'],
+    DATE: ['"2026-03-01"', "86400001", '"2026-03-01T10:00:00Z"'],
+    numeric(4, 1): ["1.25", '"1.25"', "7", "1000.5"],
+    TIMESTAMP: ['"2026-03-01T10:00:00.1239+02:00"', '"1970-01-01T00:00:00"', '"2026-02-30T00:00:00"'],
     BIGINT: ["0", "-0", "-7", "1.0", "1e2", "9223372036854775807", "9223372036854775808"],
     SMALLINT: ["1", "32767", "32768"],
-    TIMESTAMPTZ: ["1772323200000", "0", '"2026-03-01"'],
+    TIMESTAMPTZ: ["1772323200000", "0", '"2026-03-01"', '"2026-03-01T10:00:00+02:00"'],
     BOOLEAN: ["true", "false"],
     TEXT: _TEXTS.split(),
     varchar(3): _TEXTS.split(),
@@ -118,16 +129,17 @@ def _random_text(chance: random.Random, data_type: DataType) -> str:
 
 def test_a_converted_text_is_the_one_that_the_general_path_stores() -> None:
     chance, converted = random.Random(effort.seed(5)), 0
-    for _ in range(60):
+    for _ in range(100):
         data_type = _random_type(chance, 0)
-        known = KnownObjects(column(2, "o", data_type))
+        layout = make_layout(table((column(2, "o", data_type),), key=()))
+        known, tracker = layout.known_objects["o"], InferredTypeTracker("o", RowBlock(layout, 2, {}))
         for _ in range(40):
             texts = [_random_text(chance, data_type).encode() for _ in range(2)]
             if (found := known.convert_texts(texts)) is not None:
                 converted += 1
                 errors: dict[int, CrateError] = {}
                 values = list(map(msgspec.json.decode, texts))
-                fitted, grown = fit_objects(values, name="o", data_type=data_type, errors=errors)
+                fitted, grown = fit_objects(values, name="o", data_type=data_type, errors=errors, tracker=tracker)
                 assert (found, grown, errors) == (list(map(msgspec.json.encode, fitted)), data_type, {}), texts
     assert converted > 300
 
