@@ -23,7 +23,6 @@ from cratepy.storage.maintenance.merged_rows import (
     MergePlan,
     map_rows_to_merged,
     merged_batches,
-    merged_hashes,
     merged_schema,
     split_into_blocks,
 )
@@ -67,22 +66,22 @@ def write_merged(
     layout: Layout,
     cache: ColumnCache,
     paced: Callable[[Iterator[pa.RecordBatch]], Iterator[pa.RecordBatch]],
+    check: Callable[[], None],
 ) -> Segment:
     """Write the live rows of the plan's segments as one segment and open it.
 
-    It is not durable yet. ``paced`` throttles the batches.
+    It is not durable yet. ``paced`` throttles the batches, and ``check`` may raise to end the work.
     """
     schema = with_subcolumn_fields(merged_schema(plan, layout), layout.segment_subcolumns)
-    batches = paced(merged_batches(plan, schema, layout))
-    hashes = partial(merged_hashes, plan)
+    batches = paced(merged_batches(plan, schema, layout, check))
     entry = write_segment(
         files,
         directory,
         number=number,
         schema=schema,
         batches=batches,
-        hashes=hashes,
         layout=layout,
+        runs=lambda: plan.runs,
         codec=layout.merge_codec,
     )
     return open_segment(files, directory, entry, cache)
