@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -36,7 +37,6 @@ from cratepy.storage.maintenance.merge_policy import (
 )
 from cratepy.storage.maintenance.merged_rows import MergePlan, map_rows_to_merged, plan_merge
 from cratepy.storage.maintenance.segment_sizes import describe_segment, estimate_written_bytes
-from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.read.vectors import add_vector_indexes, indexed_sources, missing_indexes
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import LiveSegment, Segment
@@ -354,9 +354,7 @@ class ShardMerger:
                 for buffer in (state.active, state.frozen):
                     if buffer is not None:
                         segment_files.move_deletes(buffer, plan, number)
-                core.state = ShardState(
-                    state.active, state.frozen, (*segments[:first], *merged, *segments[first + len(now) :])
-                )
+                core.state = replace(state, segments=(*segments[:first], *merged, *segments[first + len(now) :]))
             committed = {entry.number for entry in core.manifest.segments}
             with core.health.fail_on_error():
                 for source in plan.sources:

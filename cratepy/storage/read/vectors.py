@@ -162,6 +162,7 @@ def _search_index(
 def _open_index(block: LiveBlock, source: str, length: int) -> Any:
     """Return the segment's vector index for a column, verifying and opening it on first use."""
     segment = block.live.segment
+    assert isinstance(segment, Segment), "buffered rows have no index"
     if source not in segment.vector_indexes:
         file, data = segment.vector_files[source]
         if checksum_of(data) != file.checksum:

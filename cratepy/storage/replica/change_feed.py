@@ -23,6 +23,7 @@ from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, LogPoint
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.routing import routing_hashes
 from cratepy.records import dataclass
+from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.replica.written_order import list_rows_after
@@ -30,7 +31,6 @@ from cratepy.storage.row_routing import routing_texts
 from cratepy.storage.rows.missing_values import stored_field
 from cratepy.storage.segment.blocks import ID, VERSION, Layout, conform_to_schema
 from cratepy.storage.segment.column_cache import ColumnCache
-from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.translog.log_batches import HistoryTrimmed
 from cratepy.types.arrow import stored_type
@@ -90,7 +90,7 @@ class ChangeFeed:
         if core.visibility.seq_no < last:
             self._maintainer.refresh()  # Waits until all of these operations are replicated.
         with core.write_lock:
-            segments, layout = core.state.segments, core.layout
+            segments, layout = core.state.searchable, core.layout
             seen = LogPoint(core.visibility.seq_no, core.history.term_of(core.visibility.seq_no))
             if lists_updates:
                 # The reader must not get a row before the delete that stands for its update.
@@ -144,7 +144,7 @@ class ChangeFeed:
         """
         self._maintainer.refresh()
         try:
-            for rows in list_rows_after(self._core.state.segments, -1, (ID,), self._core.cache):
+            for rows in list_rows_after(self._core.state.searchable, -1, (ID,), self._core.cache):
                 return rows.read().column(ID).take(pa.array(rows.positions[rows.seq_nos <= until])).to_pylist()
         except SegmentDamaged as error:
             raise self._core.health.fail_with(error) from error
@@ -162,7 +162,7 @@ def _page_of_deleted_ids(tombstones: Sequence[tuple[str, int]]) -> list[str]:
     return ids
 
 
-def _updates_after(segments: Sequence[LiveSegment], after: int, cache: ColumnCache) -> list[tuple[str, int]]:
+def _updates_after(segments: Sequence[SearchableSegment], after: int, cache: ColumnCache) -> list[tuple[str, int]]:
     """Return the (id, seq_no) of the first rows that were updated after a seq_no: all, or more than fit in a page."""
     found: list[tuple[str, int]] = []
     for rows in list_rows_after(segments, after, (ID, VERSION), cache):
@@ -176,7 +176,7 @@ def _updates_after(segments: Sequence[LiveSegment], after: int, cache: ColumnCac
 
 
 def _rows_after(
-    segments: Sequence[LiveSegment], after: int, layout: Layout, cache: ColumnCache, wanted: HashRange | None
+    segments: Sequence[SearchableSegment], after: int, layout: Layout, cache: ColumnCache, wanted: HashRange | None
 ) -> tuple[pa.RecordBatch | None, int | None]:
     """Return a page of the live rows with a seq_no above ``after``, and the last seq_no that it covers.
 
