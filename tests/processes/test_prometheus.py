@@ -108,6 +108,31 @@ def test_a_repeated_request_is_stored_once_if_the_table_has_the_key(matched):
     assert select(matched, "prom_own.samples", "count(*)") == [[12]]
 
 
+def test_label_names_beyond_the_limit_on_columns_are_kept_and_found(cluster):
+    first, second, third = cluster.nodes
+    series = [{"__name__": "m", **{f"l{name}": f"v{name}" for name in range(n, n + 10)}} for n in range(0, 5_000, 10)]
+    # The first request fills the table, and the second finds it full.
+    for node, time_ms in ((first, NOW), (second, NOW + 1)):
+        write(node, "prom_names", b"".join(encode_series(labels, [(time_ms, 1)]) for labels in series))
+    listed = (
+        "SELECT count(*) FROM information_schema.columns WHERE table_schema = 'prom_names' AND table_name = 'samples'"
+    )
+    assert second.sql(listed)["rows"] == [[limits.TABLE_COLUMNS_MAX]]
+    declared = second.sql(f"{listed} AND column_name LIKE 'labels[%'")["rows"][0][0]
+    counted = "SELECT reason, sum(total_count) FROM sys.object_conflicts WHERE table_schema = 'prom_names' GROUP BY 1"
+    assert third.sql(counted)["rows"] == [["field limit", 2 * (5_000 - declared)]]
+    for statement in ("REFRESH", "OPTIMIZE"):
+        third.sql(f"{statement} TABLE prom_names.samples")
+        for name in (0, 989, 1_000, 4_999):
+            query = (
+                f"SELECT labels['l{name}'], count(*) FROM prom_names.samples WHERE labels['l{name}'] <> '' GROUP BY 1"
+            )
+            assert third.sql(query)["rows"] == [[f"v{name}", 2]]
+        expected = [(sorted(series[-1].items()), pack([(NOW, 1), (NOW + 1, 1)]))]
+        assert read(third, "prom_names", ("l4999", "=~", "v.+"), ("never", "=", "")) == expected
+    first.sql("DROP TABLE prom_names.samples")
+
+
 def test_values_keep_their_bits_and_both_ends_of_a_range_count(cluster):
     first, second, third = cluster.nodes
     other_nan = struct.unpack("<d", (0x7FF8000000000001).to_bytes(8, "little"))[0]

@@ -198,7 +198,7 @@ def test_keys_beyond_the_limit_on_columns_can_be_read(tmp_path: Path) -> None:
         objects: list[Any] = [{"job": "j", f"k{row % 10}": f"v{row % 4}"} for row in range(400)]
         await copy_objects(node, tmp_path / "in.json", objects)
         await node.sql("INSERT INTO t VALUES (400, {k5 = 7}, {m = 1})")
-        for statement in ("REFRESH TABLE t", "OPTIMIZE TABLE t WITH (max_num_segments = 1)"):
+        for statement in ("REFRESH TABLE t", "OPTIMIZE TABLE t"):
             await node.sql(statement)
             grouped = "SELECT v['k5'], count(*) FROM t GROUP BY 1 ORDER BY 1"
             assert await fetch(node, grouped) == [("v1", 20), ("v3", 20), (None, 361)]

@@ -32,6 +32,7 @@ from cratepy.execution.external.files.formats.parquet_values import ParquetValue
 from cratepy.execution.external.files.options import parse_copy_options
 from cratepy.execution.external.files.values.cells import convert_strings
 from cratepy.execution.external.files.values.rounded_times import choose_parsed_layout, round_times
+from cratepy.execution.external.undeclared_labels import find_undeclared_labels, list_rows_of_labels
 from cratepy.execution.results import BatchResult
 from cratepy.execution.writes.block_writer import BlockWriter, ReadColumns, SchemaChangeNeeded
 from cratepy.execution.writes.rows.known_objects import KnownObjects
@@ -40,6 +41,7 @@ from cratepy.execution.writes.rows.object_cache import EncodedObjects, ObjectCac
 from cratepy.execution.writes.rows.program import WriteProgram, insert_program
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues, encode_json
 from cratepy.execution.writes.schema_evolution import definition_of, submit_inferred_columns
+from cratepy.model.catalog.schema import Keys
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.parameter_columns import ObjectTexts
 from cratepy.model.plan.plans import InsertPlan, StatementContext
@@ -159,9 +161,9 @@ def _make_reader(
 
     def read(block: RowBlock) -> list[TargetValues]:
         known = block.layout.find_known_objects(context)
-        columns = _ColumnReader(block.layout, choose_parsed_layout(block.layout, context), known, cache, warnings).read(
-            batch, flat, block.errors
-        )
+        parsed_layout = choose_parsed_layout(block.layout, context)
+        reader = _ColumnReader(block.layout, parsed_layout, known, cache, warnings, block.conflicts)
+        columns = reader.read(batch, flat, block.errors)
         assert plan.rows is not None
         return [_fill_nulls(values, given, context) for values, given in zip(columns, plan.rows[0], strict=True)]
 
@@ -243,6 +245,8 @@ class _ColumnReader:
     known: dict[str, KnownObjects]
     cache: ObjectCache
     warnings: dict[str, str]
+    #: The block's record of the values that are kept without a sub-column.
+    conflicts: dict[tuple[str, Keys, str], list[int]]
 
     def read(self, batch: pa.RecordBatch, flat: FlatRows | None, errors: dict[int, CrateError]) -> list[TargetValues]:
         """Return the values of each column, and add the rows with a value that cannot be converted to ``errors``."""
@@ -276,12 +280,15 @@ class _ColumnReader:
         known = self.known.get(name)
         if known is None or known.column.type.kind != TypeKind.OBJECT:
             return None
+        undeclared = find_undeclared_labels(self.layout.definition, known.column, keys)
         # This string is no time, address or UUID. Only a limit on the length could refuse another one.
-        example = dict.fromkeys(keys, "?")
+        example = dict.fromkeys(keys - undeclared, "?")
         if known.convert_all([example]) != ([example], []) or any(
             field.type.length is not None for field in known.column.type.fields
         ):
             return None
+        if undeclared:
+            self.conflicts[name, (), "field limit"] = list_rows_of_labels(array, undeclared)
         encoded = _StoredObjects()
         encoded.column, encoded.texts = known.column, array.dictionary.storage.take(array.indices)
         return encoded

@@ -17,7 +17,9 @@ from cratepy.errors import BadRequest
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
+from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys, undeclared_key_type
 from cratepy.model.catalog.names import RelationName, quoted_name
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import shorten
@@ -26,7 +28,7 @@ from cratepy.protocols.ingest.prometheus_read import Matcher, Query, ResponseBui
 from cratepy.records import dataclass
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.types.data_types import TEXT, TIMESTAMPTZ_MICROS, DataType, array_of
+from cratepy.types.data_types import TEXT, TIMESTAMPTZ_MICROS, DataType, Field, array_of, object_of
 
 #: The memory of a label's value apart from its characters.
 _VALUE_BYTES: Final = 150
@@ -64,10 +66,18 @@ class RemoteRead:
         """Return the types of the columns, or none if nothing has created the table yet."""
         session, name = self._session, self._name
         state = session.services.cluster.state
-        if CatalogView(state, session.settings.search_path, session.user).find((name.schema, name.name)) is None:
+        table = CatalogView(state, session.settings.search_path, session.user).find((name.schema, name.name))
+        if table is None:
             return {}
         compiled = await session.compile(f"SELECT * FROM {self._table}")
-        return {column.name: column.type for column in compiled.columns or ()}
+        columns = {column.name: column.type for column in compiled.columns or ()}
+        labels = columns.get("labels", TEXT)
+        is_open = labels.policy == "dynamic" and undeclared_key_type(labels) == TEXT
+        if is_open and isinstance(table, TableDefinition) and keeps_undeclared_keys(table):
+            # A subscript reads any label of such a table.
+            names = {matcher.name for query in self._queries for matcher in query.matchers}
+            columns["labels"] = object_of(tuple(Field(one, TEXT) for one in sorted(names)))
+        return columns
 
     async def _read_samples(self, query: Query, columns: Mapping[str, DataType]) -> None:
         """Add the rows that the query selects to the response."""
@@ -137,8 +147,7 @@ def _compare(
 def _render_label(name: str, columns: Mapping[str, DataType]) -> str:
     """Return the SQL expression for the value of a label.
 
-    A label has no sub-column if it arrived after the table had reached its limit on columns, or if the object is
-    IGNORED. It is then read from the object's JSON, which is much slower.
+    A label without a sub-column, as in an IGNORED object, is read from the object's JSON, which is much slower.
     """
     if name == NAME_LABEL:
         return "metric"

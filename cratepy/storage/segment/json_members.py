@@ -68,8 +68,9 @@ def find_members(texts: pa.Array, paths: Sequence[Path] = ()) -> Members:
     is_value = kinds[colons + 1] != _OPEN
     before_values = colons[is_value]
     starts, ends = places[before_values] + 1, places[before_values + 1]
-    first_values, numbered = starts.searchsorted(offsets), np.arange(len(texts) + 1, dtype=np.int32)
-    rows = np.repeat(numbered[:-1], np.diff(first_values))
+    first_values = starts.searchsorted(offsets)
+    numbered: np.ndarray = np.arange(len(texts) + 1, dtype=np.int32)
+    rows: np.ndarray = np.repeat(numbered[:-1], np.diff(first_values))
     first_pieces, value_pieces = 2 * first_values + numbered, np.arange(1, 2 * len(rows), 2, dtype=np.int32) + rows
     edges: np.ndarray = np.empty(first_pieces[-1] + 1, np.int32)
     edges[first_pieces], edges[value_pieces], edges[value_pieces + 1] = offsets, starts, ends
@@ -77,7 +78,7 @@ def find_members(texts: pa.Array, paths: Sequence[Path] = ()) -> Members:
     found: np.ndarray = np.full(len(rows), -1, np.int32)
     if paths:
         keys = cut_strings(data, places[colons - 1] + 1, places[colons])
-        key_rows = np.repeat(numbered[:-1], np.diff(places[colons].searchsorted(offsets)))
+        key_rows: np.ndarray = np.repeat(numbered[:-1], np.diff(places[colons].searchsorted(offsets)))
         depths = _running_balance(kinds == _OPEN, kinds == _CLOSE)[colons]
         found = _number_members(keys, key_rows, depths, paths)[is_value]
     return Members(
@@ -94,7 +95,8 @@ def _find_structure(data: bytes) -> tuple[np.ndarray, np.ndarray]:
     """Return the offsets and the characters of the braces, colons and commas outside strings and arrays."""
     if b"\\" in data:
         data = data.replace(b"\\\\", b"__").replace(b'\\"', b"__")
-    characters, found, is_in_string = np.frombuffer(data, np.uint8), [np.zeros(0, np.int32)], False
+    characters, is_in_string = np.frombuffer(data, np.uint8), False
+    found: list[np.ndarray] = [np.zeros(0, np.int32)]
     for first in range(0, len(data), _WINDOW_BYTES):
         window = characters[first : first + _WINDOW_BYTES]
         # A bracket differs from its brace in one bit.
@@ -178,7 +180,7 @@ def find_flat_strings(texts: pa.Array, key: str) -> tuple[pa.Array, np.ndarray]:
     def rows_at(places: np.ndarray) -> np.ndarray:
         return offsets.searchsorted(places, side="right") - 1
 
-    after = _find_all(characters, quoted) + len(quoted)
+    after: np.ndarray = _find_all(characters, quoted) + len(quoted)
     after = after[~np.isin(characters.take(after, mode="clip"), (_COMMA, _CLOSE, _CLOSE_ARRAY))]  # These are values.
     rows = rows_at(after)
     is_unsettled: np.ndarray = np.zeros(len(texts), bool)
@@ -199,7 +201,8 @@ def find_flat_strings(texts: pa.Array, key: str) -> tuple[pa.Array, np.ndarray]:
 
 def _find_all(characters: np.ndarray, wanted: bytes) -> np.ndarray:
     """Return the offsets at which the three or more ``wanted`` bytes occur."""
-    end, found = len(characters) - len(wanted) + 1, [np.zeros(0, np.intp)]
+    end = len(characters) - len(wanted) + 1
+    found: list[np.ndarray] = [np.zeros(0, np.intp)]
     for first in range(0, end, _WINDOW_BYTES):
         last = min(first + _WINDOW_BYTES, end)
         is_candidate = characters[first:last] == wanted[0]
@@ -255,14 +258,14 @@ def _format_floats(values: pa.Array) -> pa.Array:
     if not len(values):
         return pa.nulls(0, pa.string())
     with np.errstate(invalid="ignore"):  # The bits under a NULL may be a signalling NaN.
-        numbers = view_numbers(values).astype(np.float64)
+        numbers: np.ndarray = view_numbers(values).astype(np.float64)
     sizes = np.abs(numbers)
     is_plain = ((sizes >= _PLAIN_DOUBLE_MIN) & (sizes < _PLAIN_DOUBLE_MAX)) | (sizes == 0)
     if values.null_count:
         is_plain &= values.is_valid().to_numpy(zero_copy_only=False)
     numbers[~is_plain] = np.nan  # It is written as null.
     data = orjson.dumps(numbers, option=orjson.OPT_SERIALIZE_NUMPY)
-    ends = np.append(np.flatnonzero(np.frombuffer(data, np.uint8) == _COMMA), len(data) - 1)
+    ends: np.ndarray = np.append(np.flatnonzero(np.frombuffer(data, np.uint8) == _COMMA), len(data) - 1)
     return cut_strings(data, np.append(0, ends[:-1]) + 1, ends)
 
 

@@ -133,7 +133,8 @@ def _cast_plain_values(tokens: pa.Array, subcolumn: Subcolumn) -> pa.Array | Non
     """Return the values of JSON texts on the assumption that each is a plain scalar of the type, or return None."""
     if subcolumn.type == TEXT:
         data, offsets = string_buffers(tokens)
-        characters, starts, ends = np.frombuffer(data, np.uint8), offsets[:-1], offsets[1:] - 1
+        characters, starts = np.frombuffer(data, np.uint8), offsets[:-1]
+        ends: np.ndarray = offsets[1:] - 1
         is_plain = b"\\" not in data and (characters[starts] == ord('"')).all() and (characters[ends] == ord('"')).all()
         return cut_strings(data, starts + 1, ends) if is_plain else None
     try:
@@ -170,11 +171,13 @@ def rebuild_objects(shapes: pa.Array, subcolumns: Mapping[str, pa.Array]) -> pa.
     chosen = chosen[_to_mask(pc.equal(members.values(chosen), NULL))]
     pieces, firsts, values = members.pieces, members.first_pieces, members.value_pieces[chosen]
     # A piece of a shape is the same for all rows. A value is at its row's position among the texts of its sub-column.
-    bases, is_value = np.arange(len(pieces), dtype=np.int32), np.zeros(len(pieces), bool)
+    bases: np.ndarray = np.arange(len(pieces), dtype=np.int32)
+    is_value: np.ndarray = np.zeros(len(pieces), bool)
     used, numbers = np.unique(members.paths[chosen], return_inverse=True)
     bases[values], is_value[values] = len(pieces) + count * numbers, True
     codes = view_numbers(encoded.indices.fill_null(_ZERO) if encoded.null_count else encoded.indices)
-    rows = np.arange(count, dtype=np.int32)
+    rows: np.ndarray = np.arange(count, dtype=np.int32)
+    row_firsts: np.ndarray
     if len(encoded.dictionary) == 1 and not shapes.null_count:
         order, row_firsts = (bases + np.outer(rows, is_value)).ravel(), np.arange(count + 1) * len(pieces)
     else:

@@ -119,7 +119,7 @@ def _find_changes(array: pa.Array) -> np.ndarray:
     array = array.indices if is_dictionary(array) else array
     is_valid = array.is_valid().to_numpy(zero_copy_only=False)
     if is_fixed_width(array.type):
-        bits = view_numbers(array).view(f"i{array.type.byte_width}")
+        bits: np.ndarray = view_numbers(array).view(f"i{array.type.byte_width}")
         differs = bits[1:] != bits[:-1]
     elif pa.types.is_list(array.type):
         differs = is_valid[1:]
