@@ -33,6 +33,7 @@ class ColumnCache:
         self.get = self._entries.get_or_build
         self.find: Callable[[Any], Any] = self._entries.get
         self.peek: Callable[[Any], Any] = self._entries.peek
+        self.peek: Callable[[Any], Any] = self._entries.peek
         self._lock = threading.Lock()
         self._scheduled_builds: dict[Any, Callable[[], tuple[Any, int]]] = {}
         #: Called on any thread when a build is scheduled and the queue was empty.

@@ -18,6 +18,8 @@ import pyarrow as pa
 
 _MAGIC: Final = b"CRPYIDS2"
 _HEADER: Final = struct.Struct("<8sQ")
+#: For fewer hashes than this, the calls that apply the filter cost more than the searches that it saves.
+_FILTERED_HASHES_MIN: Final = 512
 
 
 def encode_id_file(hashes: np.ndarray) -> tuple[bytes, ...]:
@@ -67,20 +69,24 @@ class IdFile:
 
     def find_many(self, sorted_hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the pairs of an index into ``sorted_hashes`` and a row with that hash (both int64, sorted by row)."""
-        buckets = sorted_hashes >> np.uint32(self._filter_shift)
-        bits = np.frombuffer(self._filter, np.uint8)[buckets >> 3] >> (buckets & 7).astype(np.uint8) & 1
-        chosen = np.flatnonzero(bits)
+        chosen, wanted = None, sorted_hashes
+        if len(wanted) >= _FILTERED_HASHES_MIN:
+            buckets = wanted >> np.uint32(self._filter_shift)
+            bits = np.frombuffer(self._filter, np.uint8)[buckets >> 3] >> (buckets & 7).astype(np.uint8) & 1
+            chosen = np.flatnonzero(bits)
+            wanted = wanted[chosen]
         hashes = np.frombuffer(self._hashes, dtype=np.uint32)
-        at = hashes.searchsorted(sorted_hashes[chosen])
-        found, entries = [], []
+        at = hashes.searchsorted(wanted)
+        (hits,) = (hashes.take(at, mode="clip") == wanted).nonzero()
+        if not len(hits):
+            return hits, hits
+        found, entries, at = [], [], at[hits]
         # A hash usually occurs once. If it repeats, each of its rows is a candidate.
-        while (is_hit := (hashes.take(at, mode="clip") == sorted_hashes[chosen]) & (at < self._rows)).any():
-            chosen, at = chosen[is_hit], at[is_hit]
-            found.append(chosen)
+        while len(hits):
+            found.append(hits if chosen is None else chosen[hits])
             entries.append(at)
-            at = at + 1
-        if not found:
-            return chosen[:0], chosen[:0]
+            is_same = (hashes.take(at + 1, mode="clip") == wanted[hits]) & (at + 1 < self._rows)
+            hits, at = hits[is_same], at[is_same] + 1
         rows = np.frombuffer(self._row_of_hash, dtype=np.uint32)[np.concatenate(entries)].astype(np.int64)
         by_row = np.argsort(rows)
         return np.concatenate(found)[by_row], rows[by_row]

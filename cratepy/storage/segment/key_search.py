@@ -14,7 +14,6 @@ from itertools import accumulate
 from typing import Any, Final, TypeAlias
 
 import numpy as np
-import pyarrow as pa
 
 from cratepy.model.cluster.routing import key_text
 from cratepy.storage.rows.cells import CellReader
@@ -26,7 +25,6 @@ from cratepy.storage.segment.generated_ids import read_counter_ranges, read_coun
 from cratepy.storage.segment.key_recipes import KeyRecipe
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.segment.wanted_keys import Key, KeyBatch, KeyValues, hash_key, hash_keys, key_values, shape_of
-from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType
 
 #: An entry of a block's hash index is the high bits of a key's hash, followed by this many bits of its position.
@@ -47,7 +45,17 @@ _Box: TypeAlias = Sequence[tuple[Any, Any]]
 class _BlockKeys:
     """Searches the keys of one block."""
 
-    __slots__ = ("_bisections", "_block", "_cache", "_entry", "_is_sorted", "_parts", "_recipe", "start")
+    __slots__ = (
+        "_bisections",
+        "_block",
+        "_cache",
+        "_entry",
+        "_is_sorted",
+        "_parts",
+        "_recipe",
+        "is_sorted_number",
+        "start",
+    )
 
     def __init__(self, block: StoredBlock, start: int, recipe: KeyRecipe, cache: ColumnCache, owner: object) -> None:
         self._block, self._recipe, self._cache = block, recipe, cache
@@ -57,6 +65,8 @@ class _BlockKeys:
         self._parts = [(part.source, part.type, part.is_ordered) for part in recipe]
         chunk = block.chunk_metadata(ID)
         self._is_sorted = chunk is not None and chunk.encoding is Encoding.PRIMARY_KEY and chunk.step == 1
+        #: True if the key is one number, and the block is sorted by it.
+        self.is_sorted_number = self._is_sorted and len(recipe) == 1 and recipe[0].is_number
         self._bisections = 0
 
     def boxes(self) -> list[_Box]:
@@ -76,39 +86,43 @@ class _BlockKeys:
         batch = self._block.batch_with_dictionaries([part.source for part in self._recipe])
         return list(map(key_values, self._recipe, batch.columns))
 
-    def readers(self) -> list[CellReader]:
-        """Return a cell reader for each value of the key. They are not kept, because they may hold cached data."""
+    def _readers(self) -> list[CellReader]:
+        """Return a cell reader for each key column. They are not kept, because they may hold cached data."""
         block = self._block
-        if not self._recipe:
-            split = read_counters(block)
-            return [lambda row: split.prefixes[split.codes.item(row)], split.counters.item]
         return [
             block.reader(source, data_type) if is_ordered else _as_text(block.reader(source, data_type), data_type)
             for source, data_type, is_ordered in self._parts
         ]
 
-    def find(self, key: Key) -> int:
-        """Return the position of the row with this key, or -1."""
-        if self._is_sorted:
-            if len(key) == 1 and type(key[0]) is int:
-                return self._find_number(key[0])
-            if self._cache.find(self._entry) is None and self._bisections < _BISECTIONS_MAX:
-                self._bisections += 1
-                return self._bisect(key)
+    def find(self, key: Key, hashed: int) -> int:
+        """Return the position of the row with this key, or -1. ``hashed`` is the key's hash without its low bits."""
+        if self._is_sorted and self._bisections < _BISECTIONS_MAX and not self._cache.peek(self._entry):
+            self._bisections += 1
+            return self._bisect(key)
         index: memoryview = self._cache.get(self._entry, self._build_index)
-        hashed = hash_key(key) & ~_POSITION
         at = bisect_left(index, hashed)
         while at < len(index) and (position := index[at] - hashed) <= _POSITION:
-            for read, value in zip(self.readers(), key, strict=True):
-                if read(position) != value:
-                    break
-            else:
+            if self._is_at(position, key):
                 return position
             at += 1
         return -1
 
-    def _find_number(self, number: int) -> int:
-        """Search a block that is sorted by one numeric key column, which needs no index to be fast."""
+    def _is_at(self, position: int, key: Key) -> bool:
+        """Return True if the row at this position has the key."""
+        block = self._block
+        if not self._recipe:
+            split = read_counters(block)
+            return (split.prefixes[split.codes.item(position)], split.counters.item(position)) == key
+        at = 0
+        for source, data_type, is_ordered in self._parts:
+            value = (block.readers.get(source) or block.reader(source, data_type))(position)
+            if (value if is_ordered else key_text(value, data_type)) != key[at]:
+                return False
+            at += 1  # noqa: SIM113 (``enumerate`` and ``zip`` take as long as reading a value.)
+        return True
+
+    def find_number(self, number: int) -> int:
+        """Do what :meth:`find` does if ``is_sorted_number``, which needs no index to be fast."""
         source, data_type, _ = self._parts[0]
         block = self._block
         read, rows = block.readers.get(source) or block.reader(source, data_type), block.row_count
@@ -122,7 +136,7 @@ class _BlockKeys:
     def _bisect(self, key: Key) -> int:
         rows = range(self._block.row_count)
         low, high = 0, len(rows)
-        for read, value in zip(self.readers(), key, strict=True):
+        for read, value in zip(self._readers(), key, strict=True):
             low = bisect_left(rows, value, low, high, key=read)
             if low == high or read(low) != value:
                 return -1
@@ -140,29 +154,27 @@ class _BlockKeys:
 
     def find_many(self, keys: KeyBatch, chosen: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return those of the ``chosen`` keys that the block has, and their positions."""
-        if self._is_sorted and self._bisections + len(chosen) <= _BISECTIONS_MAX and not self._cache.find(self._entry):
+        if self._is_sorted and self._bisections + len(chosen) <= _BISECTIONS_MAX and not self._cache.peek(self._entry):
             self._bisections += len(chosen)
             return _find_each(self._bisect, keys, chosen)
         index = np.asarray(self._cache.get(self._entry, self._build_index))
         hashed = keys.hashes[chosen] & ~np.uint64(_POSITION)
-        at = index.searchsorted(hashed)
-        found, positions = [chosen[:0]], [chosen[:0]]
-        # Two rows rarely share a hash, so the second round nearly always finds nothing.
-        while len(chosen):
-            rest = index.take(at, mode="clip") ^ hashed
-            is_hit = (rest <= _POSITION) & (at < len(index))
-            chosen, hashed, at = chosen[is_hit], hashed[is_hit], at[is_hit] + 1
-            found.append(chosen)
-            positions.append(rest[is_hit].view(np.int64))
-        chosen, places = np.concatenate(found), np.concatenate(positions)
-        if not len(chosen):
-            return chosen, places
-        is_right = self.are_at(places.tolist(), keys.values_at(chosen))
-        return (chosen, places) if all(is_right) else (chosen[is_right], places[is_right])
+        rest = index.take(index.searchsorted(hashed), mode="clip") ^ hashed
+        is_hit = rest <= _POSITION
+        chosen, positions = chosen[is_hit], rest[is_hit].view(np.int64)
+        if not len(chosen) or all(self.are_at(positions.tolist(), keys.values_at(chosen))):
+            return chosen, positions
+        # Two keys share a hash, which is rare.
+        return _find_each(lambda key: self.find(key, hash_key(key) & ~_POSITION), keys, chosen)
 
     def are_at(self, positions: list[int], values: Sequence[list[Any]]) -> list[bool]:
         """Return whether the row at each position has the key whose values, by column, are at the same index."""
-        stored = [list(map(read, positions)) for read in self.readers()]
+        if self._recipe:
+            stored = [list(map(read, positions)) for read in self._readers()]
+        else:
+            split = read_counters(self._block)
+            prefixes = map(split.prefixes.__getitem__, split.codes[positions].tolist())
+            stored = [list(prefixes), split.counters[positions].tolist()]
         if stored == values:
             return [True] * len(positions)
         return list(map(operator.eq, zip(*stored, strict=True), zip(*values, strict=True)))
@@ -246,6 +258,7 @@ class KeySearch:
 
     def find(self, key: Key) -> int:
         """Return the row with this key, or -1."""
+        hashed = -1
         for group in self._groups:
             mask = group.everything
             for part, lows, before, highs, after in group.parts:
@@ -256,7 +269,13 @@ class KeySearch:
             while mask:
                 bit = mask.bit_length() - 1
                 block = group.blocks[bit]
-                if (position := block.find(key)) >= 0:
+                if block.is_sorted_number:
+                    position = block.find_number(key[0])
+                else:
+                    if hashed < 0:
+                        hashed = hash_key(key) & ~_POSITION
+                    position = block.find(key, hashed)
+                if position >= 0:
                     return block.start + position
                 mask ^= 1 << bit
         return -1
@@ -281,17 +300,12 @@ class KeySearch:
         """Return the indexes of the keys that are inside a box."""
         is_inside: np.ndarray = np.ones(keys.count, dtype=bool)
         for part in self._parts:
-            (low, high), (least, greatest), column = box[part], keys.bounds(part), keys.columns[part]
+            (low, high), (least, greatest) = box[part], keys.bounds(part)
             if low is not None and least < low:
-                is_inside &= column >= low if type(low) is int else _compare(pc.greater_equal, column, low)
+                is_inside &= keys.are_at_least(part, low)
             if high is not None and high < greatest:
-                is_inside &= column <= high if type(high) is int else _compare(pc.less_equal, column, high)
+                is_inside &= keys.are_at_most(part, high)
         return np.flatnonzero(is_inside)
-
-
-def _compare(function: Callable[..., pa.Array], texts: pa.Array, bound: str) -> np.ndarray:
-    mask: np.ndarray = function(texts, pa.scalar(bound, pa.string())).to_numpy(zero_copy_only=False)
-    return mask
 
 
 def find_common_recipe(blocks: Sequence[StoredBlock]) -> KeyRecipe | None:

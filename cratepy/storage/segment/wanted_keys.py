@@ -7,6 +7,7 @@ and its counter. An id that no key spells exactly, such as ``07`` for a number, 
 from __future__ import annotations
 
 import binascii
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import cached_property
 from typing import Any, Final, TypeAlias
@@ -15,7 +16,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.model.cluster.routing import composite_ids, vint
-from cratepy.storage.io.hashing import hash_array, hash_id, hash_ids, stored_hashes
+from cratepy.storage.io.hashing import hash_array, hash_id, stored_hashes
 from cratepy.storage.io.integer_strings import parse_canonical_integers
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.dictionary_arrays import expand, is_dictionary
@@ -33,7 +34,7 @@ KeyValues: TypeAlias = Any
 #: The *shape* of an id has one of these letters for each of its values, or it is ``GENERATED``.
 _NUMBER, _TEXT = "n", "t"
 GENERATED: Final = "generated"
-#: Fewer ids than this are parsed and hashed one by one, which is faster than the array operations.
+#: Fewer ids than this are parsed one by one, which is faster than the array operations.
 _ARRAY_IDS_MIN: Final = 128
 #: The length of -2⁶³.
 _NUMBER_CHARS_MAX: Final = 20
@@ -75,7 +76,7 @@ def hash_keys(columns: Sequence[KeyValues]) -> np.ndarray:
 def _hash_texts(texts: pa.Array) -> np.ndarray:
     if is_dictionary(texts):
         return _hash_texts(texts.dictionary).take(view_numbers(texts.indices))
-    return hash_ids(texts.to_pylist()) if len(texts) < _ARRAY_IDS_MIN else hash_array(texts)
+    return hash_array(texts)
 
 
 # --- one id ----------------------------------------------------------------------------------------------------------
@@ -106,7 +107,10 @@ def _parse_composite(row_id: str, shape: str) -> Key:
     count, at = (data[0], 1) if data[0] < 0x80 else _read_long_vint(data, 0)
     key: list[Any] = []
     for letter in shape:
-        length, at = (data[at], at + 1) if data[at] < 0x80 else _read_long_vint(data, at)
+        length = data[at]
+        at += 1
+        if length >= 0x80:
+            length, at = _read_long_vint(data, at - 1)
         text = data[at : at + length].decode()
         key.append(text if letter == _TEXT else _parse_number(text))
         at += length
@@ -139,6 +143,7 @@ class KeyBatch:
         #: The position of each key's id among all ids.
         self.positions = np.arange(self.count) if positions is None else positions
         self._bounds: dict[int, tuple[Any, Any]] = {}
+        self._ranks: dict[int, tuple[list[str], np.ndarray]] = {}
 
     def bounds(self, part: int) -> tuple[Any, Any]:
         """Return the minimum and the maximum of a column. The batch must not be empty."""
@@ -151,13 +156,42 @@ class KeyBatch:
                 self._bounds[part] = found["min"].as_py(), found["max"].as_py()
         return self._bounds[part]
 
+    def are_at_least(self, part: int, bound: Any) -> np.ndarray:
+        """Return a mask of the keys whose value in a column is not below the bound."""
+        values = self.columns[part]
+        if not isinstance(values, np.ndarray):
+            ordered, values = self._rank_texts(part)
+            bound = bisect_left(ordered, bound)
+        return np.asarray(values >= bound)
+
+    def are_at_most(self, part: int, bound: Any) -> np.ndarray:
+        """Return a mask of the keys whose value in a column is not above the bound."""
+        values = self.columns[part]
+        if not isinstance(values, np.ndarray):
+            ordered, values = self._rank_texts(part)
+            bound = bisect_right(ordered, bound) - 1
+        return np.asarray(values <= bound)
+
+    def _rank_texts(self, part: int) -> tuple[list[str], np.ndarray]:
+        """Return the sorted strings of a column, and the place of each key's string among them."""
+        if part not in self._ranks:
+            order = view_numbers(pc.sort_indices(self.columns[part])).view(np.int64)
+            ranks: np.ndarray = np.empty(self.count, np.int64)
+            ranks[order] = np.arange(self.count)
+            self._ranks[part] = self._arrays[part].take(order).tolist(), ranks
+        return self._ranks[part]
+
+    @cached_property
+    def _arrays(self) -> list[np.ndarray]:
+        return [one if isinstance(one, np.ndarray) else one.to_numpy(zero_copy_only=False) for one in self.columns]
+
     @cached_property
     def hashes(self) -> np.ndarray:
         return hash_keys(self.columns)
 
     def values_at(self, chosen: np.ndarray) -> list[list[Any]]:
         """Return the values of the chosen keys as a Python list for each column."""
-        return [column.take(chosen).tolist() for column in self.columns]
+        return [column.take(chosen).tolist() for column in self._arrays]
 
 
 class WantedIds:
