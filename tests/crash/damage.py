@@ -95,7 +95,7 @@ class Specimen:
 @mock.patch.object(limits, "SPLIT_OBJECTS_MIN", 3)
 def make_specimen(root: Path) -> Specimen:
     """Write a small shard that uses nearly every storage feature, and close it cleanly."""
-    setup = Setup(has_object=True, has_text_index=True, is_sorted=True)
+    setup = Setup(has_object=True, has_text_index=True, is_sorted=True, id_form="derived")
     ledger = Ledger()
     session = Session(setup, RealFileSystem(), ledger, FakeClock(seed=1), root=root)
     session.open(create=True)
@@ -111,6 +111,7 @@ def make_specimen(root: Path) -> Specimen:
     for step in (write(5, 4), write(6, 2), "flush", write(7, 2, "delete"), "term", write(8, 3), "flush"):
         session.perform(step)
     assert any(block.has("c3.shape") for segment in session.shard.segments() for block in segment.blocks)
+    assert {segment.id_file is None for segment in session.shard.segments()} == {False, True}
     flushed = ledger.count
     for step in (write(9, 2), write(10, 1), write(11, 1, "delete"), "sync", write(12, 2), "sync"):
         session.perform(step)

@@ -21,6 +21,7 @@ from cratepy.errors import DiskFull, ShardFailed
 from cratepy.model.catalog.full_text import IndexedSource, MatchQuery
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT, ColumnDefinition, TableDefinition
+from cratepy.model.cluster.routing import composite_id
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.operations import SearchRequest, WriteBatch
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -36,7 +37,15 @@ from tests.fake_clock import FakeClock
 ROOT: Final = Path("/d")
 #: The minimum text length in aligned records, long enough that its length prefix always has the same size.
 _LEAST_TEXT: Final = 300
-_IDS: Final = tuple(f"k{i}" for i in range(7))
+#: The columns of a primary key, which follow all others, and their values by id.
+_KEY_COLUMNS: Final = (("host", TEXT), ("time", BIGINT))
+_KEYS: Final = {composite_id([f"h{i % 2}", str(i)], None): (f"h{i % 2}", i) for i in range(7)}
+#: The ids of a workload, by the way in which segments hold them.
+_IDS: Final = {
+    "stored": tuple(f"k{i}" for i in range(7)),
+    "generated": tuple(f"{i % 2:012}{i * i:08}" for i in range(7)),
+    "derived": tuple(_KEYS),
+}
 _OBJECT: Final = object_of((Field("a", INTEGER), Field("b", TEXT)))
 
 
@@ -53,6 +62,7 @@ class Setup:
     goes_idle: bool = False
     #: Merges sort the rows, so that a scan returns them in any order.
     is_sorted: bool = False
+    id_form: str = "stored"
 
     @property
     def columns(self) -> tuple[tuple[str, DataType], ...]:
@@ -62,6 +72,10 @@ class Setup:
         if self.has_text_index:
             columns.append(("w", TEXT))
         return tuple(columns)
+
+    @property
+    def key_columns(self) -> tuple[tuple[str, DataType], ...]:
+        return _KEY_COLUMNS if self.id_form == "derived" else ()
 
     def definition(self) -> TableDefinition:
         return TableDefinition(
@@ -77,8 +91,9 @@ class Setup:
                     index="fulltext" if name == "w" else "plain",
                     analyzer="standard" if name == "w" else None,
                 )
-                for oid, (name, data_type) in enumerate(self.columns, 1)
+                for oid, (name, data_type) in enumerate(self.columns + self.key_columns, 1)
             ),
+            primary_key=tuple(name for name, _ in self.key_columns),
             sort_key=self._sort_key(),
             settings={} if self.codec == "default" else {"codec": self.codec},
         )
@@ -89,7 +104,8 @@ class Setup:
         return ("o['b']", "n") if self.has_object else ("w",) if self.has_text_index else ("t",)
 
     def schema(self) -> pa.Schema:
-        return pa.schema([pa.field(f"c{i}", stored_type(t)) for i, (_, t) in enumerate(self.columns, 1)])
+        columns = enumerate(self.columns + self.key_columns, 1)
+        return pa.schema([pa.field(f"c{i}", stored_type(t)) for i, (_, t) in columns])
 
     def values(self, number: int) -> tuple[Any, ...]:
         """Return the SQL values of the row with this number."""
@@ -141,6 +157,7 @@ def draw_setup(seed: int, *, text_share: float) -> Setup:
         codec=chance.choice(("default", "best_compression")),
         goes_idle=goes_idle,
         is_sorted=chance.random() < 0.5,
+        id_form=chance.choice(list(_IDS)),
     )
 
 
@@ -244,11 +261,13 @@ class Session:
         rows: pa.RecordBatch | TupleRow | None = None
         if step.kind != "delete":
             numbers = [plan.number for plan in plans if plan.number is not None]
+            keys = [_KEYS.get(plan.id, ()) for plan in plans]
             if step.is_plain and len(plans) == 1 and not self.setup.has_object:
-                rows = TupleRow(self.setup.schema(), self.setup.values(numbers[0]))
+                rows = TupleRow(self.setup.schema(), self.setup.values(numbers[0]) + keys[0])
             else:
                 schema = self.setup.schema()
-                columns = zip(*(self.setup.stored(number) for number in numbers), strict=True)
+                stored = ([*self.setup.stored(number), *key] for number, key in zip(numbers, keys, strict=True))
+                columns = zip(*stored, strict=True)
                 arrays = [pa.array(column, f.type) for column, f in zip(columns, schema, strict=True)]
                 rows = pa.RecordBatch.from_arrays(arrays, schema=schema)
         wanted = [plan.expected for plan in plans]
@@ -292,7 +311,7 @@ class Session:
 
     def _plans(self, step: Write) -> list[RowPlan]:
         chance = random.Random(step.seed)
-        ids = chance.sample(_IDS, step.rows)
+        ids = chance.sample(_IDS[self.setup.id_form], step.rows)
         if step.rows > 2 and chance.random() < 0.2:
             ids[-1] = ids[0]
         plans = []
@@ -420,8 +439,9 @@ class Session:
         """Check a real-time get of every id, including absent ones."""
         sources = ["_seq_no", "_primary_term", "_version", *(f"c{i}" for i in range(1, len(self.setup.columns) + 1))]
         state = self.ledger.now
-        found = self.shard.get(_IDS, sources)
-        for row_id, row in zip(_IDS, found, strict=True):
+        ids = _IDS[self.setup.id_form]
+        found = self.shard.get(ids, sources)
+        for row_id, row in zip(ids, found, strict=True):
             old = state.get(row_id)
             expected = (
                 None if old is None else (old.seq_no, old.primary_term, old.version, *self.setup.values(old.number))

@@ -267,7 +267,7 @@ def test_an_s3_repository_survives_server_errors_and_its_secrets_stay_hidden(nod
 def test_a_verification_names_the_bad_files_and_its_result_is_listed(node: Node) -> None:
     _repository(node)
     _repository(node, "alias", settings=", readonly = true")
-    node.sql("CREATE TABLE t (a INTEGER) CLUSTERED INTO 1 SHARDS")
+    node.sql("CREATE TABLE t (a REAL PRIMARY KEY) CLUSTERED INTO 1 SHARDS")  # Such a key needs an ``ids`` file.
     node.sql("INSERT INTO t SELECT * FROM generate_series(1, 1000)")
     node.sql(f"CREATE SNAPSHOT r.s ALL {WAIT}")
     results = "SELECT verified >= finished, verification, verification_failures FROM sys.snapshots ORDER BY repository"

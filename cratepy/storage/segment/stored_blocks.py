@@ -225,10 +225,11 @@ class StoredBlock:
         return array, _ENTRY_BYTES + array.get_total_buffer_size()
 
     def is_sparse_selection(self, chunk: ColumnChunk, positions: np.ndarray) -> bool:
-        """Return True if so few rows of a chunk are selected that copying its PLAIN strings, or rebuilding its objects,
-        is cheaper for them than building views for all rows.
+        """Return True if so few rows of a chunk are selected that copying its PLAIN strings, or making its objects or
+        ids, is cheaper for them than building views for all rows.
         """
-        return chunk.encoding in (Encoding.PLAIN, Encoding.OBJECT) and len(positions) * _FEW_ROWS < self.row_count
+        is_by_row = chunk.encoding in (Encoding.PLAIN, Encoding.OBJECT, Encoding.PRIMARY_KEY)
+        return is_by_row and len(positions) * _FEW_ROWS < self.row_count
 
     def codes(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[Codes | None, int]:
         """Return a column's rows at the positions ``live`` (all if None) as dictionary indexes or frame offsets.

@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from cratepy import limits
+from cratepy.errors import ShardFailed
 from cratepy.model.cluster.routing import IdGenerator, composite_id, routing_hash
 from cratepy.storage.segment import derived_ids
 from cratepy.storage.segment.encoding import Encoding
@@ -119,3 +120,19 @@ def test_generated_ids_of_many_processes_and_with_extreme_counters_are_kept(proc
     shard.build_segment()
     assert (id_encodings(shard) == {Encoding.COUNTERS}) == (processes <= limits.BLOCK_ID_PREFIXES_MAX)
     assert shard.get(ids, ["_id"]) == scanned(shard, ["_id"]) == [(one,) for one in ids]
+
+
+def test_damaged_counters_fail_the_shard(tmp_path: Path) -> None:
+    definition, ids = table((("n", BIGINT),)), [f"{0:012}{number**2:08}" for number in range(50)]
+    shard = open_shard(tmp_path, definition=definition)
+    shard.write(batch_of([(0,)] * len(ids), definition, ids=ids))
+    shard.flush()
+    chunk = shard.segments()[0].blocks[0].chunk_metadata("_id")
+    assert chunk is not None
+    assert chunk.encoding is Encoding.COUNTERS
+    shard.close()
+    with next(tmp_path.rglob("columns")).open("r+b") as file:
+        file.seek(chunk.offset)
+        file.write(b"\xff")
+    with pytest.raises(ShardFailed, match="the checksum of column _id"):
+        open_shard(tmp_path, definition=definition, create=False).get(ids[:1], ["c1"])
