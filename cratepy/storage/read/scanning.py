@@ -27,7 +27,7 @@ from cratepy.storage.rows.missing_values import repeat_value
 from cratepy.storage.segment.blocks import ID, Layout, make_batch
 from cratepy.storage.segment.column_cache import ColumnCache, live_rows, take_rows
 from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.encoding import ColumnChunk
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.object_keys import key_codes, key_column, key_metadata
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
@@ -41,6 +41,8 @@ from cratepy.types.fixed_width import to_numpy
 _DOCUMENTS_AT_ONCE: Final = 4_096
 #: Up to this many values of a block are read one by one instead of decoding the column.
 _CELLS_MAX: Final = 32
+#: Rebuilding any objects of a block has a fixed cost of about this many rows.
+_REBUILD_SETUP_ROWS: Final = 4_096
 #: The memory of a cache entry, and of a string in a Python dictionary, beyond their data.
 _ENTRY_BYTES: Final = 512
 _DICTIONARY_ENTRY_BYTES: Final = 128
@@ -94,8 +96,20 @@ class LiveBlock:
         whole column.
         """
         chunk = self.stored.chunk_metadata(source)
-        is_few = chunk is not None and not chunk.raw_size and self.stored.is_sparse_selection(chunk, positions)
-        return is_few and is_text(self.layout.type_of(source))
+        if chunk is None or chunk.raw_size or not self.stored.is_sparse_selection(chunk, positions):
+            return False
+        if chunk.encoding is Encoding.OBJECT:
+            return self._should_rebuild_few(source, len(positions))
+        return is_text(self.layout.type_of(source))
+
+    def _should_rebuild_few(self, source: str, count: int) -> bool:
+        """Return True unless all the block's objects are cached, or rebuilding a few at a time has cost as much."""
+        if self.cache.find(_column_key(self.live, self.index, self.selection, source, self.layout)) is not None:
+            return False
+        spent = self.compute_cached(source, "rebuilt rows", lambda: ([0], _ENTRY_BYTES))
+        total = spent[0] + count + _REBUILD_SETUP_ROWS
+        spent[0] = total if total < self.row_count else 0
+        return total < self.row_count
 
     def codes(self, source: str) -> Codes | None:
         """Return the live rows' values as small integer codes, or None if the column is not stored that way.
@@ -171,10 +185,7 @@ class LiveBlock:
 
     def _cache_key(self, source: str, name: Hashable) -> tuple[Any, ...]:
         """Return the cache key of something that is derived from the live rows of a column."""
-        generation = 0 if self.selection is None else self.live.generation
-        # Scans from before and after a widening read the same stored column as different types.
-        element = innermost(self.layout.type_of(source))
-        return self.live.segment.key, source, self.index, generation, name, element.kind, element.precision
+        return *_column_key(self.live, self.index, self.selection, source, self.layout), name
 
     def batch(self, sources: Sequence[str], positions: np.ndarray | None = None) -> pa.RecordBatch:
         """Read the columns ``sources`` into a batch, for the rows at ``positions`` or for all live rows if None."""
@@ -275,10 +286,7 @@ def _column(
         return _documents(live, index, selection, layout)
     data_type = layout.type_of(source)
     leaf = layout.subcolumns.get(source)
-    generation = 0 if selection is None else live.generation
-    # Scans from before and after a widening read the same stored column as different types.
-    element = innermost(data_type)
-    key = (live.segment.key, source, index, generation, element.kind, element.precision)
+    key = _column_key(live, index, selection, source, layout)
     if source in layout.missing and not block.has(source if leaf is None else leaf.base):
         filled: pa.Array = cache.get(key, lambda: _repeat_missing_value(source, layout, count))
         return filled
@@ -289,6 +297,16 @@ def _column(
         return pa.nulls(count, arrow_type(data_type))
     column: pa.Array = cache.get(key, lambda: block.execution_column(source, data_type, selection))
     return column
+
+
+def _column_key(
+    live: SearchableSegment, index: int, selection: np.ndarray | None, source: str, layout: Layout
+) -> tuple[Any, ...]:
+    """Return the cache key of the live rows of a column."""
+    generation = 0 if selection is None else live.generation
+    # Scans from before and after a widening read the same stored column as different types.
+    element = innermost(layout.type_of(source))
+    return live.segment.key, source, index, generation, element.kind, element.precision
 
 
 def _repeat_missing_value(source: str, layout: Layout, count: int) -> tuple[pa.Array, int]:

@@ -305,6 +305,24 @@ def test_varying_objects_are_stored_once_and_merged_as_columns(tmp_path: Path, m
     check(shard, texts, list(Layout(shard.definition).subcolumns.values()))
 
 
+def test_a_few_objects_are_rebuilt_alone_until_that_has_cost_as_much_as_all(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shard = open_shard(tmp_path / "s", definition=define(object_of((Field("n", BIGINT),))))
+    write(shard, {str(row): f'{{"n":{row}}}' for row in range(10_000)})
+    counts = []
+
+    def rebuild(shapes: pa.Array, subcolumns: dict[str, pa.Array]) -> pa.Array:
+        counts.append(len(shapes))
+        return rebuild_objects(shapes, subcolumns)
+
+    monkeypatch.setattr(object_shapes, "rebuild_objects", rebuild)
+    for first in range(5):
+        rows = np.arange(first, 5_000, 100)
+        assert shard.blocks()[0].column("c1", rows).to_pylist() == [f'{{"n":{row}}}' for row in rows]
+    assert counts == [50, 50, 10_000]
+
+
 def test_few_of_many_rare_keys_get_a_chunk(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=define(labels(990)))
     texts: dict[str, str | None] = {str(row): text for row, text in enumerate(label_sets(990, 400))}
