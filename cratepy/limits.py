@@ -485,6 +485,8 @@ PG_BATCH_READS_MAX: Final = 6
 PG_EAGER_VALUES: Final = 4_096
 #: From this many rows on, ids are sent to the shards as an Arrow array instead of as Python strings.
 WRITE_ARRAY_IDS_ROWS: Final = 128
+#: From this many inserted rows on, a shard checks and indexes their ids by their hashes. Fewer go into a dict.
+WRITE_ARRAY_INSERTS_ROWS: Final = 640
 #: The first batches of a table are spread over its shards: this many for each shard. Later ones stay together.
 ID_POOL_SPREAD_BATCHES: Final = 4
 #: A batch that would have to be cut into this many parts is spread over all shards instead.

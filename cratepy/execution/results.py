@@ -10,7 +10,7 @@ from __future__ import annotations
 import operator
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
+from itertools import compress, pairwise
 from typing import Any, Protocol
 
 import pyarrow as pa
@@ -55,12 +55,10 @@ class BatchResult:
 def run_length_encode(items: Sequence[BulkItem]) -> Iterator[tuple[BulkItem, int]]:
     """Run-length encode bulk items as (item, count) pairs.
 
-    Only the common case is compressed, in which all items are the same object. Otherwise each item has a count of 1.
+    A run consists of items that are the same object.
     """
-    if items and all(map(partial(operator.is_, items[0]), items)):
-        yield items[0], len(items)
-    else:
-        yield from ((item, 1) for item in items)
+    starts = [0, *compress(range(1, len(items)), map(operator.is_not, items, items[1:])), len(items)]
+    return ((items[start], end - start) for start, end in pairwise(starts) if items)
 
 
 class Result:

@@ -44,6 +44,8 @@ class WriteBatch:
     versions: Sequence[int] | None = None
     #: True if the ids were generated for this first attempt to insert the rows, so that they need no lookup.
     has_new_ids: bool = False
+    #: The copy's last seq_no before its ids were found to be new. They need no second lookup while it is the same.
+    checked_at: int | None = None
 
     def __post_init__(self) -> None:
         assert len(self.ids) > 0, "an empty batch is the caller's to skip"

@@ -309,16 +309,17 @@ class Shard:
         except SegmentDamaged as error:
             raise core.health.fail_with(error) from error
 
-    def are_all_new(self, ids: Sequence[str]) -> bool:
+    def are_all_new(self, ids: Sequence[str], rows: pa.RecordBatch | None = None) -> bool:
         """Return True if the ids are distinct and none has a row.
 
-        Returns False when in doubt, for example on a closed or idle shard.
+        ``rows`` may be those that the ids were just made from. Returns False when in doubt, for example on a closed or
+        idle shard.
         """
         core = self._core
         if not core.health.is_usable or core.is_idle:
             return False
         try:
-            return are_all_new_ids(core.state, ids)
+            return are_all_new_ids(core.state, ids, rows=rows, recipe=core.layout.key_recipe)
         except SegmentDamaged as error:
             raise core.health.fail_with(error) from error
 

@@ -305,10 +305,11 @@ class InsertExecutor:
 
         async def finish() -> list[BulkItem]:
             outcome = await self._blocks.write(program, block, context, started=started)
-            if not outcome.errors and not outcome.skipped:
-                # Repeat one object, which `run_length_encode` exploits.
-                return [BulkItem(width)] * len(parameter_rows)
-            return [_to_bulk_item(outcome, range(start, start + width)) for start in range(0, count, width)]
+            # Repeat one object, which `run_length_encode` exploits.
+            items = [BulkItem(width)] * len(parameter_rows)
+            for index in {row // width for row in (*outcome.errors, *outcome.skipped)}:
+                items[index] = _to_bulk_item(outcome, range(index * width, (index + 1) * width))
+            return items
 
         return finish
 

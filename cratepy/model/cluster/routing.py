@@ -141,49 +141,47 @@ def composite_ids(columns: Sequence[pa.StringArray], clustered_position: int | N
         ordered.insert(0, ordered.pop(clustered_position))
     if not (count := len(ordered[0])):
         return pa.array([], pa.string())
-    head = vint(len(ordered))
-    parts, sizes = [_repeat_text(head, count)], np.full(count, len(head))
-    for column in ordered:
-        lengths = _byte_lengths(column)
-        prefixes, prefix_lengths = _encode_vints(lengths)
-        parts += [prefixes, column]
-        sizes += lengths + prefix_lengths
+    head, lengths = vint(len(ordered)), _byte_lengths(ordered)
+    prefixes, prefix_lengths = _encode_vints(lengths)
+    parts = [_repeat_text(head, count)]
+    for index, column in enumerate(ordered):
+        parts += [prefixes.slice(index * count, count), column]
     # With each row filled up to whole groups of three bytes, one call encodes all rows.
-    fill: np.ndarray = -sizes % 3
-    parts.append(_make_strings(fill, bytes(2 * count)))
-    joined = pc.binary_join_element_wise(*parts, _NO_SEPARATOR)
-    ends = (sizes + fill).cumsum()
-    encoded = binascii.b2a_base64(memoryview(joined.buffers()[2])[: int(ends[-1])], newline=False)
+    sizes = (lengths + prefix_lengths).sum(axis=0) + len(head)
+    groups = (sizes + 2) // 3
+    fill, ends = 3 * groups - sizes, groups.cumsum()
+    joined = pc.binary_join_element_wise(*parts, _make_strings(fill.cumsum(), bytes(2 * count)), _NO_SEPARATOR)
+    encoded = binascii.b2a_base64(memoryview(joined.buffers()[2])[: 3 * int(ends[-1])], newline=False)
     characters = np.frombuffer(bytearray(encoded), np.uint8)
-    ends += ends // 3
-    characters[ends[fill > 0] - 1] = characters[ends[fill > 1] - 2] = ord("=")
-    return _make_strings((sizes + fill) // 3 * 4, characters)
+    ends *= 4
+    characters[(ends - fill)[fill > 0]] = characters[ends[fill > 1] - 1] = ord("=")
+    return _make_strings(ends, characters)
 
 
-def _byte_lengths(texts: pa.StringArray) -> np.ndarray:
-    """Return the length of each string in bytes."""
-    assert texts.type == pa.string()
-    offsets = np.frombuffer(texts.buffers()[1], np.int32, len(texts) + 1, 4 * texts.offset)
-    return offsets[1:] - offsets[:-1]
+def _byte_lengths(columns: Sequence[pa.StringArray]) -> np.ndarray:
+    """Return the length of each string in bytes, with one row for each of the columns."""
+    assert all(texts.type == pa.string() for texts in columns)
+    offsets = np.array([np.frombuffer(one.buffers()[1], np.int32, len(one) + 1, 4 * one.offset) for one in columns])
+    return offsets[:, 1:] - offsets[:, :-1]
 
 
 def _encode_vints(numbers: np.ndarray) -> tuple[pa.StringArray, np.ndarray | int]:
-    """Return :func:`vint` of each number, as strings that need not be UTF-8, and their lengths."""
+    """Return :func:`vint` of each number of a matrix, as strings that need not be UTF-8, and their lengths."""
     if numbers.max() < 0x80:
-        offsets = pa.py_buffer(np.arange(len(numbers) + 1, dtype=np.int32))
-        return pa.StringArray.from_buffers(len(numbers), offsets, pa.py_buffer(numbers.astype(np.uint8))), 1
-    distinct, indices = np.unique(numbers, return_inverse=True)
+        offsets = pa.py_buffer(np.arange(numbers.size + 1, dtype=np.int32))
+        return pa.StringArray.from_buffers(numbers.size, offsets, pa.py_buffer(numbers.astype(np.uint8))), 1
+    distinct, indices = np.unique(numbers.ravel(), return_inverse=True)
     encoded = pa.array(map(vint, distinct.tolist()), pa.binary()).view(pa.string()).take(indices)
-    return encoded, _byte_lengths(encoded)
+    return encoded, _byte_lengths([encoded]).reshape(numbers.shape)
 
 
-def _make_strings(lengths: np.ndarray, data: bytes | np.ndarray) -> pa.StringArray:
-    """Cut consecutive strings of the given lengths from the start of ``data``."""
+def _make_strings(ends: np.ndarray, data: bytes | np.ndarray) -> pa.StringArray:
+    """Cut consecutive strings with the given ends from the start of ``data``."""
     if len(data) >= 2**31:
         raise pa.ArrowInvalid("the ids of one batch take more than 2 GiB")
-    offsets: np.ndarray = np.zeros(len(lengths) + 1, np.int32)
-    lengths.cumsum(out=offsets[1:])
-    return pa.StringArray.from_buffers(len(lengths), pa.py_buffer(offsets), pa.py_buffer(data))
+    offsets: np.ndarray = np.zeros(len(ends) + 1, np.int32)
+    offsets[1:] = ends
+    return pa.StringArray.from_buffers(len(ends), pa.py_buffer(offsets), pa.py_buffer(data))
 
 
 def clustered_position(definition: TableDefinition) -> int | None:

@@ -405,11 +405,11 @@ def are_all_new(
     return not any(len(segment.find_many(wanted)[1]) for segment in segments)
 
 
-def are_all_new_ids(state: ShardState, ids: Sequence[str]) -> bool:
+def are_all_new_ids(state: ShardState, ids: Sequence[str], *, rows: pa.RecordBatch | None, recipe: KeyRecipe) -> bool:
     """Return True if the ids are distinct and none has a row.
 
     Like :func:`are_all_new`, but also efficient for an ``IdArray``.
     """
     if isinstance(ids, IdArray):
-        return not ids.has_repeats and find_rows(state, WantedIds(ids)).is_empty
-    return are_all_new(state, ids)
+        return not ids.has_repeats and find_rows(state, WantedIds(ids, rows, recipe)).is_empty
+    return are_all_new(state, ids, rows=rows, recipe=recipe)

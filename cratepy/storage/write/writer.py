@@ -7,6 +7,7 @@ every later opening of the shard.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
@@ -34,12 +35,12 @@ from cratepy.types.utf8 import find_invalid_utf8, is_utf8
 
 #: A larger batch is split in two, so that each translog record stays below its size limit.
 _SPLIT_BYTES: Final = limits.TRANSLOG_RECORD_BYTES_MAX // 2
-#: From this many rows on, ids are handled as one Arrow array; below it, one by one is faster. Inserts need more rows to
-#: repay numpy's millisecond of overhead, because checking a new id takes only 0.3 µs.
+#: From this many rows on, the ids of updates and deletes are handled as one Arrow array.
 _ARRAY_IDS_MIN: Final = 128
-_ARRAY_INSERTS_MIN: Final = 640
 #: From this many ids on, they are checked for being new in bulk: 0.3 µs per id instead of 0.7 plus 0.5 per segment.
 _BULK_CHECK_IDS_MIN: Final = 24
+#: Up to this many rows, Arrow validates a whole batch faster than Python can visit its columns.
+_VALIDATED_ROWS_MAX: Final = 512
 
 
 class ShardWriter:
@@ -77,7 +78,7 @@ class ShardWriter:
             if written is not None:
                 return WriteResult(written[0], (), written[1], (written[2],), batch.primary_term)
         core, hashes = self._core, None
-        if len(batch.ids) >= (_ARRAY_INSERTS_MIN if batch.kind == "insert" else _ARRAY_IDS_MIN):
+        if len(batch.ids) >= (limits.WRITE_ARRAY_INSERTS_ROWS if batch.kind == "insert" else _ARRAY_IDS_MIN):
             ids = IdArray.of(batch.ids)
             batch = replace(batch, ids=ids)
             # Compute the hashes before taking the write lock.
@@ -223,7 +224,7 @@ class ShardWriter:
     def _decide(self, batch: WriteBatch, first_seq_no: int, hashes: np.ndarray | None = None) -> Decision:
         """Look up the batch's ids and decide which rows to accept, with which versions."""
         ids, state = batch.ids, self._core.state
-        if batch.has_new_ids:
+        if batch.has_new_ids or batch.checked_at == first_seq_no - 1:
             return decide_all_new(len(ids))
         if isinstance(ids, IdArray):
             return self._decide_many(batch, ids, first_seq_no)
@@ -231,6 +232,8 @@ class ShardWriter:
         if can_be_plain and len(ids) >= _BULK_CHECK_IDS_MIN:
             if are_all_new(state, ids, hashes, rows=_keyed_rows(batch), recipe=self._core.layout.key_recipe):
                 return decide_all_new(len(ids))
+        if len(ids) >= _ARRAY_IDS_MIN:
+            return self._decide_many(batch, IdArray.of(ids), first_seq_no)
         found = ((row_id, find_row(state, row_id)) for row_id in ids)
         locations = {row_id: location for row_id, location in found if location is not None}
         is_plain = not locations and (len(ids) == 1 or len(set(ids)) == len(ids))
@@ -400,9 +403,6 @@ class ShardWriter:
         if header.versions == 1 and rows is not None:
             # All versions are 1, so the ids are new and distinct and need no lookup.
             decision = decide_all_new(len(ids))
-            if isinstance(ids, IdArray):
-                # Compute the hashes here, in parallel with the thread that builds segments and needs them.
-                ids.hashes  # noqa: B018
         else:
             self.index_pending_rows()
             again = WriteBatch(
@@ -450,6 +450,10 @@ def _check_utf8(rows: pa.RecordBatch) -> None:
 
     This is a last check; callers report bad rows to the client earlier.
     """
+    if rows.num_rows <= _VALIDATED_ROWS_MAX:
+        with contextlib.suppress(pa.ArrowInvalid):
+            rows.validate(full=True)
+            return
     for name, array in zip(rows.schema.names, rows.columns, strict=True):
         if not is_utf8(array):
             row, why = next(iter(find_invalid_utf8(array).items()))

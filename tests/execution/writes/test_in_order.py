@@ -10,9 +10,12 @@ import pytest
 import trio
 
 from cratepy.errors import CrateError, DocumentMissing
+from cratepy.execution.writes.block_writer import DUPLICATE_KEY_MESSAGE
 from cratepy.model.catalog.schema import CheckConstraint
 from cratepy.model.plan.expressions import Column, Parameter
 from cratepy.model.plan.relations import Item
+from cratepy.storage.operations import WriteBatch
+from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT
 from tests import effort
 from tests.execution.writes.changing import by_key, delete, update
@@ -116,5 +119,26 @@ def test_batched_statements_have_the_same_effect_as_single_ones(
             assert outcomes[0] == outcomes[1]
             failed += isinstance(outcomes[0][0][-1], str)
         assert kind == "delete" or 2 <= failed < 12
+
+    trio.run(main)
+
+
+def test_a_key_that_is_inserted_between_the_check_and_the_write_is_still_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    check = Shard.are_all_new
+
+    def check_and_insert(copy: Shard, ids: Any, rows: Any) -> bool:
+        assert check(copy, ids, rows)
+        copy.write(WriteBatch(kind="insert", ids=[ids[5]], rows=rows.slice(5, 1), primary_term=1))
+        return True
+
+    async def main() -> None:
+        async with open_cluster(tmp_path, table(shards=1)) as cluster:
+            monkeypatch.setattr(Shard, "are_all_new", check_and_insert)
+            plan = parameters_plan(cluster.definition, ["id", "a", "n"])
+            results = await run_batched(cluster, plan, [[key, "a", 1] for key in range(200)])
+            assert results == [1] * 5 + [DUPLICATE_KEY_MESSAGE]
+            assert len(cluster.rows()) == 200
 
     trio.run(main)

@@ -117,11 +117,15 @@ class WriteRouter:
             local, remote = self._split_local_and_remote(writes)
         except PartitionUnknown:
             return None
-        if remote or (only_if_new and not all(one.copy.are_all_new(one.shard_batch.writes.ids) for one in local)):
+        if remote:
             return None
-        batches = [
-            (one.copy, one.shard_batch.batch(one.primary_term, one.op_id, has_new_ids=has_new_ids)) for one in local
-        ]
+        batches = []
+        for one in local:
+            own, checked_at = one.shard_batch.writes, one.copy.last_seq_no if only_if_new else None
+            if only_if_new and not one.copy.are_all_new(own.ids, None if isinstance(own.rows, TupleRow) else own.rows):
+                return None
+            batch = one.shard_batch.batch(one.primary_term, one.op_id, has_new_ids=has_new_ids, checked_at=checked_at)
+            batches.append((one.copy, batch))
         return StartedWrite(writes, local, self._primary.write_on_current_thread(batches))
 
     async def write(

@@ -52,7 +52,9 @@ class ShardBatch:
     positions: list[int] | None
     writes: RowWrites
 
-    def batch(self, primary_term: int, operation: str, *, has_new_ids: bool = False) -> WriteBatch:
+    def batch(
+        self, primary_term: int, operation: str, *, has_new_ids: bool = False, checked_at: int | None = None
+    ) -> WriteBatch:
         """Build the `WriteBatch` for the shard. ``operation`` is the request id, needed if the write may be retried."""
         writes = self.writes
         return WriteBatch(
@@ -63,6 +65,7 @@ class ShardBatch:
             expected=writes.expected,
             operation=operation,
             has_new_ids=has_new_ids,
+            checked_at=checked_at,
         )
 
 
@@ -137,7 +140,7 @@ def _reorder_for_slicing(
     if writes.rows is None or smallest * _SLICE_RATIO_MAX < len(order):
         return None
     ids = writes.ids
-    if isinstance(ids, IdArray):
+    if isinstance(ids, IdArray) and smallest >= limits.WRITE_ARRAY_INSERTS_ROWS:
         # This computes the hashes once for all ids. Each slice carries its own share of them.
         assert len(ids.hashes) == len(order)
     return ids_at(ids, order), writes.rows.take(pa.array(order))

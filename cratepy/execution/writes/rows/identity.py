@@ -244,4 +244,9 @@ def key_column(block: RowBlock, oid: int, leaf: Subcolumn | None) -> pa.Array | 
     Return None if the block lacks the column.
     """
     array = block.columns.get(oid)
-    return array if array is None or leaf is None else shred(array, [leaf])[0]
+    if array is None or leaf is None:
+        return array
+    known = block.key_values.get((oid, leaf.path))
+    if known is None or known[0] is not array:
+        known = block.key_values[oid, leaf.path] = array, shred(array, [leaf])[0]
+    return known[1]

@@ -74,6 +74,8 @@ class RowBlock:
     conflicts: dict[tuple[str, Keys, str], list[int]] = field(default_factory=dict)
     #: The statement's warnings for its client, to which the conversion of these rows adds.
     warnings: dict[str, None] = field(default_factory=dict)
+    #: For each sub-column of a key, by oid and path: the objects that were last parsed for it, and its values.
+    key_values: dict[tuple[int, Keys], tuple[pa.Array, pa.Array]] = field(default_factory=dict)
     #: How many more columns and keys the table may get; None until a row brings a new one.
     _free_columns: int | None = None
 
