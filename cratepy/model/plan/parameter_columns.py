@@ -6,12 +6,14 @@ path consumes them; without this shared type, each would transpose a thousand ro
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import Any, TypeAlias, overload
 
 import numpy as np
 import pyarrow as pa
+
+from cratepy import limits
 
 #: The values of one parameter: SQL values, a NumPy array (int64, float64 or bool, without NULLs) or Arrow strings.
 ParameterColumn: TypeAlias = Sequence[Any] | np.ndarray | pa.StringArray
@@ -31,16 +33,6 @@ class ObjectTexts(Sequence[Any]):
         #: True if ``decode`` is known to return a float for every fraction in the texts, and never a Decimal.
         self.rounds_fractions = rounds_fractions
         self._values: list[Any] | None = None
-
-    @classmethod
-    def with_values(cls, texts: list[bytes], values: Mapping[bytes, Any]) -> ObjectTexts:
-        """Return a column whose texts are decoded already, with floats. Rows with the same text share their value."""
-        return cls(texts, lambda some: list(map(values.__getitem__, some)), rounds_fractions=True)
-
-    @property
-    def distinct(self) -> list[bytes]:
-        """Return each text once."""
-        return list(dict.fromkeys(self.texts))
 
     def __len__(self) -> int:
         return len(self.texts)
@@ -93,6 +85,16 @@ class ParameterColumns(Sequence[tuple[Any, ...]]):
             self._rows = list(zip(*lists, strict=True)) if lists else [()] * self._count
         return self._rows
 
+    @property
+    def has_many_texts(self) -> bool:
+        """Return True if the objects that are still JSON texts are too large to decode on the event loop."""
+        objects = [column for column in self.columns if isinstance(column, ObjectTexts)]
+        return sum(sum(map(len, column.texts)) for column in objects) > limits.HTTP_INLINE_BODY_BYTES
+
+    def decode_objects(self) -> None:
+        """Decode the objects that are still JSON texts. Raises CrateError."""
+        self.columns = [column.values if isinstance(column, ObjectTexts) else column for column in self.columns]
+
 
 def columns_of_rows(rows: Sequence[Sequence[Any]]) -> list[ParameterColumn]:
     """Transpose parameter rows into columns. The shortest row determines the number of columns."""
@@ -110,11 +112,7 @@ def concat_column_chunks(chunks: Sequence[ParameterColumn]) -> ParameterColumn:
     if len(chunks) == 1:
         return chunks[0]
     if len(objects := [part for part in chunks if isinstance(part, ObjectTexts)]) == len(chunks):
-        values: dict[bytes, Any] = {}
-        for part in objects:
-            distinct = part.distinct
-            values.update(zip(distinct, part.decode(distinct), strict=True))
-        return ObjectTexts.with_values(list(chain.from_iterable(part.texts for part in objects)), values)
+        return _concat_objects(objects)
     dtypes = {part.dtype for part in chunks if isinstance(part, np.ndarray)}
     if len(dtypes) == 1 and not any(None in part for part in chunks if not isinstance(part, np.ndarray)):
         (dtype,) = dtypes
@@ -135,11 +133,16 @@ def concat_parameters(requests: Sequence[ParameterColumns]) -> ParameterColumns:
         if all(isinstance(part, np.ndarray) and part.dtype == first.dtype for part in parts):
             columns.append(np.concatenate(parts))
         elif all(isinstance(part, ObjectTexts) for part in parts):
-            texts = [text for part in parts for text in part.texts]
-            columns.append(ObjectTexts(texts, first.decode, rounds_fractions=first.rounds_fractions))
+            columns.append(_concat_objects(parts))
         else:
             columns.append([value for part in parts for value in values_of_column(part)])
     return ParameterColumns(columns, sum(map(len, requests)))
+
+
+def _concat_objects(parts: Sequence[Any]) -> ObjectTexts:
+    """Concatenate `ObjectTexts` that came by the same protocol."""
+    texts = list(chain.from_iterable(part.texts for part in parts))
+    return ObjectTexts(texts, parts[0].decode, rounds_fractions=parts[0].rounds_fractions)
 
 
 def values_of_column(column: ParameterColumn) -> Sequence[Any]:

@@ -12,6 +12,7 @@ import contextlib
 import math
 import re
 import struct
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from types import NoneType
@@ -37,7 +38,7 @@ from cratepy.types.arrow import JSON_KINDS, from_arrow
 from cratepy.types.data_types import CATALOG_ID_KINDS, JSON_TEXT_KINDS, TEXT, DataType, TypeKind, array_of, with_micros
 from cratepy.types.definition import NumberForm
 from cratepy.types.input_casts import make_text_reader, read_argument, refusal, try_cast_column
-from cratepy.types.memory_checks import reserve_for_parsing
+from cratepy.types.memory_checks import nested_too_deeply, reserve_for_parsing
 from cratepy.types.registry import definition_of, type_oid
 from cratepy.types.time_zones import TimeZone
 from cratepy.types.user_type_values import EMPTY, Bounds, cast_to_user_type, format_composite, format_range
@@ -198,20 +199,34 @@ def _items_decoder(
 
 
 def _decode_objects(one: Decoder, column: Sequence[bytes | None] | RepeatedColumn, *, has_version: bool) -> ObjectTexts:
-    """Decode each distinct object once, and keep the texts, by which a write recognizes objects that it has stored.
+    """Check that the items are JSON, and keep them as texts, from which a write takes what it stores.
 
-    Equal items share their value, which no reader of parameters changes. With ``has_version``, each item begins with
-    the version byte of jsonb.
+    With ``has_version``, each item begins with the version byte of jsonb.
     """
     items = column.items() if isinstance(column, RepeatedColumn) else column
     texts = [b"null" if item is None else item[1:] if has_version else item for item in items]
-    distinct = dict.fromkeys(texts)
-    if max(map(len, distinct), default=0) < limits.LARGE_BATCH_BYTES:
-        with contextlib.suppress(ValueError, RecursionError, msgspec.MsgspecError):
-            return ObjectTexts.with_values(texts, dict(zip(distinct, map(_decode_json, distinct), strict=True)))
-    # This decoder reserves memory, and words the errors.
-    values = {item: None if item is None else one(item) for item in dict.fromkeys(items)}
-    return ObjectTexts.with_values(texts, dict(zip(texts, map(values.__getitem__, items), strict=True)))
+    if max(map(len, texts), default=0) >= limits.LARGE_BATCH_BYTES or not _are_json(texts):
+        # This decoder reserves memory, and words the errors.
+        deque((one(item) for item in items if item is not None), maxlen=0)
+    return ObjectTexts(texts, _decode_texts, rounds_fractions=True)
+
+
+def _are_json(texts: Sequence[bytes]) -> bool:
+    """Return True if all texts can be decoded. Keeping their values would cost twice as much as decoding them."""
+    try:
+        deque(map(_decode_json, dict.fromkeys(texts)), maxlen=0)
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        return False
+    return True
+
+
+def _decode_texts(texts: Sequence[bytes]) -> list[Any]:
+    """Decode valid JSON texts. Equal texts share their value, which no reader of parameters changes."""
+    try:
+        values = {text: _decode_json(text) for text in dict.fromkeys(texts)}
+    except RecursionError:
+        raise nested_too_deeply("a parameter") from None
+    return list(map(values.__getitem__, texts))
 
 
 # --- text format -----------------------------------------------------------------------------------------------------

@@ -19,7 +19,7 @@ from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.cut_keys import has_finer_digits
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn, ParameterColumns, values_of_column
-from cratepy.model.plan.plans import CompiledStatement, InsertPlan
+from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.http.statements import column_type, decode_texts, value_type
 from cratepy.server.session.session import check_parameter_count
 from cratepy.types.data_types import (
@@ -128,15 +128,6 @@ class BulkArguments:
     @property
     def value_count(self) -> int:
         return self._count * len(self.columns)
-
-    def needs_decoding(self, compiled: CompiledStatement) -> bool:
-        """Return True if `decode_objects` must be called first, since the statement reads objects on the event loop."""
-        is_read_on_thread = isinstance(compiled.plan, InsertPlan) and compiled.plan.query is None
-        return not is_read_on_thread and any(type(column) is ObjectTexts for column in self.columns)
-
-    def decode_objects(self) -> None:
-        """Decode the objects that are still JSON texts. Raises SQLParseError."""
-        self.columns = [column.values if isinstance(column, ObjectTexts) else column for column in self.columns]
 
     def attach_offsets(self, types: Sequence[DataType], zone: TimeZone) -> None:
         """Apply :func:`attach_offsets` to all rows."""

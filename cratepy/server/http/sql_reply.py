@@ -111,8 +111,6 @@ class SqlReply:
         refuse_bulk_key_update(compiled.plan)
         if not isinstance(compiled.plan, BULK_PLANS):
             raise UnsupportedFeature(f"Bulk operation not supported for {type(compiled.plan).__name__}")
-        if arguments.needs_decoding(compiled):
-            await trio.to_thread.run_sync(arguments.decode_objects)
         if session.settings.zone is not None:
             await trio.to_thread.run_sync(arguments.attach_offsets, compiled.parameter_types, session.settings.zone)
         inferred = get_target_types(compiled, arguments.types)

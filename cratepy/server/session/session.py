@@ -52,6 +52,7 @@ from cratepy.model.catalog.temporary_schemas import temporary_schema
 from cratepy.model.masking import split_secrets
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.external import FileCall, FilesWanted, FileTable
+from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.model.plan.plans import (
     ChangeHistoryPlan,
     CommandPlan,
@@ -675,6 +676,12 @@ class Session:
         self._check_writable(compiled)
         context = self.make_context(compiled, ())
         try:
+            is_read_on_thread = isinstance(compiled.plan, InsertPlan) and compiled.plan.query is None
+            if not is_read_on_thread and isinstance(parameter_rows, ParameterColumns):
+                if parameter_rows.has_many_texts:
+                    await trio.to_thread.run_sync(parameter_rows.decode_objects)
+                else:
+                    parameter_rows.decode_objects()
             return await self.services.execution.execute_bulk(
                 compiled,
                 context,

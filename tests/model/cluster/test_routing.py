@@ -147,3 +147,9 @@ def test_the_composite_ids_of_arrays_are_those_of_single_rows(position: int | No
     rows = [("x" * (n % 5), "ü" * (n * 7 % 150), "y" * (20_000 if n == 9 else n % 3)) for n in range(60)]
     columns = [pa.array(column).slice(1) for column in zip(*rows, strict=True)]
     assert composite_ids(columns, position).to_pylist() == [composite_id(row, position) for row in rows[1:]]
+
+
+def test_many_short_composite_ids_are_those_of_single_rows() -> None:
+    rows = [(str(n * n), "é" * (n % 64), "") for n in range(6_000)]
+    columns = [pa.array(column, pa.string()) for column in zip(*rows, strict=True)]
+    assert composite_ids(columns, 1).to_pylist() == [composite_id(row, 1) for row in rows]

@@ -352,3 +352,16 @@ def test_invalid_utf_8_in_a_text_column_is_rejected(bad: bytes) -> None:
     # Two halves of a character in adjacent values must not pass as one character.
     with pytest.raises(CrateError):
         column_decoder(TEXT, 25, is_binary=True)(repeated([b"a", bad, b"\xa9", b"c"]))
+
+
+@pytest.mark.parametrize(("oid", "version"), [(114, b""), (3802, b"\x01")], ids=["json", "jsonb"])
+def test_a_column_of_objects_has_the_values_and_errors_of_single_parameters(oid: int, version: bytes) -> None:
+    one, many = (make(OBJECT, oid, is_binary=bool(version)) for make in (parameter_decoder, column_decoder))
+    items = [version + text for text in (b'{"a": [1, 2.5]}', b"null", b"7", b'{"a": [1, 2.5]}')]
+    assert list(many([None, *items])) == [None, *map(one, items)]
+    for text in (b"", b"{", b"{} {}", b'{"a": 1e999}', b'{"a": "\xff"}', rb'{"a": "\ud800"}', b"[" * 100_000):
+        with pytest.raises(CrateError) as alone:
+            one(version + text)
+        with pytest.raises(CrateError) as together:
+            many([*items, version + text])
+        assert together.value.message == alone.value.message
