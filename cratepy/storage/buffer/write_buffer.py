@@ -5,10 +5,10 @@ replaced or deleted; searches see the rows and those deletes from the next refre
 
 One thread writes, under the shard's write lock, and any thread may read, so a row must be complete before its id points
 to it. Row numbers start at 0 and never change. Small batches are merged into larger chunks so that thousands of one-row
-batches slow down neither a refresh nor waste memory. Tuple rows stay tuples until a scan or a segment needs them.
+batches neither slow down a scan nor waste memory. Tuple rows stay tuples until a scan or a segment needs them.
 
 Deletes and the rows of small batches are indexed in a dict by id. The rows of large batches
-(:class:`~cratepy.storage.rows.ids.IdArray`) are indexed in a hash table, where a row is valid unless it is marked
+(:class:`~cratepy.storage.rows.ids.IdArray`) are in an ``IdIndex``, where a row is valid unless it is marked
 dead. If both have an id, the dict entry is newer.
 """
 
@@ -16,8 +16,9 @@ from __future__ import annotations
 
 import bisect
 import itertools
+import operator
 from array import array
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, Union
 
 import numpy as np
@@ -28,7 +29,7 @@ from cratepy.records import dataclass
 from cratepy.storage.buffer.id_index import ROW_BYTES as INDEXED_ROW_BYTES
 from cratepy.storage.buffer.id_index import IdIndex
 from cratepy.storage.io.hashing import hash_id, hash_ids
-from cratepy.storage.rows.cells import cast_stored_column
+from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.missing_values import fill_missing
 from cratepy.storage.rows.tuple_rows import VALUE_BYTES, TupleBlock, TupleRow
@@ -42,7 +43,7 @@ from cratepy.storage.segment.blocks import (
     Block,
     conform_to_schema,
 )
-from cratepy.types import lazy_compute as pc
+from cratepy.types.data_types import TEXT
 from cratepy.types.fixed_width import from_numpy
 
 #: The row number that stands for an id that the buffer does not know.
@@ -53,12 +54,12 @@ _TOMBSTONES: Final = -2
 #: The number of chunks of one size class that are merged into one of the next. Takes 60 µs for one-row chunks.
 _JOINED_CHUNKS: Final = 32
 _NEVER_JOINED: Final = 2
-#: Chunks of this many rows are not merged, because the copy would cost more than it saves the refresh.
+#: Chunks of this many rows are not merged, because the copy would cost more than it saves later.
 _JOINED_ROWS_MAX: Final = 256
 #: Estimated memory per row (its id in the dict, the list and the arrays). Per-batch and per-column estimates follow
 #: below.
 _ROW_BYTES: Final = 250
-#: Estimated memory per row of a large batch, in the arrays and the hash table. The id itself counts as payload.
+#: Estimated memory per row of a large batch, in the arrays and the index. The id itself counts as payload.
 _ARRAY_ROW_BYTES: Final = 24 + 8 + INDEXED_ROW_BYTES
 _BATCH_BYTES: Final = 600
 _COLUMN_BYTES: Final = 350
@@ -166,7 +167,16 @@ class _Chunks:
     starts: list[int]
     blocks: list[Block | TupleBlock]
     ids: list[list[str] | IdArray]
+    id_readers: list[CellReader]
     row_versions: list[RowVersions]
+
+    def read_cells(self, rows: np.ndarray, make_reader: Callable[[int], CellReader]) -> list[Any]:
+        """Return a value for each row, from the reader that ``make_reader`` gives for the index of the row's chunk."""
+        starts = np.array(self.starts[:], dtype=np.int64)
+        found: np.ndarray = starts.searchsorted(rows, side="right") - 1
+        indexes = found.tolist()
+        readers = {index: make_reader(index) for index in set(indexes)}
+        return list(map(operator.call, map(readers.__getitem__, indexes), (rows - starts[found]).tolist()))
 
     def split(self, first: int, end: int) -> Iterator[tuple[int, int, int]]:
         """Yield the index of each chunk with some of the rows ``first`` to ``end``, and their range in that chunk."""
@@ -221,8 +231,8 @@ class WriteBuffer:
     def __init__(self) -> None:
         self.rows_by_id: dict[str, int] = {}
         self._index = IdIndex()
-        #: The first row number and the ids of each batch that is not indexed yet; see ``add``.
-        self._unindexed: list[tuple[int, IdArray]] = []
+        #: The first row number and the id hashes of each batch that is not indexed yet; see ``add``.
+        self._unindexed: list[tuple[int, np.ndarray]] = []
         #: The number of rows, including dead ones.
         self.row_count = 0
         #: Rows of this buffer that were replaced or deleted.
@@ -238,7 +248,7 @@ class WriteBuffer:
         self.buffered_bytes = 0
         #: The seq_no of the last operation in the buffer; set when it is frozen.
         self.last_seq_no = -1
-        self._chunks = _Chunks([], [], [], [])
+        self._chunks = _Chunks([], [], [], [], [])
 
     @property
     def is_empty(self) -> bool:
@@ -271,7 +281,10 @@ class WriteBuffer:
         self.row_count += count
         chunks = self._chunks
         chunks.blocks.append(Block(rows))
-        chunks.ids.append(ids if isinstance(ids, IdArray) else list(ids))
+        # A new array does not keep the Python strings that the caller's may have made.
+        kept = IdArray(ids.array, hashes=ids.hashes) if isinstance(ids, IdArray) else list(ids)
+        chunks.ids.append(kept)
+        chunks.id_readers.append(_id_reader(kept))
         chunks.row_versions.append(RowVersions.of_batch(first_seq_no, primary_term, versions, count))
         chunks.starts.append(first)
         self.buffered_bytes += payload_bytes + _BATCH_BYTES + rows.num_columns * _COLUMN_BYTES
@@ -280,7 +293,7 @@ class WriteBuffer:
                 self.index_pending_rows()
                 self._index.add(first, ids.hashes)
             else:
-                self._unindexed.append((first, ids))
+                self._unindexed.append((first, ids.hashes))
             if self.rows_by_id:
                 known = self.rows_by_id.keys() & ids.texts
                 if known:
@@ -293,8 +306,8 @@ class WriteBuffer:
 
     def index_pending_rows(self) -> None:
         """Index the rows that were added without indexing. The writer must call this before any lookup by id."""
-        for first, ids in self._unindexed:
-            self._index.add(first, ids.hashes)
+        for first, hashes in self._unindexed:
+            self._index.add(first, hashes)
         self._unindexed.clear()
 
     def add_row(self, id: str, row: TupleRow, version_info: tuple[int, int, int], payload_bytes: int) -> None:
@@ -314,6 +327,7 @@ class WriteBuffer:
             last.rows.append(values)
             chunks.blocks.append(last)
             chunks.ids.append([id])
+            chunks.id_readers.append(_id_reader(chunks.ids[-1]))
             chunks.row_versions.append(RowVersions(*(array("q", (value,)) for value in version_info)))
             chunks.starts.append(number)
         self.rows_by_id[id] = number
@@ -338,7 +352,11 @@ class WriteBuffer:
             return row
         id_hash, seen = hash_id(id), UNKNOWN
         while True:
-            newest = next((row for row in self._index.find(id_hash) if self.id_of(row) == id), UNKNOWN)
+            newest = UNKNOWN
+            for candidate in self._index.find(id_hash):
+                if self.id_of(candidate) == id:
+                    newest = candidate
+                    break
             if newest != UNKNOWN and newest not in self.dead:
                 return newest
             row = self.rows_by_id.get(id)
@@ -349,11 +367,11 @@ class WriteBuffer:
 
     @property
     def has_index(self) -> bool:
-        """Return True if any rows are in the hash table, which indexes large batches."""
+        """Return True if any rows are in the index of large batches."""
         return self._index.row_count > 0
 
     def has_any_hash(self, hashes: np.ndarray) -> bool:
-        """Return True if the hash table has a row with any of these id hashes."""
+        """Return True if that index may have a row with any of these id hashes."""
         return len(self._index.find_many(hashes)[0]) > 0
 
     def find_many(self, ids: IdArray) -> np.ndarray:
@@ -374,27 +392,33 @@ class WriteBuffer:
 
         Each of ``rows`` has the same hash as the id at the corresponding entry of ``positions``.
         """
-        chunks = self._chunks
-        chunk_of = np.searchsorted(np.array(chunks.starts, dtype=np.int64), rows, side="right") - 1
-        for chunk in np.unique(chunk_of).tolist():
-            chosen = np.flatnonzero(chunk_of == chunk)
-            there = IdArray.of(chunks.ids[chunk]).array.take(pa.array(rows[chosen] - chunks.starts[chunk]))
-            is_same = pc.equal(there, ids.array.take(pa.array(positions[chosen]))).to_numpy(zero_copy_only=False)
-            dead = self.dead
-            newest = zip(positions[chosen].tolist(), rows[chosen].tolist(), is_same.tolist(), strict=True)
-            for position, row, has_id in newest:
-                if has_id and row not in dead:
-                    found[position] = row
-                else:
-                    # The row was replaced or deleted, possibly just now, or this is a hash collision.
-                    other = self.find(ids[position])
-                    found[position] = UNKNOWN if other is None else other
+        dead, texts = self.dead, ids.texts
+        stored = self.read_system_column(ID, rows)
+        found[positions] = rows
+        for position, row, there in zip(positions.tolist(), rows.tolist(), stored, strict=True):
+            if there != texts[position] or row in dead:
+                # The row was replaced or deleted, possibly just now, or this is a hash collision.
+                other = self.find(texts[position])
+                found[position] = UNKNOWN if other is None else other
 
     def id_of(self, row: int) -> str:
         """Return the id of the row at this position in the buffer."""
         chunks = self._chunks
         at = bisect.bisect_right(chunks.starts, row) - 1
-        return chunks.ids[at][row - chunks.starts[at]]
+        row_id: str = chunks.id_readers[at](row - chunks.starts[at])
+        return row_id
+
+    def read_system_column(self, source: str, rows: np.ndarray) -> list[Any]:
+        """Return the value of a system column for each of many rows."""
+        chunks = self._chunks
+        if source == ID:
+            return chunks.read_cells(rows, chunks.id_readers.__getitem__)
+        return chunks.read_cells(rows, lambda index: _number_reader(chunks.row_versions[index].numbers_of(source)))
+
+    def read_column(self, make_reader: Callable[[Block | TupleBlock], CellReader], rows: np.ndarray) -> list[Any]:
+        """Return a value for each of many rows, from the reader that ``make_reader`` gives for the row's block."""
+        chunks = self._chunks
+        return chunks.read_cells(rows, lambda index: make_reader(chunks.blocks[index]))
 
     def version_info(self, row: int) -> tuple[int, int, int]:
         """Return the (seq_no, primary_term, version) of a row."""
@@ -438,6 +462,7 @@ class WriteBuffer:
                 chunks.starts[: -_JOINED_CHUNKS + 1],
                 [*chunks.blocks[:-_JOINED_CHUNKS], joined],
                 [*chunks.ids[:-_JOINED_CHUNKS], ids],
+                [*chunks.id_readers[:-_JOINED_CHUNKS], _id_reader(ids)],
                 [*chunks.row_versions[:-_JOINED_CHUNKS], RowVersions.concat(chunks.row_versions[-_JOINED_CHUNKS:])],
             )
 
@@ -517,6 +542,14 @@ class WriteBuffer:
         chunks = self._chunks
         parts = [chunks.column(field, *part) for part in chunks.split(first, end)]
         return parts[0] if len(parts) == 1 else pa.concat_arrays(parts)
+
+
+def _id_reader(ids: list[str] | IdArray) -> CellReader:
+    return cell_reader(ids.array, TEXT) if isinstance(ids, IdArray) else ids.__getitem__
+
+
+def _number_reader(numbers: Numbers) -> CellReader:
+    return numbers.item if isinstance(numbers, np.ndarray) else numbers.__getitem__
 
 
 def _concat_ids(parts: Sequence[list[str] | IdArray]) -> list[str] | IdArray:

@@ -7,7 +7,6 @@ what readers see.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -52,7 +51,10 @@ def write_buffer(
     batches: Iterator[pa.RecordBatch] = split_into_blocks(buffer.table(live, schema))
     schema = with_subcolumn_fields(schema, layout.segment_subcolumns)
     batches = shred_batches(batches, schema, layout.segment_subcolumns)
-    hashes = partial(stored_hashes, buffer.hashes()[live])
+
+    def hashes() -> np.ndarray:
+        return stored_hashes(buffer.hashes()[live])
+
     entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
     return open_segment(files, directory, entry, cache)
 

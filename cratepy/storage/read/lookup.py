@@ -184,21 +184,19 @@ def find_rows(state: ShardState, wanted: WantedIds) -> RowLocations:
 
 def versions_of(holder: RowHolder, rows: np.ndarray) -> np.ndarray:
     """Return the ``_version`` of each of the given ascending rows of a write buffer or segment (int64)."""
-    if isinstance(holder, WriteBuffer):
-        return np.array([holder.version_info(row)[2] for row in rows.tolist()], dtype=np.int64)
-    return _read_system_column(holder.segment, VERSION, rows)
+    return _read_system_column(holder, VERSION, rows)
 
 
 def seq_nos_of(holder: RowHolder, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the seq_nos and the primary terms of the given ascending rows (int64)."""
-    if isinstance(holder, WriteBuffer):
-        heads = np.array([holder.version_info(row)[:2] for row in rows.tolist()], dtype=np.int64).reshape(-1, 2)
-        return heads[:, 0], heads[:, 1]
-    return _read_system_column(holder.segment, SEQ_NO, rows), _read_system_column(holder.segment, PRIMARY_TERM, rows)
+    return _read_system_column(holder, SEQ_NO, rows), _read_system_column(holder, PRIMARY_TERM, rows)
 
 
-def _read_system_column(segment: Segment, source: str, rows: np.ndarray) -> np.ndarray:
+def _read_system_column(holder: RowHolder, source: str, rows: np.ndarray) -> np.ndarray:
     """Read a numeric system column, which is never NULL, for the given rows (int64)."""
+    if isinstance(holder, WriteBuffer):
+        return np.array(holder.read_system_column(source, rows), dtype=np.int64)
+    segment = holder.segment
     located = segment.locate_many(rows)
     column = segment.number_column(source, located)
     assert column is not None
@@ -275,10 +273,21 @@ def _stored_rows(
         positions, rows = places.in_holder(number)
         if isinstance(holder, LiveSegment) and is_stored:
             _fill_values(result, holder.segment, positions.tolist(), rows, sources, layout)
+        elif isinstance(holder, WriteBuffer) and is_stored:
+            columns = [_read_buffered(holder, source, rows, layout) for source in sources]
+            for position, values in zip(positions.tolist(), zip(*columns, strict=True), strict=True):
+                result[position] = values
         else:
             for position, row in zip(positions.tolist(), rows.tolist(), strict=True):
                 result[position] = _row_values((holder, row), sources, layout)
     return result
+
+
+def _read_buffered(buffer: WriteBuffer, source: str, rows: np.ndarray, layout: Layout) -> list[Any]:
+    """Read a column's values for many rows of a write buffer."""
+    if source in SYSTEM_TYPES:
+        return buffer.read_system_column(source, rows)
+    return buffer.read_column(lambda block: block.readers.get(source) or _reader(block, source, layout), rows)
 
 
 def _fill_values(

@@ -1,4 +1,4 @@
-"""Compares the id hash table with a dict of all rows."""
+"""Compares the index of ids with a dict of all rows."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from tests import effort
 
 def test_every_row_is_found_by_its_hash_and_no_other() -> None:
     chance = random.Random(effort.seed(3))
-    # Few upper bits, so that slots collide; some hashes repeat within a batch and between batches.
-    pool = [chance.randrange(1 << 6) << 58 | chance.randrange(1 << 20) for _ in range(9_000)]
+    # Few upper bits, so that the filter's bits collide; some hashes repeat within a batch and between batches.
+    pool = [chance.randrange(1 << 6) << 58 | chance.randrange(1 << 20) << 28 for _ in range(9_000)]
     index, hashes, first = IdIndex(), {}, 0
     while first < 60_000:
         batch = np.array([chance.choice(pool) for _ in range(chance.randrange(1, 3_000))], dtype=np.uint64)
@@ -21,7 +21,7 @@ def test_every_row_is_found_by_its_hash_and_no_other() -> None:
         for row, value in enumerate(batch.tolist(), first):
             hashes.setdefault(value, []).append(row)
         first += len(batch) + chance.randrange(50)  # Skip some rows, as small batches do.
-    wanted = [*pool, *range(100)]
+    wanted = [*pool, *range(0, 1 << 35, 1 << 28), *(chance.getrandbits(36) << 28 for _ in range(100))]
     places, rows = index.find_many(np.array(wanted, dtype=np.uint64))
     found: dict[int, list[int]] = {}
     for place, row in zip(places.tolist(), rows.tolist(), strict=True):
@@ -32,14 +32,13 @@ def test_every_row_is_found_by_its_hash_and_no_other() -> None:
         assert list(index.find(value)) == expected[::-1]
 
 
-def test_an_id_that_is_replaced_repeatedly_uses_one_slot() -> None:
+def test_an_id_that_is_replaced_repeatedly_is_found_at_its_newest_row_in_few_runs() -> None:
     index = IdIndex()
     hashes = np.arange(1_000, dtype=np.uint64) << np.uint64(54)
     for number in range(30):
         index.add(number * 1_000, hashes)
-    table = index._table
-    assert table is not None
-    assert (table.slots != 0xFFFFFFFF).sum() == 1_000
+        assert len(index._runs) <= 3
+    assert index.find_many(hashes)[1].tolist() == list(range(29_000, 30_000))
     assert next(index.find(5 << 54)) == 29_005
 
 
