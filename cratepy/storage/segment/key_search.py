@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import operator
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate
 from typing import Any, Final, TypeAlias
 
@@ -23,6 +23,8 @@ from cratepy.storage.segment.derived_ids import read_recipe
 from cratepy.storage.segment.encoding import Encoding
 from cratepy.storage.segment.generated_ids import read_counter_ranges, read_counters
 from cratepy.storage.segment.key_recipes import KeyRecipe
+from cratepy.storage.segment.runs import Run
+from cratepy.storage.segment.series_index import SeriesIndex, build_series_index
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.segment.wanted_keys import Key, KeyBatch, KeyValues, hash_key, hash_keys, key_values, shape_of
 from cratepy.types.data_types import DataType
@@ -37,6 +39,7 @@ _KEYS_PER_BLOCK_MIN: Final = 8
 #: The masks of a group of boxes take memory in proportion to the square of this number.
 _GROUP_BOXES: Final = 1_024
 _ENTRY_BYTES: Final = 512
+_NOTHING: Final = np.empty(0, np.int64)
 
 #: The lower and the upper bound of each value of a key. Either is None if it is unknown.
 _Box: TypeAlias = Sequence[tuple[Any, Any]]
@@ -94,12 +97,13 @@ class _BlockKeys:
             for source, data_type, is_ordered in self._parts
         ]
 
-    def find(self, key: Key, hashed: int) -> int:
-        """Return the position of the row with this key, or -1. ``hashed`` is the key's hash without its low bits."""
+    def find(self, key: Key, key_hash: int) -> int:
+        """Return the position of the row with this key, or -1."""
         if self._is_sorted and self._bisections < _BISECTIONS_MAX and not self._cache.peek(self._entry):
             self._bisections += 1
             return self._bisect(key)
         index: memoryview = self._cache.get(self._entry, self._build_index)
+        hashed = key_hash & ~_POSITION
         at = bisect_left(index, hashed)
         while at < len(index) and (position := index[at] - hashed) <= _POSITION:
             if self._is_at(position, key):
@@ -165,7 +169,7 @@ class _BlockKeys:
         if not len(chosen) or all(self.are_at(positions.tolist(), keys.values_at(chosen))):
             return chosen, positions
         # Two keys share a hash, which is rare.
-        return _find_each(lambda key: self.find(key, hash_key(key) & ~_POSITION), keys, chosen)
+        return _find_each(lambda key: self.find(key, hash_key(key)), keys, chosen)
 
     def are_at(self, positions: list[int], values: Sequence[list[Any]]) -> list[bool]:
         """Return whether the row at each position has the key whose values, by column, are at the same index."""
@@ -178,6 +182,61 @@ class _BlockKeys:
         if stored == values:
             return [True] * len(positions)
         return list(map(operator.eq, zip(*stored, strict=True), zip(*values, strict=True)))
+
+
+class _RunKeys:
+    """Searches a run as a whole, because its sort key begins with another column and its blocks' bounds overlap."""
+
+    __slots__ = ("_blocks", "_cache", "_entry", "start")
+
+    def __init__(self, blocks: Sequence[_BlockKeys], cache: ColumnCache, owner: object) -> None:
+        self._blocks, self._cache = blocks, cache
+        self.start = blocks[0].start
+        self._entry = owner, ID, self.start, "series"
+
+    def boxes(self) -> list[_Box]:
+        """Return one box that contains all keys."""
+        box = []
+        for bounds in zip(*(box for block in self._blocks for box in block.boxes()), strict=True):
+            lows, highs = zip(*bounds, strict=True)
+            box.append((None if None in lows else min(lows), None if None in highs else max(highs)))
+        return [box]
+
+    def find(self, key: Key, key_hash: int) -> int:
+        """Return the position in the run of the row with this key, or -1."""
+        series: SeriesIndex | None = self._cache.get(self._entry, self._build_index)
+        for index in range(len(self._blocks)) if series is None else series.find(key, key_hash):
+            block = self._blocks[index]
+            if (position := block.find(key, key_hash)) >= 0:
+                return block.start - self.start + position
+        return -1
+
+    def find_many(self, keys: KeyBatch, chosen: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return those of the ``chosen`` keys that the run has, and their positions in it."""
+        series: SeriesIndex | None = self._cache.get(self._entry, self._build_index)
+        candidates = enumerate([chosen] * len(self._blocks)) if series is None else series.find_many(keys, chosen)
+        return _find_in_each(((self._blocks[index], some) for index, some in candidates), keys, first=self.start)
+
+    def _build_index(self) -> tuple[SeriesIndex | None, int]:
+        series = build_series_index(block.columns() for block in self._blocks)
+        return series, _ENTRY_BYTES + (0 if series is None else series.nbytes)
+
+
+#: The rows that a box describes.
+_Rows: TypeAlias = _BlockKeys | _RunKeys
+
+
+def _find_in_each(
+    candidates: Iterable[tuple[_Rows, np.ndarray]], keys: KeyBatch, *, first: int
+) -> tuple[np.ndarray, np.ndarray]:
+    """Search each block or run for its keys. Return those that are found, and their rows counted from ``first``."""
+    found, rows = [_NOTHING], [_NOTHING]
+    for holder, chosen in candidates:
+        if len(chosen):
+            present, positions = holder.find_many(keys, chosen)
+            found.append(present)
+            rows.append(positions + (holder.start - first))
+    return np.concatenate(found), np.concatenate(rows)
 
 
 def _as_text(read: CellReader, data_type: DataType) -> CellReader:
@@ -196,10 +255,10 @@ class _BoxGroup:
     A set of boxes is an integer with one bit for each.
     """
 
-    __slots__ = ("blocks", "boxes", "everything", "parts")
+    __slots__ = ("boxes", "everything", "holders", "parts")
 
-    def __init__(self, entries: Sequence[tuple[_BlockKeys, _Box]], parts: Sequence[int]) -> None:
-        self.blocks, self.boxes = [block for block, _ in entries], [box for _, box in entries]
+    def __init__(self, entries: Sequence[tuple[_Rows, _Box]], parts: Sequence[int]) -> None:
+        self.holders, self.boxes = [holder for holder, _ in entries], [box for _, box in entries]
         self.everything = (1 << len(entries)) - 1
         #: For each value: its index in the key, the sorted lower bounds, the set of the boxes before each of these, the
         #: sorted upper bounds, and the set of the boxes from each of those on.
@@ -209,8 +268,8 @@ class _BoxGroup:
             highs, after = _sort_bounds([box[part][1] for box in self.boxes], is_descending=True)
             self.parts.append((part, lows, before, highs[::-1], after[::-1]))
 
-    def overlapping(self, keys: KeyBatch) -> Iterator[tuple[_BlockKeys, _Box]]:
-        """Yield the boxes that overlap the bounds of the keys, each with its block."""
+    def overlapping(self, keys: KeyBatch) -> Iterator[tuple[_Rows, _Box]]:
+        """Yield the boxes that overlap the bounds of the keys, each with its block or run."""
         mask = self.everything
         for part, lows, before, highs, after in self.parts:
             if mask:
@@ -219,7 +278,7 @@ class _BoxGroup:
         while mask:
             bit = mask.bit_length() - 1
             mask ^= 1 << bit
-            yield self.blocks[bit], self.boxes[bit]
+            yield self.holders[bit], self.boxes[bit]
 
 
 def _sort_bounds(bounds: Sequence[Any], *, is_descending: bool) -> tuple[list[Any], list[int]]:
@@ -237,7 +296,9 @@ class KeySearch:
 
     __slots__ = ("_groups", "_parts", "blocks", "recipe", "shape")
 
-    def __init__(self, blocks: Sequence[StoredBlock], recipe: KeyRecipe, cache: ColumnCache, owner: object) -> None:
+    def __init__(
+        self, blocks: Sequence[StoredBlock], runs: Sequence[Run], recipe: KeyRecipe, cache: ColumnCache, owner: object
+    ) -> None:
         #: The key columns, or nothing for generated ids.
         self.recipe = recipe
         self.shape = shape_of(recipe)
@@ -250,7 +311,13 @@ class KeySearch:
             (not part.type.is_timestamp, not part.is_number, at) for at, part in enumerate(recipe) if part.is_ordered
         ]
         self._parts = [at for _, _, at in sorted(ranked)] if recipe else [1, 0]
-        entries = [(block, box) for block in self.blocks for box in block.boxes()]
+        holders: list[_Rows] = []
+        sources = {part.source for part in recipe}
+        for run in runs:
+            own = self.blocks[run.blocks.start : run.blocks.stop]
+            is_mixed = len(own) > 1 and len(recipe) > 1 and run.sorted_by and run.sorted_by[0] not in sources
+            holders += [_RunKeys(own, cache.indexes, owner)] if is_mixed else own
+        entries = [(holder, box) for holder in holders for box in holder.boxes()]
         self._groups = [
             _BoxGroup(entries[first : first + _GROUP_BOXES], self._parts)
             for first in range(0, len(entries), _GROUP_BOXES)
@@ -268,33 +335,26 @@ class KeySearch:
                     break
             while mask:
                 bit = mask.bit_length() - 1
-                block = group.blocks[bit]
-                if block.is_sorted_number:
-                    position = block.find_number(key[0])
+                holder = group.holders[bit]
+                if type(holder) is _BlockKeys and holder.is_sorted_number:
+                    position = holder.find_number(key[0])
                 else:
                     if hashed < 0:
-                        hashed = hash_key(key) & ~_POSITION
-                    position = block.find(key, hashed)
+                        hashed = hash_key(key)
+                    position = holder.find(key, hashed)
                 if position >= 0:
-                    return block.start + position
+                    return holder.start + position
                 mask ^= 1 << bit
         return -1
 
     def find_many(self, keys: KeyBatch) -> tuple[np.ndarray, np.ndarray]:
         """Return the indexes of the keys that the segment has, and their rows (both int64)."""
-        nothing: np.ndarray = np.empty(0, np.int64)
         boxes = [box for group in self._groups for box in group.overlapping(keys)] if keys.count else []
         if not boxes:
-            return nothing, nothing
+            return _NOTHING, _NOTHING
         if keys.count < _KEYS_PER_BLOCK_MIN * len(boxes):
             return _find_each(self.find, keys, np.arange(keys.count))
-        found, rows = [nothing], [nothing]
-        for block, box in boxes:
-            if len(chosen := self._inside(keys, box)):
-                chosen, positions = block.find_many(keys, chosen)
-                found.append(chosen)
-                rows.append(positions + block.start)
-        return np.concatenate(found), np.concatenate(rows)
+        return _find_in_each(((holder, self._inside(keys, box)) for holder, box in boxes), keys, first=0)
 
     def _inside(self, keys: KeyBatch, box: _Box) -> np.ndarray:
         """Return the indexes of the keys that are inside a box."""

@@ -194,7 +194,7 @@ class Segment:
         self.id_file = None if ids is None else IdFile(ids, self.rows)
         recipe = find_common_recipe(self.blocks)
         #: None if some ids are stored, or blocks derive them in different ways.
-        self.key_search = None if recipe is None else KeySearch(self.blocks, recipe, cache, self.key)
+        self.key_search = None if recipe is None else KeySearch(self.blocks, self.runs, recipe, cache, self.key)
 
     @property
     def size_bytes(self) -> int:

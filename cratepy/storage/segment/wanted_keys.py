@@ -73,6 +73,11 @@ def hash_keys(columns: Sequence[KeyValues]) -> np.ndarray:
     return mixed
 
 
+def hash_weight(part: int, parts: int) -> int:
+    """Return the factor with which the number at an index enters the hash of a key of so many values."""
+    return pow(_MULTIPLIER, parts - part, 1 << 64)
+
+
 def _hash_texts(texts: pa.Array) -> np.ndarray:
     if is_dictionary(texts):
         return _hash_texts(texts.dictionary).take(view_numbers(texts.indices))

@@ -230,3 +230,37 @@ def test_only_the_exact_text_of_an_id_finds_its_row(count: int, tmp_path: Path) 
     wrong = [*(base64.b64encode(one).decode() for one in data), *(composite_id(["a", one], None) for one in numbers)]
     for row_id in (*wrong, f"{right}====", f"{right}\n", "AgFhATd=", "AgFhATc", "", "é" * 4):
         assert shard.get([right] * count + [row_id], ["c3"]) == [(70,)] * count + [None], row_id
+
+
+METRICS = table(
+    (("series", TEXT), ("time", TIMESTAMP), ("day", TIMESTAMP), ("metric", BIGINT)),
+    primary_key=("series", "time", "day"),
+    sort_key=("metric", "series", "time"),
+)
+
+
+@pytest.mark.parametrize("seed", effort.seeds(short=2, long=20))
+def test_a_run_that_is_sorted_by_metric_finds_its_rows_and_reads_no_block_for_a_late_sender(
+    seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 500)
+    chance, shard = random.Random(seed), open_shard(tmp_path, definition=METRICS)
+    metrics = {f"{chance.getrandbits(64):x}": chance.randrange(30) for _ in range(200)}
+    late = set(chance.sample(list(metrics), 150))
+    everything = [(series, time, 0, metric) for time in range(30) for series, metric in metrics.items()]
+    written = {row for row in everything if (row[1] < 20 or row[0] not in late) and chance.random() < 0.9}
+    shard.write(batch_of([row for row in everything if row in written], METRICS))
+    shard.build_segment()
+    shard.optimize(max_num_segments=1)
+    (segment,) = shard.segments()
+    assert (segment.id_file, [len(run.blocks) > 5 for run in segment.runs]) == (None, [True])
+    for count in (100, 300, len(everything)):
+        wanted = chance.sample(everything, count)
+        found = shard.get([id_of(row, METRICS) for row in wanted], ["c1", "c2", "c3", "c4"])
+        assert found == [row if row in written else None for row in wanted]
+    monkeypatch.delattr(key_search._BlockKeys, "find")
+    monkeypatch.delattr(key_search._BlockKeys, "find_many")
+    for time, count in ((20, 1), (21, 150)):
+        assert not shard.write(
+            batch_of([(one, time, 0, metrics[one]) for one in sorted(late)[:count]], METRICS)
+        ).failures
