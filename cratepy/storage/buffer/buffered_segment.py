@@ -74,7 +74,7 @@ class BufferedBlock:
         #: Identifies these rows in the node's cache.
         self.key = object()
         self.encoded_bytes = 0
-        self._buffer = buffer
+        self.buffer = buffer
         self._layout = layout
         self._cache = cache
         self._reads = reads
@@ -84,12 +84,12 @@ class BufferedBlock:
     @functools.cached_property
     def schema(self) -> pa.Schema:
         """Return the names and storage types of the columns, without the sub-columns."""
-        return self._layout.stored_schema(self._buffer.schemas(self.first, self.end))
+        return self._layout.stored_schema(self.buffer.schemas(self.first, self.end))
 
     @property
     def raw_bytes(self) -> int:
         """Estimate the size of the rows."""
-        return self._buffer.buffered_bytes * self.row_count // self._buffer.row_count
+        return self.buffer.buffered_bytes * self.row_count // self.buffer.row_count
 
     def has(self, source: str) -> bool:
         """Return True if the rows have the column or sub-column ``source``."""
@@ -105,7 +105,7 @@ class BufferedBlock:
             return None
         if source in self._encoded or source in self._layout.subcolumns:
             return self._read(source).column(source)
-        return self._buffer.column(found, self.first, self.end)
+        return self.buffer.column(found, self.first, self.end)
 
     def values(self, source: str, positions: np.ndarray | None) -> pa.Array:
         """Return the rows at ``positions`` (all if None) of a column that the rows have, in storage representation."""
@@ -197,11 +197,11 @@ class BufferedBlock:
         by_object: dict[str, list[Subcolumn]] = {}
         for one in fields:
             if (leaf := self._layout.subcolumns.get(one.name)) is None:
-                arrays[one.name] = self._buffer.column(one, first, end)
+                arrays[one.name] = self.buffer.column(one, first, end)
             else:
                 by_object.setdefault(leaf.base, []).append(leaf)
         for base, leaves in by_object.items():
-            objects = arrays[base] if base in arrays else self._buffer.column(self.schema.field(base), first, end)
+            objects = arrays[base] if base in arrays else self.buffer.column(self.schema.field(base), first, end)
             arrays.update(zip((leaf.source for leaf in leaves), shred(objects, leaves), strict=True))
         return arrays
 

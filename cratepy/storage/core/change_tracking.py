@@ -26,12 +26,12 @@ from cratepy.caches import Cache, CacheName
 from cratepy.clock import Clock
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.records import dataclass
-from cratepy.storage.buffer.buffered_segment import SearchableSegment
+from cratepy.storage.buffer.buffered_segment import LiveRange, SearchableSegment
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.blocks import SEQ_NO
-from cratepy.storage.segment.segment import LiveSegment
+from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.types.fixed_width import view_numbers
 from cratepy.types.temporal import TICKS_PER_DAY
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, NULL_TIME, Span, Spans, between, cover, cover_times
@@ -104,6 +104,26 @@ class ChangeTracker:
     def release_snapshots(self) -> None:
         """Stop keeping the segments of earlier snapshots."""
         self._pinned = ()
+
+    def release_buffer(self, buffer: WriteBuffer, live_rows: np.ndarray, segment: Segment | None) -> None:
+        """Let the pinned snapshots read the segment that was built from a buffer's ``live_rows``, to free its memory.
+
+        A snapshot with rows that the segment lacks keeps the buffer until the next segment is built, and then ends.
+        """
+        now, kept = self._clock.monotonic(), []
+        with self.lock:
+            for snapshot in (one for one in self._pinned if one.pinned_until > now):
+                ranges = [live for live in snapshot.segments or () if isinstance(live, LiveRange)]
+                if ranges and ranges[0].segment.block.buffer is not buffer:
+                    continue
+                kept.append(snapshot)
+                if ranges and segment is not None:
+                    count = int(live_rows.searchsorted(ranges[-1].segment.block.end))
+                    if count == _count_rows(ranges):
+                        # The shard's own deletes never have a negative generation.
+                        moved = LiveSegment(segment, BitMap(range(count, segment.rows)) or None, -1 - count)
+                        snapshot.segments = (*(snapshot.segments or ())[: -len(ranges)], moved)
+            self._pinned = tuple(kept)
 
     def collect_removals(
         self, segments: Sequence[LiveSegment], deletes: Mapping[int, Sequence[int]], buffer: WriteBuffer, dead: BitMap

@@ -211,6 +211,7 @@ class ShardMaintainer:
                 segment_files.carry_deletes(active, segment.number, live)
             assert not active.frozen_deletes
             self._publish(ShardState(active, None, published), frozen.last_seq_no, removals)
+        core.change_tracker.release_buffer(frozen, live, segment)
         self._after_publishing(state.ranges, ())
 
     def _wait_replicated(self, seq_no: int) -> None:

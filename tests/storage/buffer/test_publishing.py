@@ -6,7 +6,7 @@ import json
 import math
 import random
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -21,10 +21,12 @@ from cratepy.model.catalog.mirrors import HashRange
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.storage.buffer import buffered_segment, publishing
+from cratepy.storage.buffer.buffered_segment import LiveRange
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.operations import ColumnRange, SearchRequest, WriteBatch
 from cratepy.storage.rows.missing_values import encode_missing_value, stored_field
 from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMPTZ, Field, object_of
@@ -56,7 +58,7 @@ class Model:
         self.visible: dict[str, tuple[Any, ...]] = {}
         self.sources: Sequence[str] = SOURCES
         self.seq_no = -1
-        self.pinned = self.shard.pin().seq_no, self.visible
+        self.pin()
 
     def write(self) -> None:
         chance, is_altered = self.chance, self.sources is LATER_SOURCES
@@ -88,7 +90,7 @@ class Model:
         self.visible = dict(self.now)
 
     def build(self) -> None:
-        self.shard.build_segment()
+        self.builds_since_pin += self.shard.build_segment()
         self.visible = dict(self.now)
 
     def merge(self) -> None:
@@ -99,11 +101,13 @@ class Model:
         self.sources = LATER_SOURCES
 
     def pin(self) -> None:
-        self.pinned = self.shard.pin().seq_no, self.visible
+        self.pinned, self.builds_since_pin = (self.shard.pin().seq_no, self.visible), 0
 
     def check(self) -> None:
         """Compare some columns, so that the others are first read after their ranges were joined."""
         places = [0, *self.chance.sample(range(1, len(self.sources)), 2)]
+        if self.builds_since_pin > 1 and self.shard.as_of(self.pinned[0]) is None:
+            self.pin()
         snapshot = self.shard.as_of(self.pinned[0])
         assert snapshot is not None
         for shard, rows in ((self.shard, self.visible), (snapshot, self.pinned[1])):
@@ -228,6 +232,32 @@ def test_the_columns_of_replaced_ranges_leave_the_cache(tmp_path: Path) -> None:
     assert min(sizes[-20:]) < 5 * sizes[0]
     shard.build_segment()
     assert shard.blocks()[0].cache.cached_bytes == 0
+
+
+def test_pinned_snapshots_keep_at_most_one_buffer_that_has_become_a_segment(tmp_path: Path) -> None:
+    shard = open_shard(tmp_path)
+
+    def pin_after(write: Callable[[], object]) -> int:
+        write()
+        shard.refresh()
+        return shard.pin().seq_no
+
+    def read(seq_no: int) -> tuple[list[int], set[type]] | None:
+        if (fixed := shard.as_of(seq_no)) is None:
+            return None
+        return [n for (n,) in scanned(fixed, ["c1"])], {type(block.live) for block in fixed.blocks()}
+
+    with_deleted_row = pin_after(lambda: write_rows(shard, 3))
+    first = pin_after(lambda: shard.write(delete("1")))
+    second = pin_after(lambda: write_rows(shard, 1))
+    write_rows(shard, 1)
+    shard.build_segment()
+    assert read(with_deleted_row) == ([0, 1, 2], {LiveRange})
+    shard.write(delete("0"))
+    shard.build_segment()
+    assert read(with_deleted_row) is None
+    assert (read(first), read(second)) == (([0, 2], {LiveSegment}), ([0, 2, 4], {LiveSegment}))
+    assert scanned(shard, ["c1"]) == [(2,), (4,), (5,)]
 
 
 def test_a_refresh_that_the_replicas_do_not_confirm_shows_nothing_and_loses_nothing(tmp_path: Path) -> None:
