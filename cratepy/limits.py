@@ -506,10 +506,11 @@ ID_TURN_TRIES_MAX: Final = 64
 #: Memory for the stored texts of objects that clients send repeatedly, and the columns that have such texts.
 OBJECT_CACHE_BYTES_MAX: Final = 16 * MIB
 OBJECT_CACHE_COLUMNS_MAX: Final = 64
-#: The largest bulk request that is written together with concurrent ones, and the most requests in one batch.
-COMBINED_REQUEST_ROWS_MAX: Final = 256
-COMBINED_REQUEST_BYTES_MAX: Final = 128 * KIB
+#: The largest bulk request that is written together with concurrent ones, and the largest such batch.
+COMBINED_REQUEST_ROWS_MAX: Final = 2_048
+COMBINED_REQUEST_BYTES_MAX: Final = 512 * KIB
 COMBINED_REQUESTS_MAX: Final = 16
+COMBINED_ROWS_MAX: Final = 4_096
 #: How long such requests wait for the previous batch of their statement to be built.
 COMBINED_WAIT_S: Final = 0.05
 #: Array elements that are unnested on the event loop, at about 10 ns each. More go to a worker thread.

@@ -1,6 +1,6 @@
 """Combines the small bulk inserts that clients send at the same time into one batch.
 
-Completing, routing and logging a batch costs about as much as a hundred of its rows. Requests for the same plan
+Completing, routing and logging a batch costs about as much as several hundred rows. Requests for the same plan
 therefore join a group while the previous group is being built, or during the same turn of the event loop. A request
 never waits for others to arrive.
 
@@ -70,10 +70,11 @@ class _Group:
     #: Cancelled once no request waits for the group any more.
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
-    def accepts(self, context: StatementContext) -> bool:
-        """Return True if the group is not full, and was started by the same user with the same settings."""
+    def accepts(self, context: StatementContext, rows: ParameterColumns) -> bool:
+        """Return True if the group has room, and was started by the same user with the same settings."""
         is_alike = context.user == self.context.user and context.settings == self.context.settings
-        return is_alike and len(self.requests) < limits.COMBINED_REQUESTS_MAX
+        row_count = len(rows) + sum(map(len, self.requests.values()))
+        return is_alike and len(self.requests) < limits.COMBINED_REQUESTS_MAX and row_count <= limits.COMBINED_ROWS_MAX
 
     async def wait(self, answer: _Answer) -> list[BulkItem] | None:
         """Wait for the answer to one request.
@@ -102,7 +103,7 @@ class InsertCombiner:
         """Write the rows of one request, and return an item for each. The plan must pass `can_combine`."""
         key, answer = (id(plan), *(type(column) is ObjectTexts for column in rows.columns)), _Answer()
         group = self._open.get(key)
-        if group is not None and group.accepts(context):
+        if group is not None and group.accepts(context, rows):
             group.requests[answer] = rows
         else:
             group = _Group(context, {answer: rows})

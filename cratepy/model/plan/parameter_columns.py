@@ -135,7 +135,7 @@ def concat_parameters(requests: Sequence[ParameterColumns]) -> ParameterColumns:
         elif all(isinstance(part, ObjectTexts) for part in parts):
             columns.append(_concat_objects(parts))
         else:
-            columns.append([value for part in parts for value in values_of_column(part)])
+            columns.append(list(chain.from_iterable(map(values_of_column, parts))))
     return ParameterColumns(columns, sum(map(len, requests)))
 
 

@@ -121,6 +121,11 @@ def test_requests_that_arrive_during_a_build_form_groups_of_a_limited_size() -> 
     assert requests.answers == {number: number for number in range(end + 2)}
 
 
+def test_a_group_has_a_limited_number_of_rows(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "COMBINED_ROWS_MAX", 2)
+    assert sorted(_run(lambda requests: requests.send(1, 2, 3)).written) == [[0], [1, 2], [3]]
+
+
 @pytest.mark.parametrize("changes", [{"user": "other"}, {"settings": {"timezone": "Europe/Vienna"}}])
 def test_other_users_and_settings_are_not_combined(changes: dict[str, Any]) -> None:
     async def steps(requests: _Requests) -> None:
