@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 from cratepy.records import dataclass
 from cratepy.storage.operations import SegmentStats
+from cratepy.storage.segment.blocks import BEST_COMPRESSION
 from cratepy.storage.segment.segment import LiveSegment
 
 
@@ -29,5 +30,6 @@ def describe_segment(live: LiveSegment, *, is_committed: bool, merging: Collecti
         format=segment.entry.format,
         files=len(segment.entry.files),
         is_merging=segment.number in merging,
-        is_compressed=any(piece.raw_size for block in segment.blocks for piece in block.chunks),
+        is_compressed=segment.codec == BEST_COMPRESSION
+        and any(piece.raw_size for block in segment.blocks for piece in block.chunks),
     )
