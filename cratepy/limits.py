@@ -608,6 +608,14 @@ INGEST_SERIES_MEMORY_FRACTION: Final = 12
 INGEST_SERIES_CACHE_BYTES_MAX: Final = 1024 * MIB
 #: The encoded labels of a series whose identity is cached.
 INGEST_SERIES_KEY_BYTES_MAX: Final = 8 * KIB
+#: A body that is decoded on the event loop: its bytes, and its lines, tags and fields, tables and columns.
+INGEST_INLINE_BODY_BYTES: Final = 16 * KIB
+INGEST_FEW_LINES_MAX: Final = 100
+INGEST_FEW_VALUES_MAX: Final = 1_000
+INGEST_FEW_TABLES_MAX: Final = 16
+INGEST_FEW_COLUMNS_MAX: Final = 300
+#: The most rows of an agent's batch that are written as single rows.
+INGEST_SINGLE_ROWS_MAX: Final = 8
 #: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
 INGEST_PLAIN_BODY_BYTES_MIN: Final = 4 * KIB
 INGEST_PLAIN_RUN_BYTES: Final = 2 * MIB
@@ -741,16 +749,21 @@ SHARD_INACTIVE_CROWDED_S: Final = 60.0
 SEGMENT_BLOCK_ROWS: Final = 65_536
 #: The approximate size limit of a block. Large rows make shorter blocks, which bounds the memory of merges and scans.
 SEGMENT_BLOCK_BYTES: Final = 256 * MIB
+#: A block whose generated ids come from more processes than this stores them in full. An index takes one byte.
+BLOCK_ID_PREFIXES_MAX: Final = 256
 #: Column readers (1 to 2 kB each) that a block keeps after key lookups. Further readers go to the column cache.
 BLOCK_READERS_MAX: Final = 128
 #: A block with fewer objects in a column stores their texts, because chunks for their keys would cost more.
 SPLIT_OBJECTS_MIN: Final = 128
 #: Bytes of a shard's manifest; a bigger file is refused before it is read.
 MANIFEST_BYTES_MAX: Final = 64 * MIB
-#: Bytes of rows a shard may keep in its buffer, however few shards there are; above it a write refreshes first.
+#: Bytes of rows a shard may keep in its buffer, however few shards there are; above it a segment is built.
 SHARD_BUFFER_BYTES_MAX: Final = 128 * MIB
 #: The least buffer that a shard gets, however many shards there are.
 SHARD_BUFFER_BYTES_MIN: Final = 1 * MIB
+#: A refresh builds a segment if the buffer has more rows than this, or if it was first refreshed this long ago.
+REFRESHED_BUFFER_ROWS_MAX: Final = 262_144
+REFRESHED_BUFFER_AGE_S: Final = 300.0
 #: Bytes of string views and filtered columns kept for scans, over all shards of a node. The cache of unpacked column
 #: chunks has the same size.
 COLUMN_CACHE_BYTES_MAX: Final = 512 * MIB

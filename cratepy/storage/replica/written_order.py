@@ -18,6 +18,7 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.records import dataclass
+from cratepy.storage.buffer.buffered_segment import BufferedBlock, SearchableSegment
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.blocks import SEQ_NO
 from cratepy.storage.segment.column_cache import ColumnCache, live_rows
@@ -57,7 +58,7 @@ class _Window:
 
 
 def list_rows_after(
-    segments: Sequence[LiveSegment], after: int, sources: Sequence[str], cache: ColumnCache
+    segments: Sequence[SearchableSegment], after: int, sources: Sequence[str], cache: ColumnCache
 ) -> Iterator[OrderedRows]:
     """Yield the live rows with a seq_no above ``after`` in that order, at most a block of them at a time.
 
@@ -73,6 +74,7 @@ def list_rows_after(
             stored = set(segment.schema.names)
             schema = pa.schema([segment.schema.field(source) for source in sources if source in stored])
             if run.sorted_by and len(run.blocks) > 1:
+                assert isinstance(live, LiveSegment), "buffered rows are not sorted"
                 yield from _list_windows(live, run, after, schema, cache)
                 continue
             for index in indexes:
@@ -88,7 +90,7 @@ def list_rows_after(
                     )
 
 
-def _read_seq_nos(block: StoredBlock) -> np.ndarray:
+def _read_seq_nos(block: StoredBlock | BufferedBlock) -> np.ndarray:
     return view_numbers(block.column(SEQ_NO))
 
 

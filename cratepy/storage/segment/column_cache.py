@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import functools
 import threading
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final, Protocol
 
 import numpy as np
 import pyarrow as pa
@@ -19,9 +19,6 @@ from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
-
-if TYPE_CHECKING:
-    from cratepy.storage.segment.segment import Segment
 
 #: The size of one string view. A string that does not fit inline adds its own bytes.
 VIEW_BYTES: Final = 16
@@ -81,7 +78,14 @@ class ColumnCache:
         self._entries.remove_where(is_dead)
 
 
-def live_rows(segment: Segment, index: int, deletes: BitMap) -> np.ndarray | None:
+class BlockStarts(Protocol):
+    """A segment, stored or buffered, with the first row of each block followed by the number of rows."""
+
+    @property
+    def starts(self) -> Sequence[int]: ...
+
+
+def live_rows(segment: BlockStarts, index: int, deletes: BitMap) -> np.ndarray | None:
     """Return the positions of the live rows in a block (int64), or None if all its rows are live."""
     start, end = segment.starts[index], segment.starts[index + 1]
     dead = deletes & BitMap(range(start, end))

@@ -6,8 +6,8 @@ extracted once for each distinct text of the block, and kept in the node's cache
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final, Protocol, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -22,16 +22,31 @@ from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.statistics import BlockStatistics, value_bounds
-from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
+from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import TEXT, innermost
+from cratepy.types.data_types import TEXT, DataType, innermost
 from cratepy.types.fixed_width import is_fixed_width, view_numbers
 
 #: The overhead of a cache entry in addition to its buffers.
 _ENTRY_BYTES: Final = 512
 #: Statistics that rule out no range and give no bounds.
 _UNKNOWN: Final = BlockStatistics(None, None, 1, 2)
+
+
+_T = TypeVar("_T")
+
+
+class ObjectBlock(Protocol):
+    """A block of a segment or of the write buffer. ``StoredBlock`` documents the methods."""
+
+    @property
+    def row_count(self) -> int: ...
+    def has(self, source: str) -> bool: ...
+    def chunk_metadata(self, source: str) -> ColumnChunk | None: ...
+    def values(self, source: str, positions: np.ndarray | None) -> pa.Array: ...
+    def codes(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[Codes | None, int]: ...
+    def cached(self, name: tuple[str, str], make: Callable[[], tuple[_T, int]]) -> _T: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,13 +60,13 @@ class _ResolvedKey:
     by_text: np.ndarray
 
 
-def key_metadata(block: StoredBlock, subcolumn: Subcolumn) -> ColumnChunk | None:
+def key_metadata(block: ObjectBlock, subcolumn: Subcolumn) -> ColumnChunk | None:
     """Return the statistics of a sub-column, stored or not, or None if the block lacks the object column."""
     chunk = block.chunk_metadata(subcolumn.source)
     return _resolve(block, subcolumn).chunk if chunk is None and block.has(subcolumn.base) else chunk
 
 
-def key_codes(block: StoredBlock, subcolumn: Subcolumn, live: np.ndarray | None) -> tuple[Codes | None, int]:
+def key_codes(block: ObjectBlock, subcolumn: Subcolumn, live: np.ndarray | None) -> tuple[Codes | None, int]:
     """Return the rows ``live`` (all if None) as dictionary codes, or None for other types, and their size in bytes."""
     resolved = _resolve(block, subcolumn)
     if resolved.chunk.encoding is not Encoding.DICTIONARY:
@@ -60,7 +75,7 @@ def key_codes(block: StoredBlock, subcolumn: Subcolumn, live: np.ndarray | None)
     return Codes(numbers, len(values), values.type, values), numbers.nbytes + values.nbytes + _ENTRY_BYTES
 
 
-def key_column(block: StoredBlock, subcolumn: Subcolumn, live: np.ndarray | None) -> tuple[pa.Array, int]:
+def key_column(block: ObjectBlock, subcolumn: Subcolumn, live: np.ndarray | None) -> tuple[pa.Array, int]:
     """Return the rows ``live`` (all if None) in execution representation, and their size in bytes."""
     if not block.has(subcolumn.base):
         return pa.nulls(block.row_count if live is None else len(live), arrow_type(subcolumn.type)), _ENTRY_BYTES
@@ -72,7 +87,7 @@ def key_column(block: StoredBlock, subcolumn: Subcolumn, live: np.ndarray | None
 class KeyStatistics(Sequence[BlockStatistics]):
     """The statistics of a sub-column for each block of a segment. A block is read only when it is asked about."""
 
-    def __init__(self, blocks: Sequence[StoredBlock], subcolumn: Subcolumn) -> None:
+    def __init__(self, blocks: Sequence[ObjectBlock], subcolumn: Subcolumn) -> None:
         self._blocks, self._subcolumn = blocks, subcolumn
         self._known: list[BlockStatistics | None] = [None] * len(blocks)
 
@@ -94,7 +109,7 @@ class KeyStatistics(Sequence[BlockStatistics]):
         return known
 
 
-def _row_codes(block: StoredBlock, subcolumn: Subcolumn, resolved: _ResolvedKey, live: np.ndarray | None) -> np.ndarray:
+def _row_codes(block: ObjectBlock, subcolumn: Subcolumn, resolved: _ResolvedKey, live: np.ndarray | None) -> np.ndarray:
     """Return the index among the resolved values for each of the rows ``live``."""
     texts = _text_codes(block, subcolumn)
     if texts is None:
@@ -102,7 +117,7 @@ def _row_codes(block: StoredBlock, subcolumn: Subcolumn, resolved: _ResolvedKey,
     return resolved.by_text.take(texts.numbers if live is None else texts.numbers[live])
 
 
-def _text_source(block: StoredBlock, subcolumn: Subcolumn) -> str:
+def _text_source(block: ObjectBlock, subcolumn: Subcolumn) -> str:
     """Return the name of the column whose JSON texts contain the values of a sub-column without a chunk."""
     shapes = subcolumn.base + SHAPES_SUFFIX
     # A key that was undeclared when the query was planned may have a chunk by now, and then the shapes lack its values.
@@ -110,13 +125,13 @@ def _text_source(block: StoredBlock, subcolumn: Subcolumn) -> str:
     return shapes if is_in_shapes and block.has(shapes) else subcolumn.base
 
 
-def _text_codes(block: StoredBlock, subcolumn: Subcolumn) -> Codes | None:
+def _text_codes(block: ObjectBlock, subcolumn: Subcolumn) -> Codes | None:
     """Return the distinct texts and each row's index among them, or None if they are stored without a dictionary."""
     source = _text_source(block, subcolumn)
     return block.cached((source, "texts"), lambda: block.codes(source, TEXT, None))
 
 
-def _resolve(block: StoredBlock, subcolumn: Subcolumn) -> _ResolvedKey:
+def _resolve(block: ObjectBlock, subcolumn: Subcolumn) -> _ResolvedKey:
     def make() -> tuple[_ResolvedKey, int]:
         resolved = _extract(block, subcolumn)
         return resolved, resolved.values.get_total_buffer_size() + resolved.by_text.nbytes + _ENTRY_BYTES
@@ -126,7 +141,7 @@ def _resolve(block: StoredBlock, subcolumn: Subcolumn) -> _ResolvedKey:
     return block.cached((subcolumn.source, f"key {element.kind} {element.precision}"), make)
 
 
-def _extract(block: StoredBlock, subcolumn: Subcolumn) -> _ResolvedKey:
+def _extract(block: ObjectBlock, subcolumn: Subcolumn) -> _ResolvedKey:
     """Extract a key from each distinct text of a block, and describe its values."""
     leave_event_loop()  # The planner asks for statistics.
     texts = _text_codes(block, subcolumn)
