@@ -22,9 +22,11 @@ from unittest import mock
 from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import RealFileSystem
+from cratepy.storage.segment import segment_writing
 from tests.crash.ledger import Ledger
 from tests.crash.session import Session, Setup, Step, Write
 from tests.fake_clock import FakeClock
+from tests.storage.shards import ALWAYS_PACK
 
 BLOCK: Final = 512
 Verdict = Literal["refused", "right", "shorter"]
@@ -93,6 +95,7 @@ class Specimen:
 
 
 @mock.patch.object(limits, "SPLIT_OBJECTS_MIN", 3)
+@mock.patch.object(segment_writing, "BALANCED", ALWAYS_PACK)
 def make_specimen(root: Path) -> Specimen:
     """Write a small shard that uses nearly every storage feature, and close it cleanly."""
     setup = Setup(has_object=True, has_text_index=True, is_sorted=True)
@@ -111,6 +114,7 @@ def make_specimen(root: Path) -> Specimen:
     for step in (write(5, 4), write(6, 2), "flush", write(7, 2, "delete"), "term", write(8, 3), "flush"):
         session.perform(step)
     assert any(block.has("c3.shape") for segment in session.shard.segments() for block in segment.blocks)
+    assert any(chunk.raw_size for chunk in session.shard.segments()[0].blocks[0].chunks)
     flushed = ledger.count
     for step in (write(9, 2), write(10, 1), write(11, 1, "delete"), "sync", write(12, 2), "sync"):
         session.perform(step)

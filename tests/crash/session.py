@@ -24,6 +24,7 @@ from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT, ColumnDefinition
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.operations import SearchRequest, WriteBatch
 from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.storage.segment import segment_writing
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.types.arrow import stored_type
@@ -32,6 +33,7 @@ from tests.crash import ledger as ledgers
 from tests.crash.disk import SECTOR, SimulatedDisk
 from tests.crash.ledger import Ledger, Row, RowPlan
 from tests.fake_clock import FakeClock
+from tests.storage.shards import ALWAYS_PACK
 
 ROOT: Final = Path("/d")
 #: The minimum text length in aligned records, long enough that its length prefix always has the same size.
@@ -172,6 +174,7 @@ def shrink_limits() -> None:
     ):
         assert hasattr(limits, name), name
         setattr(limits, name, value)
+    vars(segment_writing)["BALANCED"] = ALWAYS_PACK
 
 
 @dataclass(slots=True)

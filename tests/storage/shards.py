@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import zlib
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Literal
 
@@ -16,12 +18,15 @@ from cratepy.storage.operations import WriteBatch
 from cratepy.storage.replica.follower import PrimaryHistory
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.segment.column_cache import ColumnCache
+from cratepy.storage.segment.packing import BALANCED
 from cratepy.storage.shard import Shard
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import BIGINT, TEXT, DataType
 from tests.fake_clock import FakeClock
 
 COLUMNS: tuple[tuple[str, DataType], ...] = (("n", BIGINT), ("t", TEXT))
+#: Packs every column chunk that has bytes, so that few or random rows reach the packed forms too.
+ALWAYS_PACK = replace(BALANCED, page_bytes=100, ratio_max=math.inf, mapped_ratio_max=math.inf, chunk_bytes_min=1)
 
 
 def table(columns: Sequence[tuple[str, DataType]] = COLUMNS, **extra: Any) -> TableDefinition:

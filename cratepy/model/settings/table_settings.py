@@ -41,8 +41,9 @@ _DECLARATIONS: Final = (
         "Refuses writes to the table.",
     ),
     _declare(
-        "codec", ("default", "best_compression"), "default",
-        "The compression of new segments. best_compression takes less space and more CPU time.",
+        "codec", ("default", "best_compression", "uncompressed"), "default",
+        "The compression of new segments. By default, merges compress them. best_compression takes less space and "
+        "more CPU time. uncompressed suits random reads by key from a table that is larger than the caches.",
     ),
     _declare(
         "column_policy", ("strict", "dynamic"), "strict",

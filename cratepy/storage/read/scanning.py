@@ -90,11 +90,11 @@ class LiveBlock:
         return whole if positions is None else take_rows(whole, positions)
 
     def _should_copy_strings(self, source: str, positions: np.ndarray) -> bool:
-        """Return True if the positions select a few uncompressed strings, which are cheaper to copy than decoding the
+        """Return True if the positions select a few strings, which are cheaper to copy than decoding the
         whole column.
         """
         chunk = self.stored.chunk_metadata(source)
-        is_few = chunk is not None and not chunk.raw_size and self.stored.is_sparse_selection(chunk, positions)
+        is_few = chunk is not None and self.stored.is_sparse_selection(chunk, positions)
         return is_few and is_text(self.layout.type_of(source))
 
     def codes(self, source: str) -> Codes | None:

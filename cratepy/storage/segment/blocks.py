@@ -40,6 +40,7 @@ VERSION: Final = "_version"
 #: Values of the table setting ``codec``.
 DEFAULT_CODEC: Final = "default"
 BEST_COMPRESSION: Final = "best_compression"
+UNCOMPRESSED: Final = "uncompressed"
 #: The codec of the segments that merges write in format 3 for a table with the default codec.
 COMPACT: Final = "compact"
 
@@ -173,14 +174,15 @@ class Layout:
         if self.is_compacted:
             return BEST_COMPRESSION
         value = self.definition.settings.get("codec", DEFAULT_CODEC)
-        assert isinstance(value, str)
-        return value
+        return BEST_COMPRESSION if value == BEST_COMPRESSION else DEFAULT_CODEC
 
     @property
     def merge_codec(self) -> str:
-        """Return the codec for the segments that merges write. From format 3 on it packs their column chunks."""
+        """Return the codec for the segments that merges write. ``compact`` packs their column chunks."""
         codec = self.codec
-        return COMPACT if codec == DEFAULT_CODEC and self.segment_format > OLDEST_SEGMENT_FORMAT else codec
+        if self.segment_format == OLDEST_SEGMENT_FORMAT or self.definition.settings.get("codec") == UNCOMPRESSED:
+            return codec
+        return COMPACT if codec == DEFAULT_CODEC else codec
 
     @property
     def segment_format(self) -> int:

@@ -20,7 +20,7 @@ from cratepy.decoders import make_msgpack_decoder
 from cratepy.records import dataclass
 from cratepy.storage.segment.decoding import decode, read_indices_and_values
 from cratepy.storage.segment.dictionary_arrays import is_dictionary
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding, SectionReader, string_sections, width_of
+from cratepy.storage.segment.encoding import GROUP_ROWS, ColumnChunk, Encoding, SectionReader, string_sections, width_of
 from cratepy.storage.segment.packed_numbers import (
     PackedNumbers,
     compress,
@@ -39,8 +39,8 @@ _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
 _ZSTD: Final = pa.Codec("zstd", compression_level=3)
 #: The short matches that higher levels find in numbers are chance, and cost more than they save.
 _NUMBERS_ZSTD: Final = pa.Codec("zstd", compression_level=1)
-#: Packing a smaller chunk saves less than its entry in ``meta`` takes.
-_CHUNK_BYTES_MIN: Final = 128
+#: Packing fewer bytes saves less than a chunk's entry in ``meta`` takes.
+_SMALL_BYTES: Final = 128
 #: The parameters of a run pay off from about this many rows.
 _SERIES_ROWS_MIN: Final = 8
 #: The length of a run of floats where the series are not known.
@@ -65,6 +65,7 @@ class Effort:
     mapped_ratio_max: float
     #: Larger ARROW chunks are not packed, because reading one of their values unpacks them all.
     arrow_bytes_max: int
+    chunk_bytes_min: int = _SMALL_BYTES
 
 
 BALANCED: Final = Effort(
@@ -150,7 +151,7 @@ def pack_chunk(
     """
     is_mapped = chunk.encoding in (Encoding.PLAIN, Encoding.ARROW)
     ratio_max = effort.mapped_ratio_max if is_mapped else effort.ratio_max
-    if len(data) < _CHUNK_BYTES_MIN or (chunk.encoding is Encoding.ARROW and len(data) > effort.arrow_bytes_max):
+    if len(data) < effort.chunk_bytes_min or (chunk.encoding is Encoding.ARROW and len(data) > effort.arrow_bytes_max):
         return chunk, data
     if is_mapped and not is_fixed_width(storage_type) and _seems_incompressible(data, ratio_max):
         return chunk, data
@@ -196,6 +197,9 @@ class _Packer:
     def forms(self) -> Iterator[_Form]:
         """Yield the form that is fastest to read, and then possibly one that may be smaller."""
         chunk, is_text = self._chunk, self._type == pa.string()
+        if chunk.encoding is Encoding.KEYS:
+            yield chunk, self._keys()
+            return
         is_known = chunk.encoding in (Encoding.FRAME, Encoding.DICTIONARY, Encoding.PLAIN)
         if not is_known or not (is_text or is_fixed_width(self._type)):
             yield chunk, [self._pages(self._data)]
@@ -205,7 +209,7 @@ class _Packer:
             self._head, self._valid = [self._pages(validity)], _valid_rows(validity, self._rows)
         if chunk.encoding is Encoding.DICTIONARY:
             yield self._dictionary(*read_indices_and_values(chunk, parts, self._rows, self._type))
-            if is_text or self._series is None or chunk.count * _ROWS_PER_ENTRY_MIN <= self._rows:
+            if is_text or self._series is None or (chunk.count - 1) * _ROWS_PER_ENTRY_MIN <= self._rows:
                 return
         array = decode(chunk, self._data, self._rows, self._type)
         if is_text:
@@ -248,6 +252,13 @@ class _Packer:
         chunk = msgspec.structs.replace(self._chunk, width=4)
         return chunk, [*self._head, self._numbers(offsets), self._pages(characters)]
 
+    def _keys(self) -> list[Section]:
+        """Pack generated ids, whose counters mostly grow by small steps."""
+        chunk, rows, parts = self._chunk, self._rows, SectionReader(self._data)
+        numbers = [parts.unsigned(rows, chunk.width)] if chunk.width else []
+        numbers += parts.unsigned(-(-rows // GROUP_ROWS), 8), parts.unsigned(rows, chunk.step)
+        return [*map(self._numbers, numbers), self._pages(parts.rest())]
+
     def _integers(self, values: np.ndarray) -> Iterator[_Form]:
         """Yield integers with one base for the whole chunk, as planes and then as runs."""
         low, width = int(values.min()), values.itemsize
@@ -289,8 +300,8 @@ class _Packer:
         return starts[starts < count]
 
     def _numbers(self, values: np.ndarray) -> Section:
-        """Pack numbers that do not belong to rows: offsets, or the entries of a dictionary."""
-        if values.nbytes < _CHUNK_BYTES_MIN:
+        """Pack a whole section of numbers, such as offsets or the entries of a dictionary."""
+        if values.nbytes < _SMALL_BYTES:
             return self._pages(values.view(np.uint8))
         if values.dtype.kind == "f":
             packed: PackedNumbers = pack_floats(values, np.arange(0, len(values), _RUN_ROWS), _NUMBERS_ZSTD)

@@ -12,6 +12,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from cratepy.model.cluster.routing import IdGenerator
 from cratepy.storage.segment.decoding import decode
 from cratepy.storage.segment.dictionary_codes import has_codes, read_codes
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding, encode
@@ -19,10 +20,10 @@ from cratepy.storage.segment.packing import BALANCED, SMALLEST, Effort, find_ser
 from cratepy.storage.segment.statistics import value_bounds
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 from tests import effort
+from tests.fake_clock import FakeClock
+from tests.storage.shards import ALWAYS_PACK
 
 STALE_MARKER = 0x7FF0000000000002
-#: Packs whatever the size, so that random data reaches the packed forms too.
-ALWAYS = Effort(zstd=BALANCED.zstd, page_bytes=1_000, ratio_max=99, mapped_ratio_max=99, arrow_bytes_max=2**30)
 INTEGERS = (pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.date32(), pa.timestamp("us", "UTC"))
 SERIES, POINTS = 90, 720
 
@@ -106,7 +107,7 @@ def test_every_bit_survives(kind: pa.DataType) -> None:
     packed = 0
     for seed in effort.seeds(short=60 if pa.types.is_floating(kind) else 25, long=3_000):
         array, series = random_block(np.random.default_rng(seed), kind)
-        chunk, data = pack(array, series, ALWAYS)
+        chunk, data = pack(array, series, ALWAYS_PACK)
         if chunk.raw_size:
             packed += 1
             if len(array) < 1_000:
@@ -220,6 +221,19 @@ def test_a_dictionary_of_many_short_runs_costs_little_more_than_its_strings() ->
     assert decode(chunk, unpack_chunk(chunk, pa.py_buffer(data)), len(array), pa.string()) == array.dictionary_decode()
     assert chunk.encoding is Encoding.DICTIONARY
     assert len(data) < len(names)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_generated_ids_take_less_than_a_byte(nodes: int) -> None:
+    """The shard gets every fourth id, on average, of each node's bulk requests."""
+    chance, generators = np.random.default_rng(1), [IdGenerator(FakeClock(seed=node)) for node in range(nodes)]
+    ids = [one for generator in generators * 4 for one in generator.take(2_000)]
+    array = pa.array(ids).filter(chance.random(len(ids)) < 0.25)
+    chunk, data = encode(array, None, None, is_id=True)
+    chunk, data = pack_chunk(chunk, data, rows=len(array), storage_type=pa.string(), series=None, effort=BALANCED)
+    assert decode(chunk, unpack_chunk(chunk, pa.py_buffer(data)), len(array), pa.string()) == array
+    assert chunk.encoding is Encoding.KEYS
+    assert len(data) < 0.8 * len(array)
 
 
 def test_a_chunk_that_gains_little_stays_readable_in_place_unless_size_matters_most() -> None:

@@ -58,7 +58,7 @@ def packed_sources(shard: Shard, directory: Path) -> set[str]:
     return {source for source, chunk in chunks if is_packed(chunk, stored[chunk.offset :])}
 
 
-@pytest.mark.parametrize("codec", ["default", "best_compression"])
+@pytest.mark.parametrize("codec", ["default", "best_compression", "uncompressed"])
 @pytest.mark.parametrize("segment_format", [2, 3])
 def test_merges_pack_from_format_3_on_and_keep_every_value(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, segment_format: int, codec: str
@@ -66,7 +66,7 @@ def test_merges_pack_from_format_3_on_and_keep_every_value(
     monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 1_500)
     shard = merged_shard(tmp_path, segment_format=segment_format, settings={"codec": codec})
     packed = packed_sources(shard, tmp_path)
-    assert packed >= set(SOURCES) if segment_format == 3 else not packed
+    assert packed >= set(SOURCES) if segment_format == 3 and codec != "uncompressed" else not packed
     numbers = np.random.default_rng(1).permutation(ROWS).tolist()
     assert [shard.get([f"k{n}"], SOURCES)[0] for n in numbers[:30]] == list(map(row_of, numbers[:30]))
     assert shard.get([f"k{n}" for n in numbers], SOURCES) == list(map(row_of, numbers))

@@ -52,7 +52,8 @@ def test_settings_are_stored_in_canonical_form(written: str, kept: SettingValue)
     ("\"translog.sync_interval\" = '50ms'", "must be >= [100ms]"),
     ("\"translog.durability\" = 'foo'", "must be one of [REQUEST, ASYNC] but was: foo"),
     ("refresh_interval = 'abc'", "failed to parse [abc] as a time value"),
-    ("codec = 'zip'", "unknown value for [index.codec] must be one of [default, best_compression] but was: zip"),
+    ("codec = 'zip'", ("unknown value for [index.codec] must be one of [default, best_compression, uncompressed] "
+    "but was: zip")),
     ('"mapping.total_fields.limit" = -1', "[-1] for setting [mapping.total_fields.limit] must be >= 0"),
     ('"merge.scheduler.max_thread_count" = 0', "must be >= 1"),
     ('"max_shingle_diff" = 99999999999', "must be <= 2147483647"),
