@@ -149,6 +149,12 @@ class Cache(Generic[_K, _V]):
             self._grow(size)
         return value
 
+    def remove(self, key: _K) -> None:
+        """Remove the entry of a key, if there is one. It does not count as evicted."""
+        with self._lock:
+            if (entry := self._entries.pop(key, None)) is not None:
+                self._grow(-entry.size)
+
     def remove_where(self, is_dead: Callable[[_K], bool]) -> None:
         """Remove the entries whose keys satisfy ``is_dead``. They do not count as evicted."""
         with self._lock:

@@ -769,6 +769,8 @@ REFRESHED_BUFFER_AGE_S: Final = 300.0
 #: Bytes of string views and filtered columns kept for scans, over all shards of a node. The cache of unpacked column
 #: chunks has the same size.
 COLUMN_CACHE_BYTES_MAX: Final = 512 * MIB
+#: Cached columns that point into one unpacked column chunk. With one more, the earlier ones are removed.
+UNPACKED_CHUNK_SHARERS_MAX: Final = 8
 #: The tantivy queries, and their costs, that are cached for one group of segments.
 TEXT_QUERIES_CACHED_MAX: Final = 256
 #: The Arrow schemas that a translog, a sender or a receiver of writes caches in each direction.

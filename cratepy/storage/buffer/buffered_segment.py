@@ -115,10 +115,12 @@ class BufferedBlock:
         """Return the columns of ``schema`` in storage representation."""
         return pa.RecordBatch.from_arrays([self.column(name) for name in schema.names], schema=schema)
 
-    def execution_column(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[pa.Array, int]:
+    def execution_column(
+        self, source: str, data_type: DataType, live: np.ndarray | None, cache_key: object = None
+    ) -> tuple[pa.Array, int]:
         """Return a column's rows at the positions ``live`` in execution representation, and the memory they hold."""
         block = self._read(source)
-        array, size = block.execution_column(source, data_type, live)
+        array, size = block.execution_column(source, data_type, live, cache_key)
         return array, size + block.raw_bytes
 
     def codes(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[Codes | None, int]:

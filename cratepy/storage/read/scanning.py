@@ -96,7 +96,7 @@ class LiveBlock:
         whole column.
         """
         chunk = self.stored.chunk_metadata(source)
-        if chunk is None or chunk.raw_size or not self.stored.is_sparse_selection(chunk, positions):
+        if chunk is None or not self.stored.is_sparse_selection(chunk, positions):
             return False
         if chunk.encoding is Encoding.OBJECT:
             return self._should_rebuild_few(source, len(positions))
@@ -295,7 +295,7 @@ def _column(
         return made
     if not block.has(source):
         return pa.nulls(count, arrow_type(data_type))
-    column: pa.Array = cache.get(key, lambda: block.execution_column(source, data_type, selection))
+    column: pa.Array = cache.get(key, lambda: block.execution_column(source, data_type, selection, key))
     return column
 
 

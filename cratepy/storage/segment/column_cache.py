@@ -34,6 +34,9 @@ class ColumnCache:
         self.find: Callable[[Any], Any] = self._entries.get
         self.peek: Callable[[Any], Any] = self._entries.peek
         self.peek: Callable[[Any], Any] = self._entries.peek
+        self.remove: Callable[[Any], None] = self._entries.remove
+        #: The keys of entries that hold the memory of an evicted unpacked chunk, until the next chunk is unpacked.
+        self.released: list[object] = []
         self._lock = threading.Lock()
         self._scheduled_builds: dict[Any, Callable[[], tuple[Any, int]]] = {}
         #: Called on any thread when a build is scheduled and the queue was empty.

@@ -180,10 +180,13 @@ class StoredBlock:
         array = self._decode_column(column_index)
         return array if positions is None else array.take(pa.array(positions))
 
-    def execution_column(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[pa.Array, int]:
+    def execution_column(
+        self, source: str, data_type: DataType, live: np.ndarray | None, cache_key: object = None
+    ) -> tuple[pa.Array, int]:
         """Return a column's rows at the positions ``live`` (all rows if None) in execution representation.
 
-        Also return the bytes of memory that they use beyond the mapped file.
+        Also return the bytes of memory that they use beyond the mapped file. If the caller keeps them in the column
+        cache under ``cache_key``, that also excludes an unpacked chunk, whose eviction then removes the entry.
         """
         column_index = self._columns.column_indexes[source]
         chunk = self._verified_chunk(column_index)
@@ -196,18 +199,15 @@ class StoredBlock:
             views, made = decode_views(chunk, self._bytes(chunk), self.row_count)
             if live is not None:
                 views = take_string_views(views, live)
-            return views, made + chunk.raw_size + _ENTRY_BYTES
+            return views, made + self._columns.unpacked.share(chunk, cache_key) + _ENTRY_BYTES
         array = self._decode_column(column_index)
-        is_map = (
-            chunk.encoding in (Encoding.PLAIN, Encoding.ARROW)
-            and not chunk.raw_size
-            and self._is_valid_utf8(column_index)
-        )
+        is_map = chunk.encoding in (Encoding.PLAIN, Encoding.ARROW) and self._is_valid_utf8(column_index)
         if live is not None:
             array, is_map = array.take(pa.array(live)), False
         if array.type != target:
             array, is_map = cast_stored_column(array, target), False
-        return array, _ENTRY_BYTES + (0 if is_map else array.get_total_buffer_size())
+        size = self._columns.unpacked.share(chunk, cache_key) if is_map else array.get_total_buffer_size()
+        return array, size + _ENTRY_BYTES
 
     def _derived_execution_column(
         self, source: str, data_type: DataType, live: np.ndarray | None

@@ -1,12 +1,14 @@
 """Keeps packed column chunks unpacked in a cache of their own, which is to them what the page cache is to the others.
 
 A lookup by key must not pay for a cache access in every column. The reader of an unpacked chunk is therefore lent to
-its block, and is taken back when the cache evicts the chunk.
+its block, and is taken back when the cache evicts the chunk. Likewise, a decoded column that points into an unpacked
+chunk leaves the column cache with it, so that its memory need not be counted twice.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -31,15 +33,20 @@ _WHOLE_PARTS: Final = 4
 class _Unpacked:
     """The cache entry of an unpacked chunk. Only the cache may keep it."""
 
-    __slots__ = ("borrower", "data", "reader")
+    __slots__ = ("borrower", "data", "reader", "released", "sharers")
 
-    def __init__(self, data: pa.Buffer) -> None:
+    def __init__(self, data: pa.Buffer, released: list[object]) -> None:
         self.data = data
+        #: The keys of the column cache's entries that point into ``data``, and the list that takes them at the end.
+        self.sharers: set[object] = set()
+        self.released = released
         self.reader: CellReader | None = None
         #: The readers of the block that ``reader`` is lent to, and its key there.
         self.borrower: tuple[dict[str, CellReader], str] | None = None
 
     def __del__(self) -> None:
+        # This may run while any lock is held, so it takes none.
+        self.released.extend(self.sharers)
         if self.borrower is not None:
             readers, source = self.borrower
             readers.pop(source, None)
@@ -48,10 +55,10 @@ class _Unpacked:
 class UnpackedChunks:
     """The packed chunks of one segment, whose checksums the caller must have verified. Thread-safe."""
 
-    __slots__ = ("_cache", "_file", "_key")
+    __slots__ = ("_cache", "_columns", "_file", "_key")
 
     def __init__(self, file: pa.Buffer, cache: ColumnCache, key: object) -> None:
-        self._file, self._cache, self._key = file, cache.unpacked, key
+        self._file, self._columns, self._cache, self._key = file, cache, cache.unpacked, key
 
     def get(self, chunk: ColumnChunk) -> pa.Buffer:
         """Return the unpacked bytes of a chunk, and keep them in the cache."""
@@ -61,6 +68,22 @@ class UnpackedChunks:
         """Return the unpacked bytes of a chunk without adding them to the cache, as a merge needs them."""
         entry: _Unpacked | None = self._cache.peek((self._key, chunk.offset))
         return unpack_chunk(chunk, self._stored(chunk)) if entry is None else entry.data
+
+    def share(self, chunk: ColumnChunk, cache_key: object) -> int:
+        """Return the bytes that the column cache's entry ``cache_key`` must count for pointing into a chunk.
+
+        They are 0 if the chunk is mapped, or if it is cached and takes the entry with it when it is evicted.
+        """
+        entry: _Unpacked | None = self._cache.peek((self._key, chunk.offset)) if chunk.raw_size else None
+        if entry is None or cache_key is None:
+            return chunk.raw_size
+        if len(entry.sharers) >= limits.UNPACKED_CHUNK_SHARERS_MAX:
+            # Each delete gives the column a new key, so most of these entries are outdated.
+            outdated, entry.sharers = entry.sharers, set()
+            for key in list(outdated):
+                self._columns.remove(key)
+        entry.sharers.add(cache_key)
+        return 0
 
     def reader(
         self,
@@ -94,10 +117,16 @@ class UnpackedChunks:
         return read_whole()
 
     def _entry(self, chunk: ColumnChunk) -> _Unpacked:
+        released = self._columns.released
+
         def make() -> tuple[_Unpacked, int]:
-            return _Unpacked(unpack_chunk(chunk, self._stored(chunk))), chunk.raw_size + _ENTRY_BYTES
+            return _Unpacked(unpack_chunk(chunk, self._stored(chunk)), released), chunk.raw_size + _ENTRY_BYTES
 
         entry: _Unpacked = self._cache.get((self._key, chunk.offset), make)
+        if released:
+            with suppress(IndexError):  # Another thread may take the last key.
+                while released:
+                    self._columns.remove(released.pop())
         return entry
 
     def _stored(self, chunk: ColumnChunk) -> pa.Buffer:

@@ -16,7 +16,7 @@ from cratepy.storage.segment.packing import is_packed
 from cratepy.storage.shard import Shard
 from cratepy.types.arrow import to_arrow
 from cratepy.types.data_types import BIGINT, BOOLEAN, DATE, DOUBLE, REAL, TEXT, array_of
-from tests.storage.shards import open_shard, table
+from tests.storage.shards import delete, open_shard, table
 
 ROWS = 4_000
 COLUMNS = (
@@ -96,6 +96,30 @@ def test_a_block_keeps_the_reader_of_a_packed_chunk_only_while_the_chunk_is_cach
         assert lasting(5) == 25
         assert "c1" in block.stored.readers
         block.cache.unpacked.drop(lambda _key: True)
+
+
+@pytest.mark.parametrize("source", ["c2", "c7"])
+def test_a_cached_column_does_not_count_its_unpacked_chunk_and_leaves_with_it(tmp_path: Path, source: str) -> None:
+    (block,) = merged_shard(tmp_path).blocks()
+    chunk, cache, column = block.stored.chunk_metadata(source), block.cache, block.column(source)
+    assert chunk is not None
+    assert cache.cached_bytes < chunk.raw_size / 2
+    assert block.column(source) is column
+    cache.unpacked.drop(lambda _key: True)
+    block.stored.column("c1")
+    assert cache.cached_bytes == 0
+
+
+def test_deletes_do_not_pile_up_cached_columns_of_one_unpacked_chunk(tmp_path: Path) -> None:
+    shard = merged_shard(tmp_path)
+    for n in range(3 * limits.UNPACKED_CHUNK_SHARERS_MAX):
+        shard.write(delete(f"k{n}"))
+        shard.refresh()
+        (block,) = shard.blocks()
+        assert block.column("c8").to_pylist()[0] == row_of(n + 1)[7]
+    keys: list[Any] = []
+    block.cache.drop(lambda key: bool(keys.append(key)))  # type: ignore[func-returns-value]
+    assert sum(key[1] == "c8" for key in keys) <= limits.UNPACKED_CHUNK_SHARERS_MAX
 
 
 def test_a_flipped_bit_in_a_packed_chunk_fails_every_way_of_reading_it(tmp_path: Path) -> None:
