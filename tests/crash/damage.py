@@ -98,7 +98,7 @@ class Specimen:
 @mock.patch.object(segment_writing, "BALANCED", ALWAYS_PACK)
 def make_specimen(root: Path) -> Specimen:
     """Write a small shard that uses nearly every storage feature, and close it cleanly."""
-    setup = Setup(has_object=True, has_text_index=True, is_sorted=True)
+    setup = Setup(has_object=True, has_text_index=True, is_sorted=True, id_form="derived")
     ledger = Ledger()
     session = Session(setup, RealFileSystem(), ledger, FakeClock(seed=1), root=root)
     session.open(create=True)
@@ -115,6 +115,7 @@ def make_specimen(root: Path) -> Specimen:
         session.perform(step)
     assert any(block.has("c3.shape") for segment in session.shard.segments() for block in segment.blocks)
     assert any(chunk.raw_size for chunk in session.shard.segments()[0].blocks[0].chunks)
+    assert {segment.id_file is None for segment in session.shard.segments()} == {False, True}
     flushed = ledger.count
     for step in (write(9, 2), write(10, 1), write(11, 1, "delete"), "sync", write(12, 2), "sync"):
         session.perform(step)
