@@ -20,7 +20,7 @@ from cratepy.decoders import make_msgpack_decoder
 from cratepy.records import dataclass
 from cratepy.storage.segment.decoding import decode, read_indices_and_values
 from cratepy.storage.segment.dictionary_arrays import is_dictionary
-from cratepy.storage.segment.encoding import GROUP_ROWS, ColumnChunk, Encoding, SectionReader, string_sections, width_of
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding, SectionReader, string_sections, width_of
 from cratepy.storage.segment.packed_numbers import (
     PackedNumbers,
     compress,
@@ -197,9 +197,6 @@ class _Packer:
     def forms(self) -> Iterator[_Form]:
         """Yield the form that is fastest to read, and then possibly one that may be smaller."""
         chunk, is_text = self._chunk, self._type == pa.string()
-        if chunk.encoding is Encoding.KEYS:
-            yield chunk, self._keys()
-            return
         is_known = chunk.encoding in (Encoding.FRAME, Encoding.DICTIONARY, Encoding.PLAIN)
         if not is_known or not (is_text or is_fixed_width(self._type)):
             yield chunk, [self._pages(self._data)]
@@ -251,13 +248,6 @@ class _Packer:
             return self._chunk, [*self._head, self._pages(characters)]
         chunk = msgspec.structs.replace(self._chunk, width=4)
         return chunk, [*self._head, self._numbers(offsets), self._pages(characters)]
-
-    def _keys(self) -> list[Section]:
-        """Pack generated ids, whose counters mostly grow by small steps."""
-        chunk, rows, parts = self._chunk, self._rows, SectionReader(self._data)
-        numbers = [parts.unsigned(rows, chunk.width)] if chunk.width else []
-        numbers += parts.unsigned(-(-rows // GROUP_ROWS), 8), parts.unsigned(rows, chunk.step)
-        return [*map(self._numbers, numbers), self._pages(parts.rest())]
 
     def _integers(self, values: np.ndarray) -> Iterator[_Form]:
         """Yield integers with one base for the whole chunk, as planes and then as runs."""

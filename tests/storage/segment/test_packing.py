@@ -12,7 +12,6 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy.model.cluster.routing import IdGenerator
 from cratepy.storage.segment.decoding import decode
 from cratepy.storage.segment.dictionary_codes import has_codes, read_codes
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding, encode
@@ -20,7 +19,6 @@ from cratepy.storage.segment.packing import BALANCED, SMALLEST, Effort, find_ser
 from cratepy.storage.segment.statistics import value_bounds
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 from tests import effort
-from tests.fake_clock import FakeClock
 from tests.storage.shards import ALWAYS_PACK
 
 STALE_MARKER = 0x7FF0000000000002
@@ -221,19 +219,6 @@ def test_a_dictionary_of_many_short_runs_costs_little_more_than_its_strings() ->
     assert decode(chunk, unpack_chunk(chunk, pa.py_buffer(data)), len(array), pa.string()) == array.dictionary_decode()
     assert chunk.encoding is Encoding.DICTIONARY
     assert len(data) < len(names)
-
-
-@pytest.mark.parametrize("nodes", [1, 3])
-def test_generated_ids_take_less_than_a_byte(nodes: int) -> None:
-    """The shard gets every fourth id, on average, of each node's bulk requests."""
-    chance, generators = np.random.default_rng(1), [IdGenerator(FakeClock(seed=node)) for node in range(nodes)]
-    ids = [one for generator in generators * 4 for one in generator.take(2_000)]
-    array = pa.array(ids).filter(chance.random(len(ids)) < 0.25)
-    chunk, data = encode(array, None, None, is_id=True)
-    chunk, data = pack_chunk(chunk, data, rows=len(array), storage_type=pa.string(), series=None, effort=BALANCED)
-    assert decode(chunk, unpack_chunk(chunk, pa.py_buffer(data)), len(array), pa.string()) == array
-    assert chunk.encoding is Encoding.KEYS
-    assert len(data) < 0.8 * len(array)
 
 
 def test_a_chunk_that_gains_little_stays_readable_in_place_unless_size_matters_most() -> None:
