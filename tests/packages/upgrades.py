@@ -39,12 +39,12 @@ def wait_for(node, level):
 
 
 @contextlib.contextmanager
-def written_cluster(commit, directory):
+def written_cluster(commit, directory, *settings):
     """Yield a cluster of three old nodes under write load.
 
     On exit, all must be upgraded with every acknowledged row.
     """
-    cluster, prefix = Cluster(directory), checked_out(commit, directory / "old")
+    cluster, prefix = Cluster(directory, settings=settings), checked_out(commit, directory / "old")
     acknowledged, is_over = set(), threading.Event()
     for node in cluster.nodes:
         node.prefix = prefix
@@ -114,6 +114,62 @@ def test_a_rolling_upgrade_from_a_release_keeps_queries_and_ddl_working(tmp_path
             for number, asked in enumerate(cluster.nodes):
                 assert {sql: asked.sql(sql)["rows"][0][0] for sql in MIXED_QUERIES} == MIXED_QUERIES
                 _changes_a_table(asked, f"made_{step}_{number}")
+
+
+def _formats_on_disk(cluster):
+    """Return the format numbers in the headers of all segments."""
+    formats = set()
+    for path in cluster.directory.glob("node-*/nodes/0/indices/*/*/*/seg-*/meta"):
+        with contextlib.suppress(FileNotFoundError):  # It may have been merged away.
+            formats.update(path.read_bytes()[8:9])
+    return formats
+
+
+@pytest.mark.parametrize("release", [FIRST_RELEASE, LATEST_RELEASE])
+def test_segments_keep_their_format_until_the_last_node_is_upgraded(tmp_path, release):
+    query = "SELECT _id, device, ts, tags, readings, _seq_no, _version FROM series ORDER BY device, ts"
+    with written_cluster(release, tmp_path, f"path.repo={tmp_path}/store") as (cluster, goes_on):
+        first, _, last = cluster.nodes
+
+        def add(start):
+            first.sql(
+                "INSERT INTO series SELECT 'd' || g % 50, g / 50 * 1000, {rack = g % 50 / 10}, {level = g / 10.0} "
+                f"FROM generate_series({start}, {start + 9_999}) g"
+            )
+            first.sql("OPTIMIZE TABLE series WITH (max_num_segments = 1)")
+            first.sql("REFRESH TABLE series")
+            return first.sql(query)["rows"]
+
+        first.sql(
+            "CREATE TABLE series (device text, ts timestamptz, tags object, readings object, PRIMARY KEY (device, ts)) "
+            "CLUSTERED INTO 3 SHARDS WITH (number_of_replicas = 2)"
+        )
+        saved = add(0)
+        first.sql(f"CREATE REPOSITORY store TYPE fs WITH (location = '{tmp_path}/store')")
+        first.sql("CREATE SNAPSHOT store.before TABLE series WITH (wait_for_completion = true)")
+        for node in cluster.nodes[:2]:
+            upgrade(cluster, [node])
+        with pytest.raises(SqlError, match="until all nodes of the cluster are upgraded"):
+            first.sql("ALTER TABLE series SET (sort_key = 'ts')")
+        assert last.stop() == 0
+        first.sql("CREATE TABLE meanwhile AS SELECT 1 AS n")
+        rows = add(10_000)
+        last.start()
+        cluster.wait_ready()
+        wait_for(first, "green")
+        assert last.sql(query)["rows"] == rows
+        assert _formats_on_disk(cluster) == {2}
+
+        upgrade(cluster, [last])
+        goes_on()
+        first.sql("OPTIMIZE TABLE series, meanwhile, t WITH (max_num_segments = 1)")
+        assert any(_formats_on_disk(cluster) == {3} for _ in polls(30))
+        assert all(node.sql(query)["rows"] == rows for node in cluster.nodes)
+        assert first.sql("INSERT INTO series VALUES ('d7', 3000) ON CONFLICT DO NOTHING")["rowcount"] == 0
+        first.sql("DROP TABLE series")
+        first.sql("RESTORE SNAPSHOT store.before TABLE series WITH (wait_for_completion = true)")
+        assert first.sql(query)["rows"] == saved
+        assert add(10_000)[:200] == saved[:200]
 
 
 def test_new_processes_start_only_when_no_node_would_take_them_for_machines(tmp_path):
