@@ -26,6 +26,7 @@ from cratepy.functions.registry import declaration_of
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
+    Cast,
     Column,
     Expression,
     Literal,
@@ -122,7 +123,7 @@ def try_run_in_python(
 
 
 def _attempt(relation: Relation, given: Input, context: StatementContext, values_max: int) -> Rows | Declined:
-    if given is _ONE_EMPTY_ROW and (row := _as_literal_row(relation)) is not None:
+    if given is _ONE_EMPTY_ROW and (row := _as_plain_row(relation, context)) is not None:
         return [row]
     if isinstance(given, RowInput):
         cost, _ = _estimate_cost(relation, len(given.rows))
@@ -141,15 +142,27 @@ def _attempt(relation: Relation, given: Input, context: StatementContext, values
     return rows
 
 
-def _as_literal_row(relation: Relation) -> Row | None:
-    """Return the row of a SELECT of plain literals, or else None. Clients ping with ``SELECT 1``, so speed matters."""
+def _as_plain_row(relation: Relation, context: StatementContext) -> Row | None:
+    """Return the row of a SELECT of literals and integer parameters, or else None.
+
+    Clients ping with ``SELECT 1`` or ``SELECT $1::int``, so speed matters.
+    """
     if type(relation) is not Project or type(relation.child) is not Values or relation.child.rows != ((),):
         return None
     row = []
     for item in relation.items:
-        if type(literal := item.expression) is not Literal or not _is_normalized(literal.value, literal.type.kind):
+        source, kind = item.expression, item.expression.type.kind
+        if type(source) is Cast and source.type.is_integer and source.argument.type.is_integer:
+            source = source.argument  # The cast keeps a value that is in range.
+        if type(source) is Literal:
+            value = source.value
+        elif type(source) is Parameter and source.type.is_integer:
+            value = context.parameters[source.index]
+        else:
             return None
-        row.append(literal.value)
+        if not _is_normalized(value, kind):
+            return None
+        row.append(value)
     return tuple(row)
 
 
