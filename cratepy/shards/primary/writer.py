@@ -42,9 +42,9 @@ class PrimaryWriter:
         self._unchecked_bytes = 0
         #: For each kind of write, the last table definition found to have no block against it.
         self._unblocked: dict[str, TableDefinition] = {}
-        self._refresh_limiter = trio.CapacityLimiter(1)
-        #: The allocation ids of the shard copies that a small write is currently refreshing.
-        self._refreshing: set[str] = set()
+        self._build_limiter = trio.CapacityLimiter(1)
+        #: The allocation ids of the shard copies of which a small write is building a segment.
+        self._building: set[str] = set()
 
     def local_shard(self, table_uuid: str, shard: int, allocation_id: str) -> Shard:
         """Return the open shard copy with this allocation id. Raises StaleRouting if it is not on this node."""
@@ -129,7 +129,7 @@ class PrimaryWriter:
 
     @property
     def has_capacity(self) -> bool:
-        """Return True if the node's write buffer can take rows without waiting for a refresh."""
+        """Return True if the node's write buffer can take rows without waiting for a segment."""
         return not self._is_full()
 
     def write_on_current_thread(
@@ -171,12 +171,12 @@ class PrimaryWriter:
     async def _wait_for_capacity(self, copy: Shard, *, is_small: bool) -> None:
         """Wait if the node's write buffers look full.
 
-        Before a small write, also refresh a shard that is over its quota.
+        Before a small write, also build a segment of a shard that is over its quota.
         """
         if self._looks_full(is_small=is_small):
             await self._wait_for_buffer()
         if is_small and copy.is_over_quota:
-            await self._refresh_over_quota(copy)
+            await self._build_over_quota(copy)
 
     def _looks_full(self, *, is_small: bool) -> bool:
         """Return True if the node's write buffer is full.
@@ -191,43 +191,43 @@ class PrimaryWriter:
         self._unchecked_writes = self._unchecked_bytes = 0
         return self._is_full()
 
-    async def _refresh_over_quota(self, copy: Shard) -> None:
-        """Refresh or flush, on a thread, a shard that is over its buffer quota. Raises TooManyRequests if that takes
-        too long.
+    async def _build_over_quota(self, copy: Shard) -> None:
+        """Build a segment or flush, on a thread, for a shard that is over its quota. Raises TooManyRequests if that
+        takes too long.
 
         Only the first writer waits. The others continue until the shard is 50% over its quota and then wait too, so
-        that no write on the event loop ever has to refresh inline.
+        that no write on the event loop ever has to build a segment.
         """
-        is_first = copy.allocation_id not in self._refreshing
+        is_first = copy.allocation_id not in self._building
         if not is_first and not _is_far_over_quota(copy):
             return
-        self._refreshing.add(copy.allocation_id)
+        self._building.add(copy.allocation_id)
         try:
             with trio.move_on_after(limits.WRITE_BUFFER_WAIT_S):
                 while is_first or _is_far_over_quota(copy):
                     is_first = False
                     await trio.to_thread.run_sync(
-                        _refresh_or_flush, copy, limiter=self._refresh_limiter, abandon_on_cancel=True
+                        _build_or_flush, copy, limiter=self._build_limiter, abandon_on_cancel=True
                     )
                     if copy.is_maintenance_deferred:
                         # The disk is full. The write itself will find out whether there is space for the row.
                         return
                 return
         finally:
-            self._refreshing.discard(copy.allocation_id)
+            self._building.discard(copy.allocation_id)
         if _is_far_over_quota(copy):
             what = f"[write_buffer] Rows of [{copy.definition.name}][{copy.shard}] that wait for a refresh"
             raise _overload_error(what, self._store.buffered_bytes_max)
 
     async def _wait_for_buffer(self) -> None:
-        """Apply back-pressure until the node's write buffer has capacity, refreshing the shards that hold the most.
+        """Apply back-pressure until the node's write buffer has capacity, making segments of the largest buffers.
 
-        Raises TooManyRequests after a timeout. A refresh that hangs on the disk is abandoned at the same timeout.
+        Raises TooManyRequests after a timeout. A build that hangs on the disk is abandoned at the same timeout.
         """
         with trio.move_on_after(limits.WRITE_BUFFER_WAIT_S):
             while self._is_full():
                 await trio.to_thread.run_sync(
-                    self._refresh_largest_buffer, limiter=self._refresh_limiter, abandon_on_cancel=True
+                    self._build_largest_buffer, limiter=self._build_limiter, abandon_on_cancel=True
                 )
                 await trio.sleep(limits.WRITE_BUFFER_POLL_S)
             return
@@ -237,8 +237,8 @@ class PrimaryWriter:
         """Return True if the node's write buffers exceed their memory limit."""
         return self._store.buffered_bytes > self._store.buffered_bytes_max
 
-    def _refresh_largest_buffer(self) -> None:
-        """Refresh the copy with the most buffered rows if the node's write buffer is still full.
+    def _build_largest_buffer(self) -> None:
+        """Build a segment of the largest buffer if the node's write buffer is still full.
 
         That copy need not be one that is still written. Runs on a worker thread, and raises DiskFull.
         """
@@ -277,7 +277,7 @@ def _check_writable(definition: TableDefinition, kind: str) -> None:
 def _is_far_over_quota(copy: Shard) -> bool:
     """Return True if a shard's buffer or translog is 50% over its limit.
 
-    A write might then have to refresh or flush first, which must not happen on the event loop.
+    A write might then have to build a segment or flush first, which must not happen on the event loop.
     """
     return 2 * copy.buffered_bytes > 3 * copy.buffer_bytes_max or 2 * copy.translog_bytes > 3 * copy.flush_bytes
 
@@ -289,8 +289,8 @@ def _overload_error(what: str, limit: int) -> TooManyRequests:
     )
 
 
-def _refresh_or_flush(copy: Shard) -> None:
-    """Flush or refresh a shard copy that is over its quota, unless that has been deferred."""
+def _build_or_flush(copy: Shard) -> None:
+    """Flush or build a segment of a shard copy that is over its quota, unless that has been deferred."""
     if copy.is_maintenance_deferred or not copy.is_over_quota:
         return
     try:
