@@ -68,6 +68,9 @@ MERGED_EXPRESSION_DEPTH_MAX: Final = 32
 PARAMETERS_MAX: Final = 65_535
 #: The recently used entries that a full cache passes over to make room for one, which bounds the time that it takes.
 CACHE_SECOND_CHANCES_MAX: Final = 256
+#: A full BulkCache admits one in this many new entries, and makes room by evicting its entries divided by this.
+BULK_CACHE_ADMISSION_STEP: Final = 8
+BULK_CACHE_EVICTED_FRACTION: Final = 128
 #: The versions of the catalog whose lookup tables are cached. Nearly all statements use the newest.
 CATALOGS_CACHED_MAX: Final = 2
 #: Statements in a node's plan cache.
@@ -482,6 +485,8 @@ PG_BATCH_READS_MAX: Final = 6
 PG_EAGER_VALUES: Final = 4_096
 #: From this many rows on, ids are sent to the shards as an Arrow array instead of as Python strings.
 WRITE_ARRAY_IDS_ROWS: Final = 128
+#: From this many inserted rows on, a shard checks and indexes their ids by their hashes. Fewer go into a dict.
+WRITE_ARRAY_INSERTS_ROWS: Final = 640
 #: The first batches of a table are spread over its shards: this many for each shard. Later ones stay together.
 ID_POOL_SPREAD_BATCHES: Final = 4
 #: A batch that would have to be cut into this many parts is spread over all shards instead.
@@ -600,9 +605,22 @@ INGEST_TYPE_VARIANTS_MAX: Final = 16
 INGEST_NAME_VARIANTS_MAX: Final = 256
 #: The further statements that look for the wrong row among rows of one key that were merged together and refused.
 INGEST_MERGE_RETRIES_MAX: Final = 64
-#: The parsed series keys that a node keeps, and the longest that it keeps.
-INGEST_CACHED_SERIES_MAX: Final = 32_768
-INGEST_CACHED_SERIES_BYTES_MAX: Final = 512
+#: The node's memory is divided by this for the identities of agents' series, up to a number of bytes.
+INGEST_SERIES_MEMORY_FRACTION: Final = 12
+INGEST_SERIES_CACHE_BYTES_MAX: Final = 1024 * MIB
+#: The encoded labels of a series whose identity is cached.
+INGEST_SERIES_KEY_BYTES_MAX: Final = 8 * KIB
+#: A body that is decoded on the event loop: its bytes, and its lines, tags and fields, tables and columns.
+INGEST_INLINE_BODY_BYTES: Final = 16 * KIB
+INGEST_FEW_LINES_MAX: Final = 100
+INGEST_FEW_VALUES_MAX: Final = 1_000
+INGEST_FEW_TABLES_MAX: Final = 16
+INGEST_FEW_COLUMNS_MAX: Final = 300
+#: The most rows of an agent's batch that are written as single rows.
+INGEST_SINGLE_ROWS_MAX: Final = 8
+#: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
+INGEST_PLAIN_BODY_BYTES_MIN: Final = 4 * KIB
+INGEST_PLAIN_RUN_BYTES: Final = 2 * MIB
 #: The rows and the messages of one Arrow stream.
 INGEST_STREAM_ROWS_MAX: Final = 10_000_000
 INGEST_STREAM_MESSAGES_MAX: Final = 10_000
@@ -733,20 +751,37 @@ SHARD_INACTIVE_CROWDED_S: Final = 60.0
 SEGMENT_BLOCK_ROWS: Final = 65_536
 #: The approximate size limit of a block. Large rows make shorter blocks, which bounds the memory of merges and scans.
 SEGMENT_BLOCK_BYTES: Final = 256 * MIB
+#: A block whose generated ids come from more processes than this stores them in full. An index takes one byte.
+BLOCK_ID_PREFIXES_MAX: Final = 256
 #: Column readers (1 to 2 kB each) that a block keeps after key lookups. Further readers go to the column cache.
 BLOCK_READERS_MAX: Final = 128
+#: A block with fewer objects in a column stores their texts, because chunks for their keys would cost more.
+SPLIT_OBJECTS_MIN: Final = 128
 #: Bytes of a shard's manifest; a bigger file is refused before it is read.
 MANIFEST_BYTES_MAX: Final = 64 * MIB
-#: Bytes of rows a shard may keep in its buffer, however few shards there are; above it a write refreshes first.
+#: Bytes of rows a shard may keep in its buffer, however few shards there are; above it a segment is built.
 SHARD_BUFFER_BYTES_MAX: Final = 128 * MIB
 #: The least buffer that a shard gets, however many shards there are.
 SHARD_BUFFER_BYTES_MIN: Final = 1 * MIB
-#: Bytes of string views and filtered columns kept for scans, over all shards of a node.
+#: A refresh builds a segment if the buffer has more rows than this, or if it was first refreshed this long ago.
+REFRESHED_BUFFER_ROWS_MAX: Final = 262_144
+REFRESHED_BUFFER_AGE_S: Final = 300.0
+#: Bytes of string views and filtered columns kept for scans, over all shards of a node. The cache of unpacked column
+#: chunks has the same size.
 COLUMN_CACHE_BYTES_MAX: Final = 512 * MIB
 #: The tantivy queries, and their costs, that are cached for one group of segments.
 TEXT_QUERIES_CACHED_MAX: Final = 256
 #: The Arrow schemas that a translog, a sender or a receiver of writes caches in each direction.
 SCHEMAS_CACHED_MAX: Final = 64
+#: A sorted run is made long enough to give each series this many rows, within the limits below.
+RUN_ROWS_PER_SERIES: Final = 128
+#: The rows of a sorted run, and the memory in which a merge holds them. Sorting takes 20 more bytes for each row.
+RUN_ROWS_MAX: Final = 8_388_608
+RUN_BYTES_MAX: Final = 256 * MIB
+#: Beyond this span of time, a run grows only while it has very few rows of each series.
+RUN_SPAN_MS: Final = 86_400_000
+#: The merge policy counts a row as at least this many bytes, however well it is compressed.
+MERGE_ROW_BYTES_MIN: Final = 64
 #: Neighbouring segments of like size that are merged into one.
 MERGE_SEGMENTS: Final = 8
 #: Live bytes and rows of a merge's result; a segment near them is rewritten only for its dead rows. Lucene: 5 GB.

@@ -44,6 +44,8 @@ class WriteBatch:
     versions: Sequence[int] | None = None
     #: True if the ids were generated for this first attempt to insert the rows, so that they need no lookup.
     has_new_ids: bool = False
+    #: The copy's last seq_no before its ids were found to be new. They need no second lookup while it is the same.
+    checked_at: int | None = None
 
     def __post_init__(self) -> None:
         assert len(self.ids) > 0, "an empty batch is the caller's to skip"
@@ -84,6 +86,8 @@ class SegmentStats:
     is_merging: bool = False
     #: True if columns are compressed, because it was written with the ``best_compression`` codec.
     is_compressed: bool = False
+    #: The memory of the write buffer if this describes its refreshed rows. A stored segment is mapped, and has -1.
+    memory_bytes: int = -1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -21,6 +21,7 @@ from cratepy.errors import DiskFull, ShardFailed
 from cratepy.model.catalog.full_text import IndexedSource, MatchQuery
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT, ColumnDefinition, TableDefinition
+from cratepy.model.cluster.routing import composite_id
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.operations import SearchRequest, WriteBatch
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -36,7 +37,15 @@ from tests.fake_clock import FakeClock
 ROOT: Final = Path("/d")
 #: The minimum text length in aligned records, long enough that its length prefix always has the same size.
 _LEAST_TEXT: Final = 300
-_IDS: Final = tuple(f"k{i}" for i in range(7))
+#: The columns of a primary key, which follow all others, and their values by id.
+_KEY_COLUMNS: Final = (("host", TEXT), ("time", BIGINT))
+_KEYS: Final = {composite_id([f"h{i % 2}", str(i)], None): (f"h{i % 2}", i) for i in range(7)}
+#: The ids of a workload, by the way in which segments hold them.
+_IDS: Final = {
+    "stored": tuple(f"k{i}" for i in range(7)),
+    "generated": tuple(f"{i % 2:012}{i * i:08}" for i in range(7)),
+    "derived": tuple(_KEYS),
+}
 _OBJECT: Final = object_of((Field("a", INTEGER), Field("b", TEXT)))
 
 
@@ -51,6 +60,9 @@ class Setup:
     is_aligned: bool = False
     #: The copy becomes idle after every flush.
     goes_idle: bool = False
+    #: Merges sort the rows, so that a scan returns them in any order.
+    is_sorted: bool = False
+    id_form: str = "stored"
 
     @property
     def columns(self) -> tuple[tuple[str, DataType], ...]:
@@ -60,6 +72,10 @@ class Setup:
         if self.has_text_index:
             columns.append(("w", TEXT))
         return tuple(columns)
+
+    @property
+    def key_columns(self) -> tuple[tuple[str, DataType], ...]:
+        return _KEY_COLUMNS if self.id_form == "derived" else ()
 
     def definition(self) -> TableDefinition:
         return TableDefinition(
@@ -75,13 +91,21 @@ class Setup:
                     index="fulltext" if name == "w" else "plain",
                     analyzer="standard" if name == "w" else None,
                 )
-                for oid, (name, data_type) in enumerate(self.columns, 1)
+                for oid, (name, data_type) in enumerate(self.columns + self.key_columns, 1)
             ),
+            primary_key=tuple(name for name, _ in self.key_columns),
+            sort_key=self._sort_key(),
             settings={} if self.codec == "default" else {"codec": self.codec},
         )
 
+    def _sort_key(self) -> tuple[str, ...] | None:
+        if not self.is_sorted:
+            return None
+        return ("o['b']", "n") if self.has_object else ("w",) if self.has_text_index else ("t",)
+
     def schema(self) -> pa.Schema:
-        return pa.schema([pa.field(f"c{i}", stored_type(t)) for i, (_, t) in enumerate(self.columns, 1)])
+        columns = enumerate(self.columns + self.key_columns, 1)
+        return pa.schema([pa.field(f"c{i}", stored_type(t)) for i, (_, t) in columns])
 
     def values(self, number: int) -> tuple[Any, ...]:
         """Return the SQL values of the row with this number."""
@@ -106,12 +130,12 @@ class Write:
     is_plain: bool
 
 
-Maintenance = Literal["sync", "refresh", "flush", "merge", "optimize", "expunge", "reopen", "term", "get"]
+Maintenance = Literal["sync", "build", "flush", "merge", "optimize", "expunge", "reopen", "term", "get"]
 Step = Write | Maintenance
 
 _MAINTENANCE: Final[tuple[Maintenance, ...]] = (
     *("sync",) * 9,
-    *("refresh",) * 5,
+    *("build",) * 5,
     *("flush",) * 4,
     *("merge",) * 3,
     "optimize",
@@ -132,6 +156,8 @@ def draw_setup(seed: int, *, text_share: float) -> Setup:
         has_text_index=chance.random() < text_share,
         codec=chance.choice(("default", "best_compression")),
         goes_idle=goes_idle,
+        is_sorted=chance.random() < 0.5,
+        id_form=chance.choice(list(_IDS)),
     )
 
 
@@ -142,7 +168,7 @@ def draw_steps(chance: random.Random, count: int, setup: Setup) -> list[Step]:
             steps.append(Write("index", chance.getrandbits(30), 1, is_plain=True))
             continue
         if setup.is_aligned:
-            steps.append(chance.choice(("flush", "flush", "sync", "refresh", "reopen")))
+            steps.append(chance.choice(("flush", "flush", "sync", "build", "reopen")))
             continue
         if chance.random() < 0.52:
             kind = chance.choices(("index", "insert", "delete"), (6, 3, 3))[0]
@@ -157,6 +183,7 @@ def shrink_limits() -> None:
     """Lower some limits, so that a tiny workload exercises every mechanism. Use it only in a dedicated process."""
     for name, value in (
         ("MERGE_SEGMENTS", 3),
+        ("SPLIT_OBJECTS_MIN", 3),
         ("TRANSLOG_RESERVE_BYTES_MIN", 1_024),
         ("TRANSLOG_RESERVE_BYTES_MAX", 4_096),
     ):
@@ -192,11 +219,16 @@ class Session:
         match step:
             case Write():
                 self._write(step)
+            case "sync" if ledger.count % 2 and not self.setup.has_text_index:
+                # A refresh syncs too, because a row that a scan has seen must survive. It writes no other file.
+                shard.refresh()
+                ledger.acknowledge()
+                self.check_scan(ledger.now)
             case "sync":
                 shard.sync()
                 ledger.acknowledge()
-            case "refresh":
-                shard.refresh()
+            case "build":
+                shard.build_segment()
             case "flush":
                 shard.flush()
                 ledger.acknowledge()
@@ -229,11 +261,13 @@ class Session:
         rows: pa.RecordBatch | TupleRow | None = None
         if step.kind != "delete":
             numbers = [plan.number for plan in plans if plan.number is not None]
+            keys = [_KEYS.get(plan.id, ()) for plan in plans]
             if step.is_plain and len(plans) == 1 and not self.setup.has_object:
-                rows = TupleRow(self.setup.schema(), self.setup.values(numbers[0]))
+                rows = TupleRow(self.setup.schema(), self.setup.values(numbers[0]) + keys[0])
             else:
                 schema = self.setup.schema()
-                columns = zip(*(self.setup.stored(number) for number in numbers), strict=True)
+                stored = ([*self.setup.stored(number), *key] for number, key in zip(numbers, keys, strict=True))
+                columns = zip(*stored, strict=True)
                 arrays = [pa.array(column, f.type) for column, f in zip(columns, schema, strict=True)]
                 rows = pa.RecordBatch.from_arrays(arrays, schema=schema)
         wanted = [plan.expected for plan in plans]
@@ -277,7 +311,7 @@ class Session:
 
     def _plans(self, step: Write) -> list[RowPlan]:
         chance = random.Random(step.seed)
-        ids = chance.sample(_IDS, step.rows)
+        ids = chance.sample(_IDS[self.setup.id_form], step.rows)
         if step.rows > 2 and chance.random() < 0.2:
             ids[-1] = ids[0]
         plans = []
@@ -310,7 +344,7 @@ class Session:
         chance = random.Random(self.ledger.next_number * 1_000 + written_bytes)
         beside: list[Step] = [
             Write(chance.choice(("index", "delete")), chance.getrandbits(30), 2, is_plain=False),
-            chance.choice(("sync", "refresh", "flush")),
+            chance.choice(("sync", "build", "flush")),
         ]
         for step in beside[: chance.randrange(3)]:
             self.perform(step)
@@ -341,7 +375,7 @@ class Session:
         return True
 
     def check_scan(self, state: dict[str, Row]) -> None:
-        """Check that a full scan returns exactly the state, in seq_no order."""
+        """Check that a full scan returns exactly the state, in seq_no order unless merges sort the rows."""
         columns = [f"c{i}" for i in range(1, len(self.setup.columns) + 1)]
         sources = ["_id", "_seq_no", "_primary_term", "_version", *columns]
         if self.setup.has_object:
@@ -361,6 +395,8 @@ class Session:
         ]
         if self.setup.has_object:
             found = [(*row[:6], None if row[6] is None else json.loads(row[6]), *row[7:]) for row in found]
+        if self.setup.is_sorted:
+            found.sort(key=lambda row: row[1])
         assert found == expected, difference("scan", found, expected)
         assert self.shard.row_count() == len(expected), (self.shard.row_count(), len(expected))
         if self.setup.has_text_index:
@@ -376,6 +412,8 @@ class Session:
         rows = sorted(state.values(), key=lambda row: row.seq_no)
         words = [(row.id, ledgers.words_of(row.number)) for row in rows]
         expected = [(row_id, word in text.split()) for row_id, text in words if text is not None]
+        if self.setup.is_sorted:
+            found, expected = sorted(found), sorted(expected)
         assert found == expected, difference(f"search of {word}", found, expected)
 
     def _leaves(self, number: int) -> tuple[Any, ...]:
@@ -401,8 +439,9 @@ class Session:
         """Check a real-time get of every id, including absent ones."""
         sources = ["_seq_no", "_primary_term", "_version", *(f"c{i}" for i in range(1, len(self.setup.columns) + 1))]
         state = self.ledger.now
-        found = self.shard.get(_IDS, sources)
-        for row_id, row in zip(_IDS, found, strict=True):
+        ids = _IDS[self.setup.id_form]
+        found = self.shard.get(ids, sources)
+        for row_id, row in zip(ids, found, strict=True):
             old = state.get(row_id)
             expected = (
                 None if old is None else (old.seq_no, old.primary_term, old.version, *self.setup.values(old.number))

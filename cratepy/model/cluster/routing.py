@@ -14,6 +14,7 @@ Sources: CrateDB's ``Id`` and ``OperationRouting``, and Elasticsearch's ``Murmur
 from __future__ import annotations
 
 import base64
+import binascii
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Final
@@ -27,11 +28,15 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
 from cratepy.model.cluster.bulk_routing import hash_routing_values
 from cratepy.types import lazy_compute as pc
-from cratepy.types.arrow import from_arrow
+from cratepy.types.arrow import JSON_KINDS, TEXT_KINDS, from_arrow
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.fixed_width import is_constant
 
 #: Below this many rows a Python loop is faster than the array operations.
 _VECTOR_ROWS_MIN: Final = 256
+#: The kinds whose stored string is their key string.
+_STRING_KINDS: Final = TEXT_KINDS - JSON_KINDS
+_NO_SEPARATOR: Final = pa.scalar("", pa.string())
 
 
 # --- key values as strings -------------------------------------------------------------------------------------------
@@ -77,14 +82,25 @@ def key_texts(array: pa.Array, data_type: DataType) -> list[str]:
 
 def key_array(array: pa.Array, data_type: DataType) -> pa.StringArray:
     """Convert a column of key values to an Arrow array of key strings. NULLs stay NULL."""
+    if data_type.kind in _STRING_KINDS:
+        return array if array.type == pa.string() else array.cast(pa.string())
+    if len(array) > 1 and is_constant(array):
+        return _repeat_text(key_text(from_arrow(array[:1], data_type)[0], data_type).encode(), len(array))
     if data_type.is_integer:
         return array.cast(pa.string())
     if data_type.is_timestamp:
-        return array.cast(pa.int64()).cast(pa.string())
-    if data_type.kind == TypeKind.TEXT and array.type == pa.string():
-        return array
-    values = from_arrow(array, data_type)
-    return pa.array([None if value is None else key_text(value, data_type) for value in values], pa.string())
+        return array.view(pa.int64()).cast(pa.string())
+    # Each distinct value is formatted once. Floats are compared by their bits, because 0.0 and -0.0 are different keys.
+    is_float = pa.types.is_floating(array.type)
+    encoded = (array.view(pa.binary(array.type.byte_width)) if is_float else array).dictionary_encode()
+    values = from_arrow(encoded.dictionary.view(array.type), data_type)
+    return pa.array([key_text(value, data_type) for value in values], pa.string()).take(encoded.indices)
+
+
+def _repeat_text(text: bytes, count: int) -> pa.StringArray:
+    """Return an array that has a text, which is not empty, ``count`` times."""
+    offsets: np.ndarray = np.arange(0, len(text) * count + 1, len(text), dtype=np.int32)
+    return pa.StringArray.from_buffers(count, pa.py_buffer(offsets), pa.py_buffer(text * count))
 
 
 # --- document ids ----------------------------------------------------------------------------------------------------
@@ -120,25 +136,52 @@ def composite_id(texts: Sequence[str], clustered_position: int | None) -> str:
 
 def composite_ids(columns: Sequence[pa.StringArray], clustered_position: int | None) -> pa.StringArray:
     """Return :func:`composite_id` of each row of key strings, which must not be NULL."""
-    ordered = [column.view(pa.binary()) for column in columns]
+    ordered = list(columns)
     if clustered_position:
         ordered.insert(0, ordered.pop(clustered_position))
-    parts, sizes = [vint(len(ordered))], np.full(len(ordered[0]), len(vint(len(ordered))))
-    for column in ordered:
-        lengths = pc.binary_length(column)
-        distinct = lengths.dictionary_encode()
-        prefixes = pa.array(map(vint, distinct.dictionary.to_pylist()), pa.binary()).take(distinct.indices)
-        parts += [prefixes, column]
-        sizes += lengths.to_numpy() + pc.binary_length(prefixes).to_numpy()
+    if not (count := len(ordered[0])):
+        return pa.array([], pa.string())
+    head, lengths = vint(len(ordered)), _byte_lengths(ordered)
+    prefixes, prefix_lengths = _encode_vints(lengths)
+    parts = [_repeat_text(head, count)]
+    for index, column in enumerate(ordered):
+        parts += [prefixes.slice(index * count, count), column]
     # With each row filled up to whole groups of three bytes, one call encodes all rows.
-    fill: np.ndarray = -sizes % 3
-    joined = pc.binary_join_element_wise(*parts, pa.array([b"", b"\0", b"\0\0"]).take(fill), b"")
-    ends = np.cumsum(sizes + fill) // 3 * 4
-    size = int(ends[-1]) // 4 * 3 if len(ends) else 0
-    characters = np.frombuffer(bytearray(base64.b64encode(memoryview(joined.buffers()[2])[:size])), np.uint8)
-    characters[ends[fill > 0] - 1] = characters[ends[fill > 1] - 2] = ord("=")
-    offsets = pa.py_buffer(np.concatenate(([0], ends)))
-    return pa.LargeStringArray.from_buffers(len(ends), offsets, pa.py_buffer(characters)).cast(pa.string())
+    sizes = (lengths + prefix_lengths).sum(axis=0) + len(head)
+    groups = (sizes + 2) // 3
+    fill, ends = 3 * groups - sizes, groups.cumsum()
+    joined = pc.binary_join_element_wise(*parts, _make_strings(fill.cumsum(), bytes(2 * count)), _NO_SEPARATOR)
+    encoded = binascii.b2a_base64(memoryview(joined.buffers()[2])[: 3 * int(ends[-1])], newline=False)
+    characters = np.frombuffer(bytearray(encoded), np.uint8)
+    ends *= 4
+    characters[(ends - fill)[fill > 0]] = characters[ends[fill > 1] - 1] = ord("=")
+    return _make_strings(ends, characters)
+
+
+def _byte_lengths(columns: Sequence[pa.StringArray]) -> np.ndarray:
+    """Return the length of each string in bytes, with one row for each of the columns."""
+    assert all(texts.type == pa.string() for texts in columns)
+    offsets = np.array([np.frombuffer(one.buffers()[1], np.int32, len(one) + 1, 4 * one.offset) for one in columns])
+    return offsets[:, 1:] - offsets[:, :-1]
+
+
+def _encode_vints(numbers: np.ndarray) -> tuple[pa.StringArray, np.ndarray | int]:
+    """Return :func:`vint` of each number of a matrix, as strings that need not be UTF-8, and their lengths."""
+    if numbers.max() < 0x80:
+        offsets = pa.py_buffer(np.arange(numbers.size + 1, dtype=np.int32))
+        return pa.StringArray.from_buffers(numbers.size, offsets, pa.py_buffer(numbers.astype(np.uint8))), 1
+    distinct, indices = np.unique(numbers.ravel(), return_inverse=True)
+    encoded = pa.array(map(vint, distinct.tolist()), pa.binary()).view(pa.string()).take(indices)
+    return encoded, _byte_lengths([encoded]).reshape(numbers.shape)
+
+
+def _make_strings(ends: np.ndarray, data: bytes | np.ndarray) -> pa.StringArray:
+    """Cut consecutive strings with the given ends from the start of ``data``."""
+    if len(data) >= 2**31:
+        raise pa.ArrowInvalid("the ids of one batch take more than 2 GiB")
+    offsets: np.ndarray = np.zeros(len(ends) + 1, np.int32)
+    offsets[1:] = ends
+    return pa.StringArray.from_buffers(len(ends), pa.py_buffer(offsets), pa.py_buffer(data))
 
 
 def clustered_position(definition: TableDefinition) -> int | None:

@@ -50,7 +50,19 @@ class TableTemplate:
     key: tuple[str, ...] = ()
     #: The CLUSTERED BY column.
     routing: str | None = None
+    #: The columns by which merged segments are sorted, if every node of the cluster can do that.
+    sort_key: tuple[str, ...] = ()
     settings: Mapping[str, bool | int | str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FlatRows:
+    """What a decoder knows about rows that hold only scalars and objects of strings. It saves examining each row."""
+
+    #: At least the bytes of the strings and JSON texts of all rows, with a shared one counted for each of its rows.
+    text_bytes: int
+    #: At least the keys that occur in each column of objects. Their JSON texts are spelled as a table stores them.
+    keys: Mapping[str, frozenset[str]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,8 +78,9 @@ class TableBatch:
     positions: np.ndarray | None = None
     #: The columns that the decoder has added. They are left out if the user's own table lacks them.
     derived: frozenset[str] = frozenset()
-    #: Rearranges the columns for a table that may not follow the template. It runs on a worker thread.
+    #: Rearranges the columns for a table that may not follow the template. It may run on a worker thread.
     adapt: Callable[[pa.RecordBatch, TableDefinition], list[AdaptedRows]] | None = None
+    flat: FlatRows | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,49 +16,50 @@ import orjson
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.caches import BulkCache
 from cratepy.errors import BadRequest, BodyTooLarge
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, TableDefinition
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import (
     AMBIGUOUS_PERCENT,
     PARTITION_COLUMN,
     AdaptedRows,
+    FlatRows,
     OnDuplicate,
     Outcome,
     TableBatch,
     TableTemplate,
     json_column,
     percent_encode,
-    series_id,
     table_name,
 )
 from cratepy.protocols.ingest.line_protocol import FieldKind, Points, parse_points
+from cratepy.protocols.ingest.line_series import ESCAPE_IN_NAME, ESCAPE_IN_QUESTDB, find_fault, identify_keys
+from cratepy.protocols.ingest.series import NO_CACHE, pack_series, unpack_series
 from cratepy.types.memory_checks import share_of_memory
 
-_TIME, _TAGS, _SERIES, _NANOS = _OWN_COLUMNS = ("time", "tags", "series_id", "time_nanos")
+_TIME, _TAGS, _SERIES, _NANOS = OWN_COLUMNS = ("time", "tags", "series_id", "time_nanos")
 TEMPLATE: Final = TableTemplate(
     columns=f'"{_TIME}" TIMESTAMPTZ(6), {_TAGS} OBJECT(DYNAMIC), {_SERIES} BIGINT, {_NANOS} SMALLINT',
     time_column=_TIME,
     key=(_SERIES, _TIME, _NANOS),
     routing=_SERIES,
+    sort_key=(_SERIES, _TIME, _NANOS),
 )
-_RESERVED: Final = "|".join((*_OWN_COLUMNS, PARTITION_COLUMN, *SYSTEM_COLUMNS))
+_RESERVED: Final = frozenset((*OWN_COLUMNS, PARTITION_COLUMN, *SYSTEM_COLUMNS))
+_ANY_RESERVED: Final = "|".join(sorted(_RESERVED))
 #: What a column's name cannot hold, and the first character of a name that is taken.
-_NOT_IN_COLUMN_NAMES: Final = re.compile(rf"[.\x00]|\[(?=['\d])|{AMBIGUOUS_PERCENT}|\A(?=(?:{_RESERVED})\Z).")
-_COMMA: Final = re.compile(r"(?<!\\),")
-_EQUALS: Final = re.compile(r"(?<!\\)=")
-_ESCAPE_IN_MEASUREMENT: Final = re.compile(r"\\(?=[, ])")
-_ESCAPE_IN_NAME: Final = re.compile(r"\\([, =])")
-_ESCAPE_IN_QUESTDB: Final = re.compile(r"\\(.)", re.DOTALL)
-#: A name or value in QuestDB's dialect, and the separator after it.
-_QUESTDB_PART: Final = re.compile(r"((?:\\.?|[^,=\\]+)*)([,=]|\Z)", re.DOTALL)
+_NOT_IN_COLUMN_NAMES: Final = re.compile(rf"[.\x00]|\[(?=['\d])|{AMBIGUOUS_PERCENT}|\A(?=(?:{_ANY_RESERVED})\Z).")
+_DERIVED: Final = frozenset((_TAGS, _SERIES, _NANOS))
+TIME_TYPE: Final = pa.timestamp("us", "UTC")
 #: The memory for one field of one line, whether the line has it or not.
 _CELL_BYTES: Final = 13
 #: Unsigned integers need all 20 digits.
-_UNSIGNED: Final = pa.decimal128(20, 0)
+UNSIGNED: Final = pa.decimal128(20, 0)
 
-#: A series as its measurement, the JSON text of its tags and its id; or the reason why its key is malformed.
-_Series = tuple[str, bytes, int] | str
+#: Stands in for the series of a malformed line.
+_NO_SERIES: Final = pack_series(0, "", {}, b"{}")
 
 
 def decode_lines(
@@ -69,13 +70,14 @@ def decode_lines(
     now_ns: int,
     is_questdb: bool = False,
     allowance: Allowance | None = None,
+    cache: BulkCache = NO_CACHE,
 ) -> tuple[list[TableBatch], Outcome]:
     """Return the batches for a body, and an outcome with its malformed lines. Raises BodyTooLarge.
 
     A measurement has one batch, unless its lines disagree about the type of a field.
     """
     points = parse_points(body, unit_ns=unit_ns, now_ns=now_ns, is_questdb=is_questdb)
-    outcome = Outcome(quote_row=functools.partial(_quote_line, body, points.numbers, points.starts, points.ends))
+    outcome = Outcome(quote_row=functools.partial(_quote_numbered, body, points.numbers, points.starts, points.ends))
     is_good: np.ndarray = np.ones(len(points.numbers), dtype=bool)
 
     def refuse(lines: np.ndarray, reason: str) -> None:
@@ -86,101 +88,66 @@ def decode_lines(
 
     for fault in points.faults:
         refuse(*fault)
-    parsed, line_series = (
-        list(
-            map(
-                _parse_questdb_series if is_questdb and b"\\" in body else _find_series,
-                points.series.dictionary.to_pylist(),
-            )
-        ),
-        points.series.indices.to_numpy(),
-    )
-    for reason in sorted({one for one in parsed if isinstance(one, str)}):
-        refuse(np.flatnonzero(np.array([one == reason for one in parsed])[line_series]), reason)
+    keys, line_series = points.series.dictionary.to_pylist(), points.series.indices.to_numpy()
+    is_escaped = is_questdb and b"\\" in body
+    found = identify_keys(keys, cache, is_questdb=is_escaped)
+    if not all(found):
+        faults = np.array(
+            ["" if one else find_fault(key, is_questdb=is_escaped) for key, one in zip(keys, found, strict=True)]
+        )
+        for reason in sorted(set(faults.tolist()) - {""}):
+            refuse(np.flatnonzero((faults == reason)[line_series]), reason)
     if not is_good.any():
         return [], outcome
-    names, tags, ids = zip(*(("", b"{}", 0) if isinstance(one, str) else one for one in parsed), strict=True)
-    measurements = pa.array(names, pa.string()).dictionary_encode()
-    tag_texts, line_ids = pa.array(tags, pa.string()), np.array(ids, np.int64)[line_series]
+    identities = [one or _NO_SERIES for one in found]
+    series = unpack_series(identities)
+    measurements, line_ids = series.metrics.dictionary_encode(), series.ids[line_series]
     groups = measurements.indices.to_numpy()[line_series].astype(np.int64) * limits.INGEST_TYPE_VARIANTS_MAX
     refuse(_separate_types(points, groups, line_ids, is_good), "field type conflict with other fields of the request")
-    batches, escape = [], _ESCAPE_IN_QUESTDB if is_questdb else _ESCAPE_IN_NAME
+    batches, escape = [], ESCAPE_IN_QUESTDB if is_questdb else ESCAPE_IN_NAME
     for lines, fields in _gather_columns(points, groups, is_good, escape, allowance or Allowance()):
         used, indices = np.unique(line_series[lines], return_inverse=True)
+        own = series if len(used) == len(identities) else unpack_series([identities[one] for one in used.tolist()])
         micros, nanos = np.divmod(points.times[lines], 1000)
         columns = {
-            _TIME: pa.array(micros).view(pa.timestamp("us", "UTC")),
-            _TAGS: json_column(tag_texts.take(used), indices.astype(np.int32)),
+            _TIME: pa.array(micros).view(TIME_TYPE),
+            _TAGS: json_column(own.labels, indices.astype(np.int32)),
             _SERIES: pa.array(line_ids[lines]),
             _NANOS: pa.array(nanos.astype(np.int16)),
         }
-        batch = TableBatch(
-            table=table_name(schema, names[used[0]]),
-            build_template=lambda: TEMPLATE,
-            rows=pa.record_batch(columns | fields),
-            on_duplicate=OnDuplicate.MERGE,
-            positions=points.numbers[lines],
-            derived=frozenset((_TAGS, _SERIES, _NANOS)),
-            adapt=_adapt_to_table,
-        )
-        batches.append(batch)
+        # The tags of a row are within its series' texts, and its strings within its line.
+        text_bytes = int(own.text_bytes[indices].sum())
+        if FieldKind.STRING in points.values:
+            text_bytes += int((points.ends[lines] - points.starts[lines]).sum())
+        flat = FlatRows(text_bytes=text_bytes, keys={_TAGS: own.names})
+        table = table_name(schema, own.metrics[0].as_py())
+        batches.append(make_batch(table, pa.record_batch(columns | fields), points.numbers[lines], flat))
     return batches, outcome
 
 
-def _quote_line(body: bytes, numbers: np.ndarray, starts: np.ndarray, ends: np.ndarray, number: int) -> str:
+def make_batch(table: RelationName, rows: pa.RecordBatch, numbers: np.ndarray, flat: FlatRows) -> TableBatch:
+    """Return the batch for the lines with these numbers."""
+    return TableBatch(
+        table=table,
+        build_template=lambda: TEMPLATE,
+        rows=rows,
+        on_duplicate=OnDuplicate.MERGE,
+        positions=numbers,
+        derived=_DERIVED,
+        adapt=_adapt_to_table,
+        flat=flat,
+    )
+
+
+def _quote_numbered(body: bytes, numbers: np.ndarray, starts: np.ndarray, ends: np.ndarray, number: int) -> str:
     """Return the beginning of the line with this number."""
     index = np.searchsorted(numbers, number)
-    end = min(ends[index], starts[index] + 4 * limits.INGEST_ERROR_CHARS_MAX + 1)
-    return body[starts[index] : end].decode(errors="backslashreplace")
+    return quote_line(memoryview(body)[starts[index] : ends[index]])
 
 
-# --- series ----------------------------------------------------------------------------------------------------------
-
-
-def _find_series(key: bytes) -> _Series:
-    """Return the series of a key. Agents send the same ones again and again, so short keys are cached."""
-    return _parse_cached_series(key) if len(key) <= limits.INGEST_CACHED_SERIES_BYTES_MAX else _parse_series(key)
-
-
-def _parse_series(key: bytes) -> _Series:
-    """Parse the measurement and the tags of a line."""
-    text = key.decode(errors="replace")
-    if "\\" in text:
-        measurement, *parts = _COMMA.split(text)
-        measurement = _ESCAPE_IN_MEASUREMENT.sub("", measurement)
-        pairs = [[_ESCAPE_IN_NAME.sub(r"\1", name) for name in _EQUALS.split(part)] for part in parts]
-    else:
-        measurement, *parts = text.split(",")
-        pairs = [part.split("=") for part in parts]
-    return _identify_series(measurement, pairs)
-
-
-def _parse_questdb_series(key: bytes) -> _Series:
-    """Parse the measurement and the tags of a line in which a backslash escapes any character."""
-    groups: list[list[str]] = [[]]
-    for part in _QUESTDB_PART.finditer(key.decode(errors="replace")):
-        groups[-1].append(_ESCAPE_IN_QUESTDB.sub(r"\1", part[1]))
-        if not part[2]:
-            break
-        if part[2] == ",":
-            groups.append([])
-    return _identify_series("=".join(groups[0]), groups[1:])
-
-
-def _identify_series(measurement: str, pairs: list[list[str]]) -> _Series:
-    """Return the series with these tags, or the reason why they are malformed."""
-    if not measurement:
-        return "missing measurement"
-    if not all(len(pair) == 2 and pair[0] and pair[1] for pair in pairs):
-        return "a tag is not key=value"
-    tags = dict(pairs)
-    if len(tags) < len(pairs):
-        return "duplicate tags"
-    canonical = orjson.dumps(tags, option=orjson.OPT_SORT_KEYS)
-    return measurement, bytes(memoryview(canonical)), series_id(canonical)  # The copy drops orjson's spare capacity.
-
-
-_parse_cached_series: Final = functools.lru_cache(limits.INGEST_CACHED_SERIES_MAX)(_parse_series)
+def quote_line(line: bytes | memoryview) -> str:
+    """Return the beginning of a line."""
+    return bytes(line[: 4 * limits.INGEST_ERROR_CHARS_MAX + 1]).decode(errors="backslashreplace")
 
 
 # --- fields ----------------------------------------------------------------------------------------------------------
@@ -248,8 +215,8 @@ def _gather_columns(
     for code, key in enumerate(points.keys.dictionary.take(keys).to_pylist()):
         kind, indexes = FieldKind(int(kinds[code])), cells[bounds[code] : bounds[code + 1]]
         values = points.values[kind].take(pa.array(indexes, mask=indexes < 0) if indexes.min() < 0 else indexes)
-        name = _column_name(escape.sub(r"\1", key.decode()))
-        columns[int(owners[code])][name] = values.cast(_UNSIGNED) if kind == FieldKind.UNSIGNED else values
+        name = column_name(escape.sub(r"\1", key.decode()))
+        columns[int(owners[code])][name] = values.cast(UNSIGNED) if kind == FieldKind.UNSIGNED else values
     return ((members[group], columns[group]) for group in sorted(members))
 
 
@@ -267,8 +234,9 @@ def _number_distinct(keys: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     return encoded.dictionary.to_numpy(), encoded.indices.to_numpy().astype(np.intp)
 
 
-def _column_name(key: str) -> str:
-    return percent_encode(key, _NOT_IN_COLUMN_NAMES)
+def column_name(key: str) -> str:
+    """Return the name of the column for a field or a tag."""
+    return key if key.isidentifier() and key not in _RESERVED else percent_encode(key, _NOT_IN_COLUMN_NAMES)
 
 
 # --- tables that a user has declared ---------------------------------------------------------------------------------
@@ -302,11 +270,11 @@ def _adapt_to_table(rows: pa.RecordBatch, table: TableDefinition) -> list[Adapte
 def _find_contested_names(rows: pa.RecordBatch, table: TableDefinition) -> tuple[list[str], set[str]]:
     """Return the fields whose column the time or a tag could want, and the tags that could be left without a column."""
     declared = {one.name for one in table.columns if not (one.is_inferred or one.generated_sql)}
-    fields, has_tags = set(rows.schema.names).difference(_OWN_COLUMNS), table.column(_TAGS) is not None
+    fields, has_tags = set(rows.schema.names).difference(OWN_COLUMNS), table.column(_TAGS) is not None
     if has_tags and declared.isdisjoint(fields):
         return [], set()
     times = set() if table.column(_TIME) else {one.name for one in table.columns if one.type.is_timestamp} & declared
-    names = {key: _column_name(key) for key in set[str]().union(*_decode_tags(rows.column(_TAGS)))}
+    names = {key: column_name(key) for key in set[str]().union(*_decode_tags(rows.column(_TAGS)))}
     if has_tags:
         return sorted(fields & declared & (times | set(names.values()))), set()
     tags = {key for key, name in names.items() if name in fields or name in times}
@@ -350,7 +318,7 @@ def _place_time_and_tags(rows: pa.RecordBatch, table: TableDefinition) -> pa.Rec
         return rows
     tags = rows.column(_TAGS)
     series = _decode_tags(tags)
-    names = {key: _column_name(key) for key in dict.fromkeys(key for one in series for key in one)}
+    names = {key: column_name(key) for key in dict.fromkeys(key for one in series for key in one)}
     wanted = {key: name for key, name in names.items() if name in declared or not has_tags}
     cells_max = share_of_memory(limits.INGEST_TAG_CELLS_MEMORY_FRACTION, limits.INGEST_CELLS_MAX)
     if len(wanted) > limits.INGEST_COLUMNS_MAX or len(wanted) * rows.num_rows > cells_max:

@@ -12,6 +12,7 @@ import contextlib
 import math
 import re
 import struct
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from types import NoneType
@@ -37,7 +38,7 @@ from cratepy.types.arrow import JSON_KINDS, from_arrow
 from cratepy.types.data_types import CATALOG_ID_KINDS, JSON_TEXT_KINDS, TEXT, DataType, TypeKind, array_of, with_micros
 from cratepy.types.definition import NumberForm
 from cratepy.types.input_casts import make_text_reader, read_argument, refusal, try_cast_column
-from cratepy.types.memory_checks import reserve_for_parsing
+from cratepy.types.memory_checks import nested_too_deeply, reserve_for_parsing
 from cratepy.types.registry import definition_of, type_oid
 from cratepy.types.time_zones import TimeZone
 from cratepy.types.user_type_values import EMPTY, Bounds, cast_to_user_type, format_composite, format_range
@@ -53,6 +54,7 @@ ARRAY_DIMENSIONS_MAX: Final = 6
 _BARE_ITEM: Final = rb"[!#-+\--\[\]-z|~]++(?> ++[!#-+\--\[\]-z|~]++)*+"
 _BARE_ITEMS: Final = re.compile(rb"\{%s(?>,%s)*+\}" % (_BARE_ITEM, _BARE_ITEM))
 _QUOTED_ITEMS: Final = re.compile(rb'\{"[^"\\]*+"(?>,"[^"\\]*+")*+\}')
+_decode_json: Final = msgspec.json.Decoder().decode
 _SIZE_AT: Final = struct.Struct(">i").unpack_from
 #: The kinds whose values are themselves objects or lists.
 _JSON_LIKE: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR})
@@ -89,7 +91,7 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
     form = _column_form(data_type) if is_binary else None
     if kind == TypeKind.OBJECT:
         one = parameter_decoder(data_type, declared_oid, is_binary=is_binary)
-        return lambda column: _decode_objects(column.items() if isinstance(column, RepeatedColumn) else column, one)
+        return partial(_decode_objects, one, has_version=is_binary and declared_oid == JSONB_OID)
     is_text = kind == TypeKind.TEXT and declared_oid not in (BYTEA_OID, JSONB_OID)
 
     def decode_column(column: Sequence[bytes | None] | RepeatedColumn) -> ParameterColumn:
@@ -196,13 +198,35 @@ def _items_decoder(
     return decode
 
 
-def _decode_objects(column: Sequence[bytes | None], one: Decoder) -> ObjectTexts:
-    """Decode each distinct object once, and keep the texts, by which a write recognizes objects that it has stored.
+def _decode_objects(one: Decoder, column: Sequence[bytes | None] | RepeatedColumn, *, has_version: bool) -> ObjectTexts:
+    """Check that the items are JSON, and keep them as texts, from which a write takes what it stores.
 
-    Equal items share their value, which no reader of parameters changes.
+    With ``has_version``, each item begins with the version byte of jsonb.
     """
-    values = {item: one(item) for item in dict.fromkeys(column) if item is not None}
-    return ObjectTexts.with_values([b"null" if item is None else item for item in column], values | {b"null": None})
+    items = column.items() if isinstance(column, RepeatedColumn) else column
+    texts = [b"null" if item is None else item[1:] if has_version else item for item in items]
+    if max(map(len, texts), default=0) >= limits.LARGE_BATCH_BYTES or not _are_json(texts):
+        # This decoder reserves memory, and words the errors.
+        deque((one(item) for item in items if item is not None), maxlen=0)
+    return ObjectTexts(texts, _decode_texts, rounds_fractions=True)
+
+
+def _are_json(texts: Sequence[bytes]) -> bool:
+    """Return True if all texts can be decoded. Keeping their values would cost twice as much as decoding them."""
+    try:
+        deque(map(_decode_json, dict.fromkeys(texts)), maxlen=0)
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        return False
+    return True
+
+
+def _decode_texts(texts: Sequence[bytes]) -> list[Any]:
+    """Decode valid JSON texts. Equal texts share their value, which no reader of parameters changes."""
+    try:
+        values = {text: _decode_json(text) for text in dict.fromkeys(texts)}
+    except RecursionError:
+        raise nested_too_deeply("a parameter") from None
+    return list(map(values.__getitem__, texts))
 
 
 # --- text format -----------------------------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from operator import itemgetter
 from typing import Any, Final
 
 import msgspec
@@ -18,7 +19,7 @@ from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.cut_keys import has_finer_digits
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn, ParameterColumns, values_of_column
-from cratepy.model.plan.plans import CompiledStatement, InsertPlan
+from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.http.statements import column_type, decode_texts, value_type
 from cratepy.server.session.session import check_parameter_count
 from cratepy.types.data_types import (
@@ -95,7 +96,7 @@ def find_cut_keys(compiled: CompiledStatement, columns: Sequence[ParameterColumn
     warnings = []
     for index, warning in compiled.key_parameters.items():
         column = columns[index]
-        is_whole = isinstance(column, np.ndarray) and not (column % 1).any()
+        is_whole = isinstance(column, np.ndarray) and (column.dtype.kind != "f" or not (column % 1).any())
         if not is_whole and has_finer_digits(values_of_column(column)):
             warnings.append(warning)
     return tuple(dict.fromkeys(warnings))
@@ -127,15 +128,6 @@ class BulkArguments:
     @property
     def value_count(self) -> int:
         return self._count * len(self.columns)
-
-    def needs_decoding(self, compiled: CompiledStatement) -> bool:
-        """Return True if `decode_objects` must be called first, since the statement reads objects on the event loop."""
-        is_read_on_thread = isinstance(compiled.plan, InsertPlan) and compiled.plan.query is None
-        return not is_read_on_thread and any(type(column) is ObjectTexts for column in self.columns)
-
-    def decode_objects(self) -> None:
-        """Decode the objects that are still JSON texts. Raises SQLParseError."""
-        self.columns = [column.values if isinstance(column, ObjectTexts) else column for column in self.columns]
 
     def attach_offsets(self, types: Sequence[DataType], zone: TimeZone) -> None:
         """Apply :func:`attach_offsets` to all rows."""
@@ -204,8 +196,8 @@ def _build_object_column(raw: Sequence[msgspec.Raw], body: bytes) -> tuple[Param
 
     It stays undecoded if it has only objects and NULLs, and too many rows to be written on the event loop.
     """
-    column = ObjectTexts(list(map(bytes, raw)), partial(decode_texts, body=body))
-    if len(raw) > limits.WRITE_INLINE_ROWS and {text[0] for text in column.distinct} - {_NULL_START} == {_OBJECT_START}:
+    column = ObjectTexts(list(map(bytes, raw)), partial(decode_texts, body=body), rounds_fractions=True)
+    if len(raw) > limits.WRITE_INLINE_ROWS and set(map(itemgetter(0), column.texts)) - {_NULL_START} == {_OBJECT_START}:
         return column, OBJECT
     return _build_column(column.values)
 

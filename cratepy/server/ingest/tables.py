@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection
+from dataclasses import replace
 
 from cratepy.errors import (
     BadRequest,
@@ -26,6 +27,7 @@ from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.protocols.ingest.batches import PARTITION_COLUMN, TableTemplate
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
 
@@ -54,6 +56,22 @@ def find_table(session: Session, name: RelationName) -> TableDefinition | None:
     return catalog.table(parts, "INSERT")
 
 
+class TargetTable:
+    """Repeats :func:`find_table` for one name, but looks again only after the cluster state has changed."""
+
+    def __init__(self, session: Session, name: RelationName) -> None:
+        self.name, self._session = name, session
+        self._state: ClusterState | None = None
+        self._table: TableDefinition | None = None
+
+    def find(self) -> TableDefinition | None:
+        """Return or raise what :func:`find_table` would now."""
+        if (state := self._session.services.cluster.state) is not self._state:
+            self._table = find_table(self._session, self.name)
+            self._state = state
+        return self._table
+
+
 def may_overwrite(session: Session, name: RelationName) -> bool:
     """Return True if the user may replace and read the stored values of the table, which INSERT alone forbids."""
     return Access(session.services.cluster.state.roles, session.user).may("DML", name.schema, name.name)
@@ -62,6 +80,8 @@ def may_overwrite(session: Session, name: RelationName) -> bool:
 async def create_table(session: Session, name: RelationName, template: TableTemplate) -> TableDefinition:
     """Create the table unless another request has done so, and return it."""
     check_relation_name(name)
+    if session.services.compiler.protocol_level() < Capability.SEGMENT_FORMAT_3:
+        template = replace(template, sort_key=())
     text = create_statement(name, template, session.services.cluster.state)
     await session.execute(await session.compile(text, is_ingest=True))
     if (table := find_table(session, name)) is None:
@@ -99,6 +119,8 @@ def create_statement(name: RelationName, template: TableTemplate, state: Cluster
         key, partitioning = key and (*key, PARTITION_COLUMN), f" PARTITIONED BY ({PARTITION_COLUMN})"
         if period := _setting(state, "retention_period"):
             settings |= {COLUMN: template.time_column, PERIOD: period}
+    if template.sort_key:
+        settings["sort_key"] = ", ".join(template.sort_key)
     if key:
         elements.append(f"PRIMARY KEY ({', '.join(map(quoted_name, key))})")
     routing = "" if template.routing is None else f" BY ({quoted_name(template.routing)})"

@@ -1,5 +1,5 @@
-"""Estimates column statistics from the block metadata of segments. No row is read, and the result is as of the last
-refresh.
+"""Estimates column statistics from the block metadata of segments. No stored row is read, and the result is as of the
+last refresh.
 
 Rows are distributed by hash, so this node's shards are a sample of the table. Idle shards are left out of the sample
 as long as another one has rows.
@@ -11,16 +11,20 @@ import math
 from collections.abc import Sequence
 from typing import Final, TypeVar
 
-import pyarrow as pa
-
 from cratepy import limits
 from cratepy.errors import ShardFailed, StaleRouting
+from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.model.plan.statistics import ColumnStatistics
+from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegment
+from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
+from cratepy.storage.segment.object_keys import key_metadata
 from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.sketches import distinct_count
+from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.storage.shard import Shard
+from cratepy.types.data_types import DATE
 from cratepy.types.temporal import TICKS_PER_DAY
 
 _T = TypeVar("_T")
@@ -43,9 +47,13 @@ def estimate_column_statistics(
     if not sampled and may_wake and (other := next(filter(has_rows, shards), None)):
         leave_event_loop()
         sampled = [other]
-    all_segments = [segment for shard in sampled for segment in shard.segments()]
+    all_segments = [segment for shard in sampled for segment in shard.searchable_segments()]
     blocks = _sample([block for segment in _sample(all_segments) for block in _sample(segment.blocks)])
-    pieces = [(piece, block.row_count) for block in blocks if (piece := block.chunk_metadata(source))]
+    if not blocks:
+        return None
+    layout = Layout(sampled[0].definition)
+    leaf = layout.subcolumns.get(source)
+    pieces = [(piece, block.row_count) for block in blocks if (piece := _read_metadata(block, source, leaf))]
     if not pieces:
         return None
     rows = sum(block.row_count for block in blocks)
@@ -61,7 +69,7 @@ def estimate_column_statistics(
     # The ranges of partitions differ, so those of a few say nothing about the table's.
     bounds = (min(numbers), max(numbers)) if numbers and not _are_most_partitions_idle(shards) else None
     if bounds and isinstance(bounds[0], int):
-        is_date = any(block.schema.field(source).type == pa.date32() for block in blocks[-1:] if block.has(source))
+        is_date = layout.types.get(source) == DATE
         span = (bounds[1] - bounds[0]) // (TICKS_PER_DAY if is_date else 1) + 1
         distinct = span if distinct > span * (_SATURATION_RATIO if sketched else 1) else distinct
     return ColumnStatistics(
@@ -70,6 +78,13 @@ def estimate_column_statistics(
         distinct=max(distinct, len(set(ends) - {None})),
         stored_bytes=sum(piece.size for piece, _ in pieces) / rows,
     )
+
+
+def _read_metadata(block: StoredBlock | BufferedBlock, source: str, leaf: Subcolumn | None) -> ColumnChunk | None:
+    try:
+        return block.chunk_metadata(source) if leaf is None else key_metadata(block, leaf)
+    except SegmentDamaged:
+        return None  # A scan of the block fails the shard copy.
 
 
 def has_rows(shard: Shard) -> bool:
@@ -86,7 +101,9 @@ def _are_most_partitions_idle(shards: Sequence[Shard]) -> bool:
     return len(partitions) > 1 and 2 * len({s.table_uuid for s in shards if not s.is_idle}) < len(partitions)
 
 
-def _estimate_distinct_from_sketches(segments: Sequence[Segment], source: str, table_rows: int) -> float | None:
+def _estimate_distinct_from_sketches(
+    segments: Sequence[Segment | BufferedSegment], source: str, table_rows: int
+) -> float | None:
     """Estimate the column's distinct count from the sketches. Return None unless most sampled rows are in blocks with a
     sketch.
 

@@ -22,7 +22,6 @@ from cratepy.storage.maintenance.merged_rows import (
     MergePlan,
     map_rows_to_merged,
     merged_batches,
-    merged_hashes,
     merged_schema,
     split_into_blocks,
 )
@@ -50,9 +49,12 @@ def write_buffer(
     """Write the live rows of a frozen buffer as a segment and open it. The segment is not durable yet."""
     schema = layout.stored_schema(buffer.schemas())
     batches: Iterator[pa.RecordBatch] = split_into_blocks(buffer.table(live, schema))
-    schema = with_subcolumn_fields(schema, layout.subcolumns)
-    batches = shred_batches(batches, schema, layout.subcolumns)
-    hashes = stored_hashes(buffer.hashes()[live])
+    schema = with_subcolumn_fields(schema, layout.segment_subcolumns)
+    batches = shred_batches(batches, schema, layout.segment_subcolumns)
+
+    def hashes() -> np.ndarray:
+        return stored_hashes(buffer.hashes()[live])
+
     entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
     return open_segment(files, directory, entry, cache)
 
@@ -66,15 +68,24 @@ def write_merged(
     layout: Layout,
     cache: ColumnCache,
     paced: Callable[[Iterator[pa.RecordBatch]], Iterator[pa.RecordBatch]],
+    check: Callable[[], None],
 ) -> Segment:
     """Write the live rows of the plan's segments as one segment and open it.
 
-    It is not durable yet. ``paced`` throttles the batches.
+    It is not durable yet. ``paced`` throttles the batches, and ``check`` may raise to end the work.
     """
-    schema = with_subcolumn_fields(merged_schema(plan, layout), layout.subcolumns)
-    batches = paced(merged_batches(plan, schema, layout))
-    hashes = merged_hashes(plan)
-    entry = write_segment(files, directory, number=number, schema=schema, batches=batches, hashes=hashes, layout=layout)
+    schema = with_subcolumn_fields(merged_schema(plan, layout), layout.segment_subcolumns)
+    batches = paced(merged_batches(plan, schema, layout, check))
+    entry = write_segment(
+        files,
+        directory,
+        number=number,
+        schema=schema,
+        batches=batches,
+        layout=layout,
+        runs=lambda: plan.runs,
+        codec=layout.merge_codec,
+    )
     return open_segment(files, directory, entry, cache)
 
 

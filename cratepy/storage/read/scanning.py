@@ -1,7 +1,7 @@
-"""Scans the live rows of a shard's segments, as of the last refresh.
+"""Scans the live rows of a shard's segments and of its write buffer, as of the last refresh.
 
 Each block gives one batch, with columns named by source and in execution representation. Concurrent writes do not
-affect a scan, because segments are immutable and the refresh fixed which rows are deleted.
+affect a scan, because rows are immutable and the refresh fixed which of them exist and which are deleted.
 
 Besides the stored sources, a scan provides ``_doc`` and ``_raw`` (built from all columns, which is slow: 0.3 µs per
 cell), ``_uid``, ``_docid`` and ``_score`` (always 1.0, as in CrateDB).
@@ -20,14 +20,16 @@ import pyarrow as pa
 
 from cratepy.errors import ShardFailed
 from cratepy.functions.exact_values import has_large_integer, holds_large_integers
+from cratepy.storage.buffer.buffered_segment import BufferedBlock, SearchableSegment
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.rows.missing_values import repeat_value
 from cratepy.storage.segment.blocks import ID, Layout, make_batch
 from cratepy.storage.segment.column_cache import ColumnCache, live_rows, take_rows
 from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.segment import LiveSegment
-from cratepy.storage.segment.shredding import extract_subcolumn, shred
+from cratepy.storage.segment.encoding import ColumnChunk, Encoding
+from cratepy.storage.segment.object_keys import key_codes, key_column, key_metadata
+from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
@@ -39,6 +41,8 @@ from cratepy.types.fixed_width import to_numpy
 _DOCUMENTS_AT_ONCE: Final = 4_096
 #: Up to this many values of a block are read one by one instead of decoding the column.
 _CELLS_MAX: Final = 32
+#: Rebuilding any objects of a block has a fixed cost of about this many rows.
+_REBUILD_SETUP_ROWS: Final = 4_096
 #: The memory of a cache entry, and of a string in a Python dictionary, beyond their data.
 _ENTRY_BYTES: Final = 512
 _DICTIONARY_ENTRY_BYTES: Final = 128
@@ -53,7 +57,7 @@ class LiveBlock:
     Columns are decoded on demand. Row positions count live rows only.
     """
 
-    live: LiveSegment
+    live: SearchableSegment
     index: int
     #: The stored positions of the live rows, or None if all rows are live.
     selection: np.ndarray | None
@@ -66,7 +70,7 @@ class LiveBlock:
     fail_as_corrupt: Callable[[SegmentDamaged], Exception]
 
     @property
-    def stored(self) -> StoredBlock:
+    def stored(self) -> StoredBlock | BufferedBlock:
         """Return the segment's underlying block, which includes deleted rows."""
         return self.live.segment.blocks[self.index]
 
@@ -92,8 +96,20 @@ class LiveBlock:
         whole column.
         """
         chunk = self.stored.chunk_metadata(source)
-        is_few = chunk is not None and not chunk.raw_size and self.stored.is_sparse_selection(chunk, positions)
-        return is_few and is_text(self.layout.type_of(source))
+        if chunk is None or chunk.raw_size or not self.stored.is_sparse_selection(chunk, positions):
+            return False
+        if chunk.encoding is Encoding.OBJECT:
+            return self._should_rebuild_few(source, len(positions))
+        return is_text(self.layout.type_of(source))
+
+    def _should_rebuild_few(self, source: str, count: int) -> bool:
+        """Return True unless all the block's objects are cached, or rebuilding a few at a time has cost as much."""
+        if self.cache.find(_column_key(self.live, self.index, self.selection, source, self.layout)) is not None:
+            return False
+        spent = self.compute_cached(source, "rebuilt rows", lambda: ([0], _ENTRY_BYTES))
+        total = spent[0] + count + _REBUILD_SETUP_ROWS
+        spent[0] = total if total < self.row_count else 0
+        return total < self.row_count
 
     def codes(self, source: str) -> Codes | None:
         """Return the live rows' values as small integer codes, or None if the column is not stored that way.
@@ -101,16 +117,29 @@ class LiveBlock:
         A code is an index into a dictionary, or an offset from a base value.
         """
         stored = self.stored
-        if not stored.has(source):
+        if not stored.has(source) and self.chunk_metadata(source) is None:
             return None
         key = self._cache_key(source, "codes")
         try:
-            found: Codes | None = self.cache.get(
-                key, lambda: stored.codes(source, self.layout.type_of(source), self.selection)
-            )
+            found: Codes | None = self.cache.get(key, lambda: self.read_codes(source, self.selection))
         except SegmentDamaged as error:
             raise self.fail_as_corrupt(error) from error
         return found
+
+    def read_codes(self, source: str, stored_rows: np.ndarray | None) -> tuple[Codes | None, int]:
+        """Return the codes of the stored rows at some positions (all if None), uncached, and their size in bytes."""
+        if self.stored.has(source):
+            return self.stored.codes(source, self.layout.type_of(source), stored_rows)
+        return key_codes(self.stored, self.layout.subcolumns[source], stored_rows)
+
+    def chunk_metadata(self, source: str) -> ColumnChunk | None:
+        """Return the statistics of a column or sub-column, including deleted rows, or None if the block lacks it."""
+        if (chunk := self.stored.chunk_metadata(source)) is not None or source not in self.layout.subcolumns:
+            return chunk
+        try:
+            return key_metadata(self.stored, self.layout.subcolumns[source])
+        except SegmentDamaged as error:
+            raise self.fail_as_corrupt(error) from error
 
     def codes_by_value(self, source: str) -> tuple[np.ndarray, Mapping[Any, int]] | None:
         """Return the live rows' dictionary codes and a map from string to code, or None without a dictionary.
@@ -156,10 +185,7 @@ class LiveBlock:
 
     def _cache_key(self, source: str, name: Hashable) -> tuple[Any, ...]:
         """Return the cache key of something that is derived from the live rows of a column."""
-        generation = 0 if self.selection is None else self.live.generation
-        # Scans from before and after a widening read the same stored column as different types.
-        element = innermost(self.layout.type_of(source))
-        return self.live.segment.key, source, self.index, generation, name, element.kind, element.precision
+        return *_column_key(self.live, self.index, self.selection, source, self.layout), name
 
     def batch(self, sources: Sequence[str], positions: np.ndarray | None = None) -> pa.RecordBatch:
         """Read the columns ``sources`` into a batch, for the rows at ``positions`` or for all live rows if None."""
@@ -201,7 +227,7 @@ class LiveBlock:
 
 
 def live_blocks(
-    segments: Sequence[LiveSegment],
+    segments: Sequence[SearchableSegment],
     ranges: Sequence[ColumnRange],
     layout: Layout,
     cache: ColumnCache,
@@ -224,7 +250,7 @@ def live_blocks(
     return blocks
 
 
-def _selection(live: LiveSegment, index: int, cache: ColumnCache) -> np.ndarray | None:
+def _selection(live: SearchableSegment, index: int, cache: ColumnCache) -> np.ndarray | None:
     """Return the cached positions of a block's live rows, or None if all are live."""
     deletes = live.deletes
     if deletes is None:
@@ -240,7 +266,7 @@ def _selection(live: LiveSegment, index: int, cache: ColumnCache) -> np.ndarray 
 
 
 def _column(
-    live: LiveSegment,
+    live: SearchableSegment,
     index: int,
     selection: np.ndarray | None,
     source: str,
@@ -260,20 +286,27 @@ def _column(
         return _documents(live, index, selection, layout)
     data_type = layout.type_of(source)
     leaf = layout.subcolumns.get(source)
-    generation = 0 if selection is None else live.generation
-    # Scans from before and after a widening read the same stored column as different types.
-    element = innermost(data_type)
-    key = (live.segment.key, source, index, generation, element.kind, element.precision)
+    key = _column_key(live, index, selection, source, layout)
     if source in layout.missing and not block.has(source if leaf is None else leaf.base):
         filled: pa.Array = cache.get(key, lambda: _repeat_missing_value(source, layout, count))
         return filled
     if leaf is not None and not block.has(source):
-        made: pa.Array = cache.get(key, lambda: extract_subcolumn(block, leaf, selection))
+        made: pa.Array = cache.get(key, lambda: key_column(block, leaf, selection))
         return made
     if not block.has(source):
         return pa.nulls(count, arrow_type(data_type))
     column: pa.Array = cache.get(key, lambda: block.execution_column(source, data_type, selection))
     return column
+
+
+def _column_key(
+    live: SearchableSegment, index: int, selection: np.ndarray | None, source: str, layout: Layout
+) -> tuple[Any, ...]:
+    """Return the cache key of the live rows of a column."""
+    generation = 0 if selection is None else live.generation
+    # Scans from before and after a widening read the same stored column as different types.
+    element = innermost(layout.type_of(source))
+    return live.segment.key, source, index, generation, element.kind, element.precision
 
 
 def _repeat_missing_value(source: str, layout: Layout, count: int) -> tuple[pa.Array, int]:
@@ -282,7 +315,7 @@ def _repeat_missing_value(source: str, layout: Layout, count: int) -> tuple[pa.A
     return array, array.get_total_buffer_size() + _ENTRY_BYTES
 
 
-def _documents(live: LiveSegment, index: int, selection: np.ndarray | None, layout: Layout) -> pa.Array:
+def _documents(live: SearchableSegment, index: int, selection: np.ndarray | None, layout: Layout) -> pa.Array:
     """Return each live row of a block as a JSON string, which is also the execution representation of an object."""
     block = live.segment.blocks[index]
     names: list[str] = []
@@ -342,7 +375,7 @@ def stores_large_integer(state: ShardState, blocks: Sequence[LiveBlock], source:
 
 def _may_be_large(block: LiveBlock, source: str) -> bool:
     """Return True unless the block's statistics rule out an integer beyond 2**53 in the column."""
-    piece = block.stored.chunk_metadata(source)
+    piece = block.chunk_metadata(source)
     if piece is None or piece.null_count == block.stored.row_count:
         return False
     # Array columns have no min/max.

@@ -17,9 +17,16 @@ import pyarrow as pa
 from cratepy.errors import StaleRouting
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT, TableDefinition
 from cratepy.model.catalog.sort_keys import find_sort_sources
-from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source, subcolumns_of
+from cratepy.model.catalog.subcolumns import (
+    Subcolumn,
+    SubcolumnsBySource,
+    get_key_column,
+    is_subcolumn_source,
+    subcolumns_of,
+)
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.rows.missing_values import fill_missing, repeat_value, stored_field
+from cratepy.storage.segment.key_recipes import find_key_recipe
 from cratepy.storage.segment.shredding import shred, subcolumn_reader
 from cratepy.types.arrow import arrow_type
 from cratepy.types.casts import to_document_value
@@ -33,6 +40,8 @@ VERSION: Final = "_version"
 #: Values of the table setting ``codec``.
 DEFAULT_CODEC: Final = "default"
 BEST_COMPRESSION: Final = "best_compression"
+#: The codec of the segments that merges write in format 3 for a table with the default codec.
+COMPACT: Final = "compact"
 
 #: The system columns of every stored row, in file order.
 SYSTEM_TYPES: Final[dict[str, DataType]] = {ID: TEXT, SEQ_NO: BIGINT, PRIMARY_TERM: BIGINT, VERSION: BIGINT}
@@ -73,9 +82,13 @@ class _ColumnLayout:
     def __init__(self, definition: TableDefinition) -> None:
         self._definitions = definition.columns  # Keeps their id from being reused.
         #: The sub-columns of object columns, by source.
-        self.subcolumns: Mapping[str, Subcolumn] = {
-            leaf.source: leaf for column in definition.columns for leaf in subcolumns_of(column)
-        }
+        leaves = {leaf.source: leaf for column in definition.columns for leaf in subcolumns_of(column)}
+        self.subcolumns: Mapping[str, Subcolumn] = SubcolumnsBySource(leaves) if leaves else leaves
+        #: The sub-columns of each column of objects that has any, by its source. Arrays of objects are left out.
+        self.object_subcolumns: dict[str, list[Subcolumn]] = {}
+        for leaf in self.subcolumns.values():
+            if leaf.array_at != 0:
+                self.object_subcolumns.setdefault(leaf.base, []).append(leaf)
         #: The SQL type of every table column, sub-column and system column, by source.
         self.types: Mapping[str, DataType] = {
             **{f"c{column.oid}": column.type for column in definition.columns},
@@ -118,6 +131,7 @@ class Layout:
         "inferred_numerics",
         "is_sealed",
         "is_synchronous",
+        "key_recipe",
         "missing",
         "subcolumns",
         "types",
@@ -126,6 +140,8 @@ class Layout:
     def __init__(self, definition: TableDefinition) -> None:
         self.definition = definition
         self.is_sealed = definition.is_sealed
+        #: The key columns that the ids of new rows are made from, or nothing if ids are generated.
+        self.key_recipe = find_key_recipe(definition)
         #: The target of a resize only copies what the table has accepted.
         is_resize_target = definition.mirror_of is not None and not definition.subscription
         self.has_sealed_times = definition.seal is not None and not definition.seal.is_open and not is_resize_target
@@ -161,6 +177,12 @@ class Layout:
         return value
 
     @property
+    def merge_codec(self) -> str:
+        """Return the codec for the segments that merges write. From format 3 on it packs their column chunks."""
+        codec = self.codec
+        return COMPACT if codec == DEFAULT_CODEC and self.segment_format > OLDEST_SEGMENT_FORMAT else codec
+
+    @property
     def segment_format(self) -> int:
         """Return the format of new segments. It is the oldest one while some node cannot read the newest."""
         return self.definition.segment_format
@@ -173,14 +195,21 @@ class Layout:
         return find_sort_sources(self.definition)
 
     @property
-    def key_source(self) -> str | None:
-        """Return the storage name (``c<oid>``) of the primary key if it is one top-level column, otherwise None.
+    def object_subcolumns(self) -> Mapping[str, Sequence[Subcolumn]]:
+        """Return the sub-columns of the object columns, by source, for which each new block chooses its own form."""
+        return {} if self.segment_format == OLDEST_SEGMENT_FORMAT else self._shared.object_subcolumns
 
-        ``_id`` is then its value as a string.
+    @property
+    def segment_subcolumns(self) -> Mapping[str, Subcolumn]:
+        """Return the sub-columns that all blocks of a new segment store, by source.
+
+        Of the :attr:`object_subcolumns`, these are only the parts of the primary key and of the sort key.
         """
-        key = self.definition.primary_key
-        column = self.definition.column(key[0]) if len(key) == 1 else None
-        return None if column is None else f"c{column.oid}"
+        if not (chosen := self.object_subcolumns):
+            return self.subcolumns
+        key = (get_key_column(self.definition, name).source for name in self.definition.primary_key)
+        wanted = {*key, *self.sort_sources}
+        return {source: leaf for source, leaf in self.subcolumns.items() if leaf.base not in chosen or source in wanted}
 
     def type_of(self, source: str) -> DataType:
         """Return the SQL type of the column whose storage name is ``source``, such as ``c3``.
@@ -189,6 +218,8 @@ class Layout:
         """
         found = self.types.get(source)
         if found is None:
+            if (leaf := self.subcolumns.get(source)) is not None and leaf.base in self.types:
+                return leaf.type
             # The caller planned with a newer definition than this node has applied.
             raise StaleRouting(f"table {self.definition.name} has no column {source} on this node")
         return found
@@ -231,6 +262,11 @@ class Block:
         """Return a column in storage representation, or None if it was added later."""
         index = self.batch.schema.get_field_index(source)
         return self.batch.column(index) if index >= 0 else None
+
+    def slice_column(self, source: str, start: int, stop: int) -> pa.Array | None:
+        """Return the rows ``start`` to ``stop`` of a column, or None if it was added later."""
+        column = self.column(source)
+        return column if column is None or stop - start == len(column) else column.slice(start, stop - start)
 
     @property
     def schema(self) -> pa.Schema:

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import functools
 import threading
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final, Protocol
 
 import numpy as np
 import pyarrow as pa
@@ -19,9 +19,6 @@ from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
-
-if TYPE_CHECKING:
-    from cratepy.storage.segment.segment import Segment
 
 #: The size of one string view. A string that does not fit inline adds its own bytes.
 VIEW_BYTES: Final = 16
@@ -35,6 +32,8 @@ class ColumnCache:
         self._entries: Cache[Any, Any] = Cache(name, bytes_max)
         self.get = self._entries.get_or_build
         self.find: Callable[[Any], Any] = self._entries.get
+        self.peek: Callable[[Any], Any] = self._entries.peek
+        self.peek: Callable[[Any], Any] = self._entries.peek
         self._lock = threading.Lock()
         self._scheduled_builds: dict[Any, Callable[[], tuple[Any, int]]] = {}
         #: Called on any thread when a build is scheduled and the queue was empty.
@@ -44,6 +43,11 @@ class ColumnCache:
     def indexes(self) -> ColumnCache:
         """Return a separate cache for column indexes, a third of the size, so that a large scan does not evict them."""
         return ColumnCache(self.bytes_max // 3, CacheName.COLUMN_INDEXES)
+
+    @functools.cached_property
+    def unpacked(self) -> ColumnCache:
+        """Return a separate cache for unpacked chunks, so that decoding a column again seldom unpacks it again."""
+        return ColumnCache(self.bytes_max, CacheName.UNPACKED_CHUNKS)
 
     @property
     def cached_bytes(self) -> int:
@@ -75,7 +79,14 @@ class ColumnCache:
         self._entries.remove_where(is_dead)
 
 
-def live_rows(segment: Segment, index: int, deletes: BitMap) -> np.ndarray | None:
+class BlockStarts(Protocol):
+    """A segment, stored or buffered, with the first row of each block followed by the number of rows."""
+
+    @property
+    def starts(self) -> Sequence[int]: ...
+
+
+def live_rows(segment: BlockStarts, index: int, deletes: BitMap) -> np.ndarray | None:
     """Return the positions of the live rows in a block (int64), or None if all its rows are live."""
     start, end = segment.starts[index], segment.starts[index + 1]
     dead = deletes & BitMap(range(start, end))

@@ -6,7 +6,7 @@ Nothing is durable before :func:`sync_segment`, except the deletes files.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -16,36 +16,41 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
+from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT
 from cratepy.storage.io.filesystem import AppendFile, FileSystem
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, SegmentEntry
-from cratepy.storage.segment.blocks import BEST_COMPRESSION, ID, SYSTEM_TYPES, Layout
+from cratepy.storage.segment.blocks import BEST_COMPRESSION, DEFAULT_CODEC, ID, SYSTEM_TYPES, Layout
+from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.derived_chunks import find_derived_chunks
 from cratepy.storage.segment.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.segment.encoding import ColumnChunk, encode
+from cratepy.storage.segment.id_file import encode_id_file
+from cratepy.storage.segment.key_scatter import hash_stored_ids, needs_id_file
+from cratepy.storage.segment.object_storage import arrange_objects
+from cratepy.storage.segment.packed_numbers import compress
+from cratepy.storage.segment.packing import BALANCED, SMALLEST, compress_whole, find_series, is_packed, pack_chunk
+from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.segment import (
     COLUMNS,
     COLUMNS_MAGIC,
     DELETES_PREFIX,
     HEADER,
     IDS,
-    IDS_HEADER,
-    IDS_MAGIC,
     META,
     META_MAGIC,
     BlockMeta,
+    Segment,
     SegmentMeta,
     segment_name,
 )
 from cratepy.storage.segment.sketches import build_sketch
 from cratepy.storage.segment.statistics import value_bounds
-from cratepy.storage.segment.stored_blocks import ZSTD, EncodedBlock
+from cratepy.storage.segment.stored_blocks import EncodedBlock
 
 _CHUNK_ALIGNMENT: Final = 64
 #: Small writes are buffered up to this size before a system call.
 _WRITE_BYTES: Final = 256 * limits.KIB
-#: A chunk is stored compressed only if that saves an eighth of its size.
-_COMPRESSED_WORTH: Final = 7 / 8
 
 
 class _ChecksummedFile:
@@ -96,14 +101,21 @@ def write_segment(
     number: int,
     schema: pa.Schema,
     batches: Iterable[pa.RecordBatch | EncodedBlock],
-    hashes: np.ndarray,
     layout: Layout,
+    hashes: Callable[[], np.ndarray] | None = None,
+    runs: Callable[[], Sequence[RunMeta]] = tuple,
+    codec: str | None = None,
 ) -> SegmentEntry:
     """Write a segment's files without syncing them, and return its manifest entry.
 
     Each batch has ``schema`` and at most one block of rows. Its strings and floats may be dictionary arrays, and it may
-    omit ``_id`` if that is the table's numeric key as a string.
+    omit ``_id`` if that is made by the layout's recipe and ``can_derive_ids`` is True.
+
+    ``runs`` is called after the last batch, because only then does a merge know the order of its rows. ``hashes`` gives
+    the stored hash of each id, which saves computing them if the segment needs an ``ids`` file.
+    ``codec`` replaces ``layout.codec``; a merge passes ``layout.merge_codec``.
     """
+    is_merged, codec = codec is not None, codec or layout.codec
     target = directory / segment_name(number)
     files.remove_tree(target)  # Remove leftovers of a failed attempt with the same number.
     # A flush syncs the shard's directory before its manifest lists the segment, so a refresh need not.
@@ -115,50 +127,64 @@ def write_segment(
         column_file.write(HEADER.pack(COLUMNS_MAGIC, layout.segment_format, 0))
         for batch in batches:
             assert 0 < batch.num_rows <= limits.SEGMENT_BLOCK_ROWS
-            is_kept = isinstance(batch, EncodedBlock)
-            chunks = _copy_block(column_file, batch) if is_kept else _write_block(column_file, batch, schema, layout)
-            blocks.append(BlockMeta(batch.num_rows, chunks))
+            if isinstance(batch, EncodedBlock):
+                chunks, own_schema = _copy_block(column_file, batch), batch.own_schema
+            else:
+                arranged, own = arrange_objects(batch, schema, layout, is_merged=is_merged)
+                chunks = _write_block(column_file, arranged, pa.schema([*schema, *own]), layout, codec)
+                own_schema = own.serialize().to_pybytes() if len(own) else b""
+            blocks.append(BlockMeta(batch.num_rows, chunks, own_schema))
             rows += batch.num_rows
         column_file.flush()
     finally:
         column_file.close()
-    assert rows == len(hashes) > 0
-    meta = msgspec.msgpack.encode(SegmentMeta(schema.serialize().to_pybytes(), blocks, layout.codec, True))
-    sorted_hashes, order = _sorted_with_rows(hashes)
-    entries = (
-        column_file.entry(COLUMNS),
-        write_file(files, target, META, (HEADER.pack(META_MAGIC, layout.segment_format, 0), meta)),
-        write_file(files, target, IDS, (IDS_HEADER.pack(IDS_MAGIC, rows), sorted_hashes.tobytes(), order.tobytes())),
-    )
-    return SegmentEntry(number=number, rows=rows, files=entries, format=layout.segment_format)
+    assert rows > 0
+    meta = SegmentMeta(schema.serialize().to_pybytes(), blocks, codec, True, tuple(runs()))
+    meta_file = write_file(files, target, META, _meta_file(msgspec.msgpack.encode(meta), layout, codec))
+    entries = (column_file.entry(COLUMNS), meta_file)
+    entry = SegmentEntry(number=number, rows=rows, files=entries, format=layout.segment_format)
+    written = Segment(entry, meta, columns=files.map(target / COLUMNS), ids=None, path=target, cache=ColumnCache(0))
+    if not needs_id_file(written):
+        return entry
+    id_file = write_file(files, target, IDS, encode_id_file(hash_stored_ids(written) if hashes is None else hashes()))
+    return msgspec.structs.replace(entry, files=(*entries, id_file))
 
 
-def _sorted_with_rows(hashes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return the sorted hashes and the row of each (both uint32).
-
-    Seven times faster than argsort, as numpy sorts u64 with SIMD.
-    """
-    pairs = hashes.astype(np.uint64) << np.uint64(32) | np.arange(len(hashes), dtype=np.uint64)
-    pairs.sort()
-    return (pairs >> np.uint64(32)).astype(np.uint32), pairs.astype(np.uint32)
-
-
-def _write_block(file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schema, layout: Layout) -> list[ColumnChunk]:
+def _write_block(
+    file: _ChecksummedFile, batch: pa.RecordBatch, schema: pa.Schema, layout: Layout, codec: str
+) -> list[ColumnChunk]:
     """Encode and write each column of a block, and return the metadata of the column chunks."""
     derived = find_derived_chunks(batch, schema, layout)
+    pack = _choose_packing(batch, layout, codec)
     chunks = []
-    for name in schema.names:
-        chunk, data = derived.get(name) or _encode_column(name, batch.column(name))
-        raw_size = 0
-        # Ids are not compressed: they are read one at a time, and rarely compress well enough.
-        if layout.codec == BEST_COMPRESSION and name != ID and data:
-            compressed = ZSTD.compress(data, asbytes=True)
-            if len(compressed) <= len(data) * _COMPRESSED_WORTH:
-                raw_size, data = len(data), compressed
-        checksum = checksum_of(pa.py_buffer(data))
-        chunk = msgspec.structs.replace(chunk, size=len(data), checksum=checksum, raw_size=raw_size)
+    for field in schema:
+        chunk, data = pack(field, *(derived.get(field.name) or _encode_column(field.name, batch.column(field.name))))
+        chunk = msgspec.structs.replace(chunk, size=len(data), checksum=checksum_of(pa.py_buffer(data)))
         chunks.append(_write_chunk(file, chunk, data))
     return chunks
+
+
+def _meta_file(meta: bytes, layout: Layout, codec: str) -> tuple[bytes, bytes]:
+    """Return the header and the rest of ``meta``, which is compressed in a segment whose chunks may be packed."""
+    if codec == DEFAULT_CODEC or layout.segment_format == OLDEST_SEGMENT_FORMAT:
+        return HEADER.pack(META_MAGIC, layout.segment_format, 0), meta
+    return HEADER.pack(META_MAGIC, layout.segment_format, len(meta)), bytes(compress(meta, BALANCED.zstd))
+
+
+def _choose_packing(
+    batch: pa.RecordBatch, layout: Layout, codec: str
+) -> Callable[[pa.Field, ColumnChunk, bytes], tuple[ColumnChunk, bytes]]:
+    """Return the function that gives each encoded chunk of a block the form in which the codec stores it."""
+    if codec == DEFAULT_CODEC:
+        return lambda _field, chunk, data: (chunk, data)
+    if layout.segment_format == OLDEST_SEGMENT_FORMAT:
+        # Ids are read one at a time, and a single frame would have to be decompressed as a whole.
+        return lambda field, chunk, data: (chunk, data) if field.name == ID else compress_whole(chunk, data)
+    names, effort = batch.schema.names, SMALLEST if codec == BEST_COMPRESSION else BALANCED
+    series = find_series(batch.column(source) for source in layout.sort_sources if source in names)
+    return lambda field, chunk, data: pack_chunk(
+        chunk, data, rows=batch.num_rows, storage_type=field.type, series=series, effort=effort
+    )
 
 
 def _encode_column(name: str, array: pa.Array) -> tuple[ColumnChunk, bytes]:
@@ -178,8 +204,8 @@ def _copy_block(file: _ChecksummedFile, block: EncodedBlock) -> list[ColumnChunk
 
 
 def _write_chunk(file: _ChecksummedFile, chunk: ColumnChunk, data: bytes) -> ColumnChunk:
-    """Write a column chunk's bytes at the next aligned offset, and return its metadata with that offset."""
-    if data:
+    """Write a column chunk's bytes at the next offset, aligned unless they are packed, and return its metadata."""
+    if data and not is_packed(chunk, data):
         file.write(bytes(-file.size % _CHUNK_ALIGNMENT))
     offset = file.size
     file.write(data)

@@ -52,7 +52,9 @@ class ShardBatch:
     positions: list[int] | None
     writes: RowWrites
 
-    def batch(self, primary_term: int, operation: str, *, has_new_ids: bool = False) -> WriteBatch:
+    def batch(
+        self, primary_term: int, operation: str, *, has_new_ids: bool = False, checked_at: int | None = None
+    ) -> WriteBatch:
         """Build the `WriteBatch` for the shard. ``operation`` is the request id, needed if the write may be retried."""
         writes = self.writes
         return WriteBatch(
@@ -63,6 +65,7 @@ class ShardBatch:
             expected=writes.expected,
             operation=operation,
             has_new_ids=has_new_ids,
+            checked_at=checked_at,
         )
 
 
@@ -94,15 +97,17 @@ def split_by_shard(writes: RowWrites) -> list[ShardBatch]:
     if count == 1:
         return [ShardBatch(int(writes.shards[0]), None, writes)]
     shards = np.asarray(writes.shards, dtype=np.int64)
-    if (shards[0] == shards).all():
-        positions = np.arange(count)
+    lowest = shards.min()
+    spread = shards.max() - lowest
+    if not spread:
+        if count <= limits.WRITE_BATCH_ROWS:
+            return [ShardBatch(int(lowest), None, writes)]
         return [
-            _take_shard_batch(
-                writes, int(shards[0]), positions[start : start + limits.WRITE_BATCH_ROWS], total_rows=count
-            )
+            _take_shard_batch(writes, int(lowest), np.arange(start, min(count, start + limits.WRITE_BATCH_ROWS)))
             for start in range(0, count, limits.WRITE_BATCH_ROWS)
         ]
-    order = np.argsort(shards, kind="stable")
+    # NumPy sorts 16-bit numbers by radix, which is five times as fast.
+    order = ((shards - lowest).astype(np.uint16) if spread < 2**16 else shards).argsort(kind="stable")
     bounds: np.ndarray[Any, Any] = np.flatnonzero(np.diff(shards[order])) + 1
     starts = [0, *bounds.tolist(), count]
     ordered = _reorder_for_slicing(writes, order, smallest=min(map(sub, starts[1:], starts)))
@@ -113,7 +118,7 @@ def split_by_shard(writes: RowWrites) -> list[ShardBatch]:
             positions = order[start:stop]
             shard = int(shards[positions[0]])
             if ordered is None:
-                shard_batches.append(_take_shard_batch(writes, shard, positions, total_rows=0))
+                shard_batches.append(_take_shard_batch(writes, shard, positions))
             else:
                 ids, rows = ordered
                 shard_batches.append(
@@ -135,16 +140,14 @@ def _reorder_for_slicing(
     if writes.rows is None or smallest * _SLICE_RATIO_MAX < len(order):
         return None
     ids = writes.ids
-    if isinstance(ids, IdArray):
+    if isinstance(ids, IdArray) and smallest >= limits.WRITE_ARRAY_INSERTS_ROWS:
         # This computes the hashes once for all ids. Each slice carries its own share of them.
         assert len(ids.hashes) == len(order)
     return ids_at(ids, order), writes.rows.take(pa.array(order))
 
 
-def _take_shard_batch(writes: RowWrites, shard: int, positions: np.ndarray[Any, Any], *, total_rows: int) -> ShardBatch:
-    """Build a shard's batch by copying the rows at ``positions``, or reuse ``writes`` if they number ``total_rows``."""
-    if total_rows == len(positions):
-        return ShardBatch(shard, None, writes)
+def _take_shard_batch(writes: RowWrites, shard: int, positions: np.ndarray[Any, Any]) -> ShardBatch:
+    """Build a shard's batch by copying the rows at ``positions``."""
     assert not isinstance(writes.rows, TupleRow), "a single row is not split"
     rows = None if writes.rows is None else writes.rows.take(pa.array(positions))
     return _make_shard_batch(writes, shard, positions, ids_at(writes.ids, positions), rows)
