@@ -33,7 +33,6 @@ class ColumnCache:
         self.get = self._entries.get_or_build
         self.find: Callable[[Any], Any] = self._entries.get
         self.peek: Callable[[Any], Any] = self._entries.peek
-        self.peek: Callable[[Any], Any] = self._entries.peek
         self.remove: Callable[[Any], None] = self._entries.remove
         #: The keys of entries that hold the memory of an evicted unpacked chunk, until the next chunk is unpacked.
         self.released: list[object] = []

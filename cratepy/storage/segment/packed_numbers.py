@@ -147,7 +147,7 @@ def pack_runs(values: np.ndarray, starts: np.ndarray, zstd: pa.Codec) -> Runs:
 
 def _spread(starts: np.ndarray, lengths: np.ndarray) -> np.ndarray:
     """Return evenly spread positions in each of the ranges, none of which is empty (ranges × samples)."""
-    places = 2 * np.arange(_RUN_SAMPLE_VALUES) + 1
+    places: np.ndarray = 2 * np.arange(_RUN_SAMPLE_VALUES) + 1
     spread: np.ndarray = starts[:, None] + lengths[:, None] * places // (2 * _RUN_SAMPLE_VALUES)
     return spread
 
@@ -156,7 +156,7 @@ def _divide_runs(steps: np.ndarray, starts: np.ndarray, lengths: np.ndarray) -> 
     """Divide each run in place by a common factor, such as the page size of a memory gauge. Return the factors."""
     factors: np.ndarray = np.ones(len(starts), np.int64)
     changed = np.flatnonzero(steps)
-    firsts = changed.searchsorted(starts)
+    firsts = np.asarray(changed.searchsorted(starts))
     counts = np.diff(firsts, append=len(changed))
     runs = np.flatnonzero(counts > 1)
     # The divisor of the smallest int64 is negative.
@@ -164,7 +164,7 @@ def _divide_runs(steps: np.ndarray, starts: np.ndarray, lengths: np.ndarray) -> 
     runs = np.flatnonzero(factors > 1)
     if len(runs):
         rows = changed[np.repeat(factors > 1, counts)]
-        run_of_row = np.repeat(runs, counts[runs])
+        run_of_row: np.ndarray = np.repeat(runs, counts[runs])
         factors[run_of_row[steps[rows] % factors[run_of_row] != 0]] = 1
         steps[rows] //= factors[run_of_row]
     return factors
@@ -172,13 +172,14 @@ def _divide_runs(steps: np.ndarray, starts: np.ndarray, lengths: np.ndarray) -> 
 
 def pack_floats(values: np.ndarray, starts: np.ndarray, zstd: pa.Codec) -> Decimals:
     """Pack float32 or float64 values in runs that begin at the ascending positions ``starts``; the first is 0."""
-    bits, lengths = values.view(f"i{values.itemsize}"), np.diff(starts, append=len(values))
+    bits: np.ndarray = values.view(f"i{values.itemsize}")
+    lengths = np.diff(starts, append=len(values))
     with np.errstate(all="ignore"):
         exponents = _choose_exponents(values, starts)
         scaled = np.rint(values * np.repeat(_POWERS[exponents], lengths))
         integers, fits = scaled.astype(np.int64), np.abs(scaled) < 2.0**62
     if (exponents == _BITS).any():
-        is_bits = np.repeat(exponents == _BITS, lengths)
+        is_bits: np.ndarray = np.repeat(exponents == _BITS, lengths)
         integers, fits = np.where(is_bits, bits, integers), fits | is_bits
     if not fits.all():
         # NaN and the like repeat the integer before them, so that they do not disturb the differences.
@@ -196,12 +197,12 @@ def pack_floats(values: np.ndarray, starts: np.ndarray, zstd: pa.Codec) -> Decim
 
 def _choose_exponents(values: np.ndarray, starts: np.ndarray) -> np.ndarray:
     """Return the exponent with which each run is estimated to be smallest, from a sample of its changes."""
-    bits = values.view(f"i{values.itemsize}")
+    bits: np.ndarray = values.view(f"i{values.itemsize}")
     is_new: np.ndarray = np.empty(len(values), bool)
     np.not_equal(bits[1:], bits[:-1], out=is_new[1:])
     is_new[starts] = True
     changed = np.flatnonzero(is_new)
-    firsts = changed.searchsorted(starts)
+    firsts = np.asarray(changed.searchsorted(starts))
     sample = values[changed[_spread(firsts, np.diff(firsts, append=len(changed)))]]
     needed = _find_exponents(sample.ravel()).reshape(sample.shape)
     needed.sort(axis=1)
@@ -273,7 +274,7 @@ def _join_planes(planes: list[np.ndarray]) -> np.ndarray:
     while len(planes) > 1:
         wider, joined = f"u{2 * planes[0].itemsize}", []
         for low, high in zip(planes[::2], planes[1::2], strict=False):
-            both = high.astype(wider)
+            both: np.ndarray = high.astype(wider)
             both <<= 8 * low.itemsize
             both |= low
             joined.append(both)
@@ -297,10 +298,10 @@ def _unpack_runs(packed: Runs) -> tuple[np.ndarray, np.ndarray]:
 
 def _float_bits(integers: np.ndarray, exponents: np.ndarray, lengths: np.ndarray, width: int) -> np.ndarray:
     """Return the bits of the floats before their corrections. IEEE 754 makes them the same on every machine."""
-    floats = integers.astype(np.float64)
+    floats: np.ndarray = integers.astype(np.float64)
     if exponents.any():
         floats /= np.repeat(_POWERS[exponents], lengths)
-    bits = floats.astype(f"f{width}", copy=False).view(f"i{width}")
+    bits: np.ndarray = floats.astype(f"f{width}", copy=False).view(f"i{width}")
     if (exponents == _BITS).any():
         np.copyto(bits, integers, casting="unsafe", where=np.repeat(exponents == _BITS, lengths))
     return bits

@@ -128,7 +128,7 @@ def find_series(keys: Iterable[pa.Array]) -> np.ndarray | None:
         if len(values) < 2 or not (is_fixed_width(values.type) or values.type in (pa.string(), pa.bool_())):
             break
         differs = pc.not_equal(values.slice(1), values.slice(0, len(values) - 1))
-        changes = np.flatnonzero(differs.fill_null(False).to_numpy(zero_copy_only=False)) + 1
+        changes: np.ndarray = np.flatnonzero(differs.fill_null(False).to_numpy(zero_copy_only=False)) + 1
         if len(changes) * _SERIES_ROWS_MIN > len(values):
             break
         starts = np.union1d([0] if starts is None else starts, changes)
@@ -224,7 +224,7 @@ class _Packer:
         """
         chunk, indices = self._chunk, self._present(indices)
         if values.type == pa.string():
-            changes = np.flatnonzero(indices[1:] != indices[:-1]) + 1
+            changes: np.ndarray = np.flatnonzero(indices[1:] != indices[:-1]) + 1
             firsts: np.ndarray = np.full(chunk.count, len(indices))
             np.minimum.at(firsts, indices[changes], changes)
             firsts[indices[0]] = 0
@@ -326,7 +326,7 @@ def is_packed(chunk: ColumnChunk, stored: bytes) -> bool:
 def read_sections(stored: pa.Buffer) -> list[Section] | None:
     """Return the sections of a packed chunk without copying their contents, or None for a single zstd frame."""
     view = memoryview(stored).cast("B")
-    return None if view[: len(_ZSTD_MAGIC)] == _ZSTD_MAGIC else _decode_sections(view)
+    return None if bytes(view[: len(_ZSTD_MAGIC)]) == _ZSTD_MAGIC else _decode_sections(view)
 
 
 def unpack_sections(sections: Sequence[Section]) -> pa.Buffer:
