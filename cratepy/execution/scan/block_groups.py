@@ -41,6 +41,7 @@ from cratepy.model.plan.relations import Aggregation, ExchangeInput, Filter, Rel
 from cratepy.model.plan.walk import expression_key, substitute
 from cratepy.model.settings.access_paths import Declined, pays
 from cratepy.storage.segment.dictionary_codes import Codes
+from cratepy.storage.segment.runs import find_run
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import BIGINT, DataType, TypeKind
 
@@ -74,10 +75,19 @@ def find_obstacle(step: Aggregation, blocks: Sequence[BlockRows]) -> str:
         return "a key is neither a stored column nor a time bucket of one length"
     if not all(is_plain_aggregate(one) and _has_column_arguments(one) for one in _list_aggregates(step)):
         return "an aggregate is not the count, min, max, sum or avg of a column"
-    # Reading some rows of a block may decode all of them.
-    rows = sum([max(block.block.row_count, _BLOCK_COST_ROWS) for block in blocks])
+    rows = sum([max(_weigh_rows(block), _BLOCK_COST_ROWS) for block in blocks])
     is_small = rows * (len(step.keys) + len(step.aggregates)) <= limits.BLOCK_GROUPS_VALUES_MAX
     return "" if is_small else "the scan is too large to be grouped on one thread"
+
+
+def _weigh_rows(block: BlockRows) -> int:
+    """Return the rows that grouping a block counts as.
+
+    Reading some rows of a block may decode all of them. A range of time takes some from every block of a sorted run,
+    and the engine would decode those too.
+    """
+    run = find_run(block.block.live.segment.runs, block.block.index)
+    return block.row_count if run.sorted_by and len(run.blocks) > 1 else block.block.row_count
 
 
 def group_blocks(step: Aggregation, blocks: Sequence[BlockRows]) -> pa.RecordBatch | None:

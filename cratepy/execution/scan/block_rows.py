@@ -19,6 +19,7 @@ from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.column_cache import VIEW_BYTES
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
+from cratepy.storage.segment.runs import find_run
 from cratepy.storage.shard import Shard
 from cratepy.storage.text.matches import Matches
 from cratepy.types.arrow import arrow_schema, from_arrow, to_arrow
@@ -124,6 +125,14 @@ class BlockRows(msgspec.Struct, frozen=True):
     def statistics(self, source: str) -> ColumnChunk | None:
         """Return the block's metadata (min, max, NULL count) for a column, or None if it is not stored."""
         return self.block.chunk_metadata(source)
+
+    def count_overlapping(self, source: str) -> int:
+        """Return how many blocks share this block's range of a column because they are sorted together, at least 1.
+
+        The time of a series is such a column. In the order of writing, its range would be that many times narrower.
+        """
+        run = find_run(self.block.live.segment.runs, self.block.index)
+        return len(run.blocks) if source in run.sorted_by[1:] else 1
 
     def may_match(self, wanted: ColumnRange) -> bool:
         """Return False if the block's statistics prove that no row is in the range."""

@@ -18,7 +18,7 @@ from cratepy import limits
 from cratepy.execution.batches import distinct_values
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.model.plan.expressions import Column, SortKey
-from cratepy.storage.operations import Bounds
+from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.column_cache import take_rows
 from cratepy.storage.segment.encoding import ColumnChunk
@@ -86,6 +86,22 @@ class Cutoff:
         # Equal ranks may stand for different values: for large integers, and for 0.0 and -0.0.
         return abs(bound) < _EXACT_RANK_MAX and (bound != 0 or self._key.expression.type.kind not in FLOAT_KINDS)
 
+    def find_bounds(self, block: BlockRows) -> ColumnRange | None:
+        """Return a range with all needed rows of a block that overlaps others of its run, if one is known yet.
+
+        Testing the range costs far less than ranking the rows.
+        """
+        kind, chunk = self._key.expression.type, block.statistics(self._source)
+        is_exact = (kind.is_integer or kind.is_timestamp) and abs(self._rank) < _EXACT_RANK_MAX
+        if not is_exact or chunk is None or chunk.null_count or self.count_overlapping(block) == 1:
+            return None
+        low, high = (-int(self._rank), None) if self._key.is_descending else (None, int(self._rank))
+        return ColumnRange(self._source, low, high, is_null=False)
+
+    def count_overlapping(self, block: BlockRows) -> int:
+        """Return the number of blocks that the bounds of the sorted column cannot tell from this one, itself included."""
+        return block.count_overlapping(self._source)
+
     def add(self, block: BlockRows) -> RankedRows:
         """Tighten the cutoff with the block's rows, and return those that do not sort after it, with their ranks."""
         ranks = _rank_rows(block, self._source, self._key)
@@ -130,15 +146,22 @@ class GroupCutoffs:
         return _best_rank(block.statistics(self._source), self._key)
 
     def is_promising(self, blocks: Sequence[BlockRows]) -> bool:
-        """Return True if some block lies wholly behind the first one, and the groups of the largest can be listed."""
+        """Return True if the groups of the largest block can be listed, and the search can leave out most rows.
+
+        That is so if some block lies wholly behind the first one, or if the blocks hold long series.
+        """
         reverse = SortKey(self._key.expression, not self._key.is_descending)
         worst = -_best_rank(blocks[0].statistics(self._source), reverse)
         largest = max(blocks, key=lambda block: block.row_count).block
-        return any(self.rank_block(one) > worst for one in blocks) and self._list_groups(largest) is not None
+        is_selective = any(self.rank_block(one) > worst or self.count_overlapping(one) > 1 for one in blocks)
+        return is_selective and self._list_groups(largest) is not None
 
     def excludes_all(self, bound: float) -> bool:
         """Return False: the search cannot stop early, because any remaining block may hold a new group."""
         return False
+
+    def count_overlapping(self, block: BlockRows) -> int:
+        return block.count_overlapping(self._source)
 
     def excludes_groups(self, block: LiveBlock, bound: float) -> bool:
         """Return True if every group in the block already has a row that ranks better than ``bound``."""

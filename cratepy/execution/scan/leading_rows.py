@@ -30,7 +30,7 @@ from cratepy.execution.engine.direct_kernels import evaluate_with_kernels
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.cutoffs import SAMPLE_BLOCKS_MAX, Cutoff, GroupCutoffs, can_rank_blocks, has_bounds
-from cratepy.execution.scan.row_selection import RowSelection, plan_row_selection
+from cratepy.execution.scan.row_selection import NO_CONDITIONS, RowSelection, plan_row_selection
 from cratepy.functions.can_raise import may_fail
 from cratepy.functions.evaluate import limit_end
 from cratepy.functions.time_buckets import as_time_bucket
@@ -43,7 +43,7 @@ from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import from_numpy, view_numbers
 
-#: The search reads about one full block of each shard that it visits, and this many more. If the bounds have not ruled
+#: The search reads about one block or run of each shard that it visits, and this many more. If the bounds have not ruled
 #: out the other blocks by then, the column does not follow the order of writing, and the engine's threads are faster.
 _SPARE_BLOCKS: Final = 4
 
@@ -210,12 +210,23 @@ class _Search:
             elif rows_left <= 0:
                 found[index, first], self.has_applied_filter = (block, None), False
             else:
-                if self._selection is not None:
-                    rows_left -= self._selection.cost_rows(block)
-                    block = self._selection.select(block)
-                rows_left -= block.row_count
+                block, cost = self._select(block, cutoff)
+                rows_left -= cost
                 found[index, first] = cutoff.add(block) if block.row_count else (block, None)
         return {place: block if ranks is None else cutoff.trim(block, ranks) for place, (block, ranks) in found.items()}
+
+    def _select(self, block: BlockRows, cutoff: Cutoff | GroupCutoffs) -> tuple[BlockRows, int]:
+        """Return the rows of a block that have to be ranked, and the cost of finding and ranking them, in rows.
+
+        The blocks of a sorted run all have to be visited, so together they count as one.
+        """
+        selection, overlapping = self._selection, cutoff.count_overlapping(block)
+        if isinstance(cutoff, Cutoff) and overlapping > 1 and (bounds := cutoff.find_bounds(block)):
+            selection = (selection or NO_CONDITIONS).restrict(bounds)
+        cost = 0 if selection is None else selection.cost_rows(block) // overlapping
+        block = block if selection is None else selection.select(block)
+        is_cached = isinstance(cutoff, GroupCutoffs) and block.positions is None
+        return block, cost + block.row_count // (overlapping if is_cached else 1)
 
     def _prepare(self, cutoff: Cutoff | GroupCutoffs, blocks: Sequence[BlockRows]) -> Declined | None:
         """Plan the filter before the first of the blocks is read. Return a reason if the search should be given up."""

@@ -14,6 +14,7 @@ conditions that are left may still be tested on dictionaries (:mod:`dictionary_f
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import compress
 from typing import Any, Final
 
@@ -43,6 +44,8 @@ _CODES_PER_NUMBER: Final = 16
 _COMPARED_VALUES_MAX: Final = 16
 #: Up to this many rows are tested however many pass. That covers the blocks at both ends of a time range.
 _ALWAYS_TESTED_ROWS: Final = 12 * limits.SEGMENT_BLOCK_ROWS
+#: Up to this many blocks of a sorted run count as one, because that many times fewer of their rows pass.
+_RUN_BLOCKS_MAX: Final = 16
 #: After this many rows, those that have passed are taken to predict the total.
 _SAMPLE_ROWS: Final = 2 * limits.SEGMENT_BLOCK_ROWS
 
@@ -67,7 +70,8 @@ class RowSelection:
         """
         undecided = list(map(self._undecided_ranges, blocks))
         total = row_count(list(compress(blocks, undecided)))
-        if total > limits.ROW_SELECTION_ROWS_MAX * (_CODES_PER_NUMBER if self.uses_codes else 1):
+        cost = sum([_weigh_rows(block, ranges[0]) for block, ranges in zip(blocks, undecided, strict=True) if ranges])
+        if cost > limits.ROW_SELECTION_ROWS_MAX * (_CODES_PER_NUMBER if self.uses_codes else 1):
             return None
         found, kept, tested, passed = [], 0, 0, 0
         for block, ranges in zip(blocks, undecided, strict=True):
@@ -77,7 +81,7 @@ class RowSelection:
             kept += count
             if limit is not None and kept >= limit:
                 break
-            if ranges and total > _ALWAYS_TESTED_ROWS:
+            if ranges and cost > _ALWAYS_TESTED_ROWS:
                 tested, passed = tested + block.row_count, passed + count
                 expected = passed if tested < _SAMPLE_ROWS else max(passed, passed * total // (2 * tested))
                 if expected > limits.SMALL_FRAGMENT_ROWS_MAX:
@@ -87,6 +91,16 @@ class RowSelection:
     def select(self, block: BlockRows) -> BlockRows:
         """Return the rows of one block that are in all ranges."""
         return self._select(block, self._undecided_ranges(block))
+
+    def restrict(self, bounds: ColumnRange) -> RowSelection:
+        """Return a selection that also keeps a column of integers or times within the bounds."""
+        for index, own in enumerate(self.ranges):
+            if own.source == bounds.source and not own.values:
+                lows: list[Any] = [one for one in (own.minimum, bounds.minimum) if one is not None]
+                highs: list[Any] = [one for one in (own.maximum, bounds.maximum) if one is not None]
+                both = ColumnRange(own.source, max(lows, default=None), min(highs, default=None), is_null=False)
+                return replace(self, ranges=[*self.ranges[:index], both, *self.ranges[index + 1 :]])
+        return replace(self, ranges=[*self.ranges, bounds] if self.uses_codes else [bounds, *self.ranges])
 
     def cost_rows(self, block: BlockRows) -> int:
         """Return the cost of :meth:`select` as a number of rows whose values are compared."""
@@ -102,12 +116,17 @@ class RowSelection:
             is_listed = positions is None and _is_text(wanted) and _has_dictionary(block.block, wanted.source)
             if is_listed:
                 positions = find_in_postings(block.block, wanted.source, wanted.values, at_once=self.builds_postings)
+            elif positions is None and (positions := _find_in_series(block, wanted)) is not None:
+                is_listed = True
             if positions is None or not is_listed:
                 flags = (_test_strings if _is_text(wanted) else _test_numbers)(block.block, positions, wanted)
                 positions = flags.nonzero()[0] if positions is None else positions[flags]
             if not len(positions):
                 break
         return block if positions is None else block.with_positions(positions)
+
+
+NO_CONDITIONS: Final = RowSelection((), None, uses_codes=False, builds_postings=False)
 
 
 def select_rows(scan: BlockScan) -> Sequence[BlockRows] | Declined | None:
@@ -185,6 +204,38 @@ def _undecided(block: BlockRows, wanted: ColumnRange) -> ColumnRange | None:
     low = None if wanted.minimum is None or wanted.minimum <= chunk.minimum else wanted.minimum
     high = None if wanted.maximum is None or wanted.maximum >= chunk.maximum else wanted.maximum  # type: ignore[operator]
     return None if low is None and high is None else ColumnRange(wanted.source, low, high, is_null=False)
+
+
+def _weigh_rows(block: BlockRows, wanted: ColumnRange) -> int:
+    """Return the rows that testing a block counts as. A range of time cuts through all blocks of a sorted run."""
+    return block.row_count // min(block.count_overlapping(wanted.source), _RUN_BLOCKS_MAX)
+
+
+def _find_in_series(block: BlockRows, wanted: ColumnRange) -> np.ndarray | None:
+    """Return the positions of the block's rows whose time is in the range, if it is sorted by series and that time.
+
+    Every query for a range of time tests all such blocks of a run, so their times are cached as narrow offsets.
+    """
+    chunk: Any = None if wanted.values else block.statistics(wanted.source)
+    if chunk is None or chunk.null_count or block.count_overlapping(wanted.source) == 1:
+        return None
+    low: Any = chunk.minimum if wanted.minimum is None else wanted.minimum
+    high: Any = chunk.maximum if wanted.maximum is None else wanted.maximum
+    if {type(low), type(high), type(chunk.minimum)} != {int} or chunk.maximum - chunk.minimum >= 2**32:
+        return None
+    low, high = max(low, chunk.minimum) - chunk.minimum, min(high, chunk.maximum) - chunk.minimum
+    if low > high:
+        return np.empty(0, np.intp)
+
+    def make() -> tuple[np.ndarray, int]:
+        times = block.block.numbers(wanted.source, None)[0].astype(np.int64, copy=False)
+        made = (times - chunk.minimum).astype(np.min_scalar_type(chunk.maximum - chunk.minimum))
+        return made, made.nbytes
+
+    offsets = block.block.compute_cached(wanted.source, "offsets", make)
+    # An offset below ``low`` wraps around to a large number.
+    found: np.ndarray = ((offsets - offsets.dtype.type(low) if low else offsets) <= high - low).nonzero()[0]
+    return found
 
 
 def _test_numbers(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnRange) -> np.ndarray:

@@ -7,6 +7,7 @@ after all rows of the runs before it. Within a run, the rows are sorted by a key
 
 from __future__ import annotations
 
+import bisect
 from collections.abc import Sequence
 
 import msgspec
@@ -48,3 +49,8 @@ def locate_runs(stored: Sequence[RunMeta], blocks: int) -> tuple[Run, ...]:
         first += meta.blocks
     assert first == blocks
     return tuple(runs)
+
+
+def find_run(runs: Sequence[Run], block: int) -> Run:
+    """Return the run that holds the block with this index."""
+    return runs[bisect.bisect_right(runs, block, key=lambda run: run.blocks.start) - 1]
