@@ -41,7 +41,6 @@ from cratepy.model.plan.relations import Aggregation, ExchangeInput, Filter, Rel
 from cratepy.model.plan.walk import expression_key, substitute
 from cratepy.model.settings.access_paths import Declined, pays
 from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.runs import find_run
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import BIGINT, DataType, TypeKind
 
@@ -86,8 +85,7 @@ def _weigh_rows(block: BlockRows) -> int:
     Reading some rows of a block may decode all of them. A range of time takes some from every block of a sorted run,
     and the engine would decode those too.
     """
-    run = find_run(block.block.live.segment.runs, block.block.index)
-    return block.row_count if run.sorted_by and len(run.blocks) > 1 else block.block.row_count
+    return block.block.row_count if block.block.long_run is None else block.row_count
 
 
 def group_blocks(step: Aggregation, blocks: Sequence[BlockRows]) -> pa.RecordBatch | None:

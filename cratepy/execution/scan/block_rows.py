@@ -19,7 +19,6 @@ from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.column_cache import VIEW_BYTES
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
-from cratepy.storage.segment.runs import find_run
 from cratepy.storage.shard import Shard
 from cratepy.storage.text.matches import Matches
 from cratepy.types.arrow import arrow_schema, from_arrow, to_arrow
@@ -131,11 +130,13 @@ class BlockRows(msgspec.Struct, frozen=True):
 
         The time of a series is such a column. In the order of writing, its range would be that many times narrower.
         """
-        run = find_run(self.block.live.segment.runs, self.block.index)
-        return len(run.blocks) if source in run.sorted_by[1:] else 1
+        run = self.block.long_run
+        return len(run.blocks) if run is not None and source in run.sorted_by[1:] else 1
 
     def may_match(self, wanted: ColumnRange) -> bool:
         """Return False if the block's statistics prove that no row is in the range."""
+        if self.block.time_slice is not None:
+            return self.block.time_slice.may_match(wanted)
         return self.block.live.segment.may_match(self.block.index, (wanted,), self.block.layout)
 
 

@@ -10,9 +10,20 @@ import msgspec
 from cratepy.execution.scan.block_rows import BlockRows, list_block_rows
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.relations import Apply, RecursiveQuery, Relation, Scan, SetOperation, children, output_columns
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Apply,
+    RecursiveQuery,
+    Relation,
+    Scan,
+    SetOperation,
+    children,
+    output_columns,
+)
 from cratepy.model.plan.walk import map_relations, operators, referenced_column_ids
+from cratepy.model.settings.access_paths import AccessPath, is_forced, may_try
 from cratepy.storage.operations import ColumnRange
+from cratepy.storage.read.time_slices import TimeSlicer
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import TEXT
 
@@ -47,6 +58,8 @@ class BlockScan:
         self.kept: Sequence[BlockRows] | None = None
         #: The blocks that the ranges do not rule out, by the index of their shard.
         self.listed: dict[int, list[BlockRows]] = {}
+        #: The column whose first time buckets are searched for, if there is one.
+        self.searched_source: str | None = None
         self._schema = arrow_schema(output_columns(plan))
 
     def list_blocks(self) -> Sequence[BlockRows]:
@@ -58,8 +71,26 @@ class BlockScan:
     def list_shard(self, index: int) -> list[BlockRows]:
         """Return the blocks of one shard that the ranges do not rule out. Raise StaleRouting after a widening."""
         if index not in self.listed:
-            self.listed[index] = list_block_rows(self.plan, [self.shards[index]], self.ranges, self._schema)
+            listed = list_block_rows(self.plan, [self.shards[index]], self.ranges, self._schema)
+            self.listed[index] = self._slice_by_time(listed) if len(listed) > 1 else listed
         return self.listed[index]
+
+    def _slice_by_time(self, listed: list[BlockRows]) -> list[BlockRows]:
+        """Replace sorted runs by their time slices, if an aggregation needs only a part of their time.
+
+        Any other statement may need just a few rows, which the blocks of a run give more cheaply.
+        """
+        if not (self.ranges or self.searched_source) or not any(isinstance(one, Aggregation) for one in self.parents):
+            return listed
+        columns, context = self.plan.columns, self.context
+        if not may_try(AccessPath.BLOCK_STATISTICS, context):
+            return listed
+        slicer = TimeSlicer(
+            [column.source for column in columns], self.ranges, self.searched_source, at_once=is_forced(context)
+        )
+        if (blocks := slicer.replace_runs([one.block for one in listed])) is None:
+            return listed
+        return [BlockRows(block, columns, self._schema, number) for number, block in enumerate(blocks)]
 
 
 def _list_parents(scan: Scan, fragment: Relation) -> list[Relation]:

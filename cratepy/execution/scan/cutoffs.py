@@ -64,7 +64,7 @@ class Cutoff:
     def __init__(
         self, source: str, key: SortKey, count: int, *, keeps_ties: bool = True, find_buckets: FindBuckets | None = None
     ) -> None:
-        self._source, self._key, self._count = source, key, count
+        self.source, self._key, self._count = source, key, count
         self._keeps_ties, self._find_buckets, self._samples_left = keeps_ties, find_buckets, SAMPLE_BLOCKS_MAX
         #: The best ranks so far: those of the first rows, or one for each of the first buckets.
         self._best: np.ndarray = np.empty(0)
@@ -73,11 +73,11 @@ class Cutoff:
     def rank_shard(self, shard: Shard) -> float:
         """Return a lower bound on the rank of the rows that a scan of the shard sees."""
         shard.prepare_for_search()
-        return _best_rank(shard.bounds(self._source), self._key)
+        return _best_rank(shard.bounds(self.source), self._key)
 
     def rank_block(self, block: BlockRows) -> float:
         """Return a lower bound on the rank of the block's rows."""
-        return _best_rank(block.statistics(self._source), self._key)
+        return _best_rank(block.statistics(self.source), self._key)
 
     def excludes_all(self, bound: float) -> bool:
         """Return True if no row is needed whose rank is at least ``bound``, so that the search can stop."""
@@ -91,20 +91,20 @@ class Cutoff:
 
         Testing the range costs far less than ranking the rows.
         """
-        kind, chunk = self._key.expression.type, block.statistics(self._source)
+        kind, chunk = self._key.expression.type, block.statistics(self.source)
         is_exact = (kind.is_integer or kind.is_timestamp) and abs(self._rank) < _EXACT_RANK_MAX
         if not is_exact or chunk is None or chunk.null_count or self.count_overlapping(block) == 1:
             return None
         low, high = (-int(self._rank), None) if self._key.is_descending else (None, int(self._rank))
-        return ColumnRange(self._source, low, high, is_null=False)
+        return ColumnRange(self.source, low, high, is_null=False)
 
     def count_overlapping(self, block: BlockRows) -> int:
-        """Return the number of blocks that the bounds of the sorted column cannot tell from this one, itself included."""
-        return block.count_overlapping(self._source)
+        """Return how many blocks the bounds of the sorted column cannot tell from this one, itself included."""
+        return block.count_overlapping(self.source)
 
     def add(self, block: BlockRows) -> RankedRows:
         """Tighten the cutoff with the block's rows, and return those that do not sort after it, with their ranks."""
-        ranks = _rank_rows(block, self._source, self._key)
+        ranks = _rank_rows(block, self.source, self._key)
         if self._find_buckets is None:
             self._count_rows(ranks)
         elif self._samples_left:
@@ -135,7 +135,7 @@ class GroupCutoffs:
     """The rank of the first row that was found so far in each group. It is used like a :class:`Cutoff`."""
 
     def __init__(self, source: str, key: SortKey, groups: Sequence[str]) -> None:
-        self._source, self._key, self._groups = source, key, tuple(groups)
+        self.source, self._key, self._groups = source, key, tuple(groups)
         self._ranks: dict[Any, float] = {}
 
     def rank_shard(self, shard: Shard) -> float:
@@ -143,7 +143,7 @@ class GroupCutoffs:
         return -math.inf  # Any shard may hold a group that the others lack.
 
     def rank_block(self, block: BlockRows) -> float:
-        return _best_rank(block.statistics(self._source), self._key)
+        return _best_rank(block.statistics(self.source), self._key)
 
     def is_promising(self, blocks: Sequence[BlockRows]) -> bool:
         """Return True if the groups of the largest block can be listed, and the search can leave out most rows.
@@ -151,7 +151,7 @@ class GroupCutoffs:
         That is so if some block lies wholly behind the first one, or if the blocks hold long series.
         """
         reverse = SortKey(self._key.expression, not self._key.is_descending)
-        worst = -_best_rank(blocks[0].statistics(self._source), reverse)
+        worst = -_best_rank(blocks[0].statistics(self.source), reverse)
         largest = max(blocks, key=lambda block: block.row_count).block
         is_selective = any(self.rank_block(one) > worst or self.count_overlapping(one) > 1 for one in blocks)
         return is_selective and self._list_groups(largest) is not None
@@ -161,7 +161,7 @@ class GroupCutoffs:
         return False
 
     def count_overlapping(self, block: BlockRows) -> int:
-        return block.count_overlapping(self._source)
+        return block.count_overlapping(self.source)
 
     def excludes_groups(self, block: LiveBlock, bound: float) -> bool:
         """Return True if every group in the block already has a row that ranks better than ``bound``."""
@@ -178,9 +178,9 @@ class GroupCutoffs:
         if block.positions is None:
             name = f"leaders {self._groups} {self._key.is_descending} {self._key.nulls_first}"
             block = block.with_positions(
-                block.block.compute_cached(self._source, name, lambda: self._find_leaders(block, *groups))
+                block.block.compute_cached(self.source, name, lambda: self._find_leaders(block, *groups))
             )
-        numbers, ranks = groups[0].take(block.positions), _rank_rows(block, self._source, self._key)
+        numbers, ranks = groups[0].take(block.positions), _rank_rows(block, self.source, self._key)
         cutoffs = self._cutoffs_of(groups[1])
         np.fmin.at(cutoffs, numbers, ranks)
         self._ranks.update(zip(groups[1], cutoffs.tolist(), strict=True))
@@ -201,7 +201,7 @@ class GroupCutoffs:
 
         Also return the size in bytes of their cache entry.
         """
-        ranks, best = _rank_rows(block, self._source, self._key), np.full(len(values), math.inf)
+        ranks, best = _rank_rows(block, self.source, self._key), np.full(len(values), math.inf)
         np.fmin.at(best, numbers, ranks)
         positions = np.flatnonzero(~(ranks > best.take(numbers)))
         return positions, positions.nbytes + _GROUP_BYTES

@@ -43,11 +43,12 @@ from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import from_numpy, view_numbers
 
-#: The search reads about one block or run of each shard that it visits, and this many more. If the bounds have not ruled
-#: out the other blocks by then, the column does not follow the order of writing, and the engine's threads are faster.
+#: The search reads about one block or run of each shard that it visits, and this many more. If the bounds have not
+#: ruled out the other blocks by then, the column does not follow the order of writing, and the engine's threads are
+#: faster.
 _SPARE_BLOCKS: Final = 4
 
-#: The rows that a search keeps, by the index of their shard and the first row of their block.
+#: The rows that a search keeps, by the index of their shard and the number of their block.
 _Found = dict[tuple[int, int], BlockRows]
 
 
@@ -75,6 +76,8 @@ def select_leading_rows(scan: BlockScan) -> list[BlockRows] | Declined | None:
     cutoffs = [cutoff for demand in demands if (cutoff := _create_cutoff(demand, sources))]
     if len(cutoffs) < len(demands):
         return Declined("blocks can be ranked only by a column of numbers or times")
+    if demands[0].bucket is not None:
+        scan.searched_source = cutoffs[0].source
     search, kept = _Search(scan), _Found()
     for cutoff in cutoffs:
         found = search.run(cutoff, _SPARE_BLOCKS if demands[0].bucket is None else SAMPLE_BLOCKS_MAX)
@@ -194,25 +197,25 @@ class _Search:
         """
         scan, rows_left = self._scan, spare_blocks * limits.SEGMENT_BLOCK_ROWS
         found: dict[tuple[int, int], tuple[BlockRows, np.ndarray | None]] = {}
-        # A heap of (best rank, shard index, first row, block). A shard whose blocks are not listed yet has no block.
+        # A heap of (best rank, shard index, block number, block). A shard whose blocks are not listed yet has no block.
         waiting: list[tuple[float, int, int, BlockRows | None]]
         waiting = sorted((cutoff.rank_shard(shard), index, -1, None) for index, shard in enumerate(scan.shards))
         while waiting and not cutoff.excludes_all(waiting[0][0]):
-            bound, index, first, block = heapq.heappop(waiting)
+            bound, index, number, block = heapq.heappop(waiting)
             if block is None:
                 rows_left += limits.SEGMENT_BLOCK_ROWS
                 for one in scan.list_shard(index):
-                    heapq.heappush(waiting, (cutoff.rank_block(one), index, one.block.first, one))
+                    heapq.heappush(waiting, (cutoff.rank_block(one), index, one.number, one))
             elif not found and (declined := self._prepare(cutoff, [block, *(one for *_, one in waiting if one)])):
                 return declined
             elif isinstance(cutoff, GroupCutoffs) and cutoff.excludes_groups(block.block, bound):
                 continue
             elif rows_left <= 0:
-                found[index, first], self.has_applied_filter = (block, None), False
+                found[index, number], self.has_applied_filter = (block, None), False
             else:
                 block, cost = self._select(block, cutoff)
                 rows_left -= cost
-                found[index, first] = cutoff.add(block) if block.row_count else (block, None)
+                found[index, number] = cutoff.add(block) if block.row_count else (block, None)
         return {place: block if ranks is None else cutoff.trim(block, ranks) for place, (block, ranks) in found.items()}
 
     def _select(self, block: BlockRows, cutoff: Cutoff | GroupCutoffs) -> tuple[BlockRows, int]:

@@ -116,8 +116,6 @@ class RowSelection:
             is_listed = positions is None and _is_text(wanted) and _has_dictionary(block.block, wanted.source)
             if is_listed:
                 positions = find_in_postings(block.block, wanted.source, wanted.values, at_once=self.builds_postings)
-            elif positions is None and (positions := _find_in_series(block, wanted)) is not None:
-                is_listed = True
             if positions is None or not is_listed:
                 flags = (_test_strings if _is_text(wanted) else _test_numbers)(block.block, positions, wanted)
                 positions = flags.nonzero()[0] if positions is None else positions[flags]
@@ -209,33 +207,6 @@ def _undecided(block: BlockRows, wanted: ColumnRange) -> ColumnRange | None:
 def _weigh_rows(block: BlockRows, wanted: ColumnRange) -> int:
     """Return the rows that testing a block counts as. A range of time cuts through all blocks of a sorted run."""
     return block.row_count // min(block.count_overlapping(wanted.source), _RUN_BLOCKS_MAX)
-
-
-def _find_in_series(block: BlockRows, wanted: ColumnRange) -> np.ndarray | None:
-    """Return the positions of the block's rows whose time is in the range, if it is sorted by series and that time.
-
-    Every query for a range of time tests all such blocks of a run, so their times are cached as narrow offsets.
-    """
-    chunk: Any = None if wanted.values else block.statistics(wanted.source)
-    if chunk is None or chunk.null_count or block.count_overlapping(wanted.source) == 1:
-        return None
-    low: Any = chunk.minimum if wanted.minimum is None else wanted.minimum
-    high: Any = chunk.maximum if wanted.maximum is None else wanted.maximum
-    if {type(low), type(high), type(chunk.minimum)} != {int} or chunk.maximum - chunk.minimum >= 2**32:
-        return None
-    low, high = max(low, chunk.minimum) - chunk.minimum, min(high, chunk.maximum) - chunk.minimum
-    if low > high:
-        return np.empty(0, np.intp)
-
-    def make() -> tuple[np.ndarray, int]:
-        times = block.block.numbers(wanted.source, None)[0].astype(np.int64, copy=False)
-        made = (times - chunk.minimum).astype(np.min_scalar_type(chunk.maximum - chunk.minimum))
-        return made, made.nbytes
-
-    offsets = block.block.compute_cached(wanted.source, "offsets", make)
-    # An offset below ``low`` wraps around to a large number.
-    found: np.ndarray = ((offsets - offsets.dtype.type(low) if low else offsets) <= high - low).nonzero()[0]
-    return found
 
 
 def _test_numbers(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnRange) -> np.ndarray:

@@ -12,7 +12,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import field
 from typing import Final, TypeVar
 
-import msgspec
 import numpy as np
 import pyarrow as pa
 from pyroaring import BitMap
@@ -21,21 +20,20 @@ from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.records import dataclass
 from cratepy.storage.buffer.write_buffer import WriteBuffer
-from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.rows.cells import CellReader, read_null
-from cratepy.storage.segment.blocks import ID, SYSTEM_TYPES, Layout
+from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.column_cache import ColumnCache
-from cratepy.storage.segment.dictionary_arrays import concatenate, listed_values
+from cratepy.storage.segment.dictionary_arrays import concatenate
 from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.encoding import ColumnChunk, encode
+from cratepy.storage.segment.encoding import ColumnChunk
+from cratepy.storage.segment.memory_blocks import encode_in_memory
 from cratepy.storage.segment.object_keys import KeyStatistics
 from cratepy.storage.segment.runs import locate_runs
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.shredding import shred
-from cratepy.storage.segment.sketches import build_sketch
-from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match, value_bounds
-from cratepy.storage.segment.stored_blocks import StoredBlock, StoredColumns
+from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match
+from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType
 
@@ -155,7 +153,7 @@ class BufferedBlock:
         for name, array in self._convert(fields, replaced[-1].end if replaced else self.first, self.end).items():
             parts[name].append(array)
         for one in fields:
-            encoded = _encode_column(one, concatenate(parts.pop(one.name)), self._cache, self.key)
+            encoded = encode_in_memory(one, concatenate(parts.pop(one.name)), self._cache, self.key)
             if self._encoded.setdefault(one.name, encoded) is encoded:
                 self.encoded_bytes += encoded.raw_bytes + _COLUMN_BYTES
                 self._reads.encoded_bytes += encoded.raw_bytes + _COLUMN_BYTES
@@ -204,20 +202,6 @@ class BufferedBlock:
             objects = arrays[base] if base in arrays else self._buffer.column(self.schema.field(base), first, end)
             arrays.update(zip((leaf.source for leaf in leaves), shred(objects, leaves), strict=True))
         return arrays
-
-
-def _encode_column(column: pa.Field, array: pa.Array, cache: ColumnCache, key: object) -> StoredBlock:
-    """Return a block in memory that stores this one column."""
-    minimum, maximum = (None, None) if column.name == ID else value_bounds(listed_values(array))
-    chunk, data = encode(array, minimum, maximum)
-    sketch = b"" if column.name in SYSTEM_TYPES else build_sketch(array, chunk, data)
-    # Readers take an immutable buffer for a mapped file, whose memory they do not count.
-    stored = pa.py_buffer(bytearray(data))
-    chunk = msgspec.structs.replace(chunk, size=len(data), checksum=checksum_of(stored), sketch=sketch)
-    columns = StoredColumns(
-        stored, pa.schema([column]), path="the write buffer", cache=cache, key=key, has_sound_texts=True
-    )
-    return StoredBlock(columns, 0, len(array), [chunk])
 
 
 class BufferedSegment:

@@ -29,8 +29,10 @@ from cratepy.storage.segment.column_cache import ColumnCache, live_rows, take_ro
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.object_keys import key_codes, key_column, key_metadata
+from cratepy.storage.segment.runs import Run, find_run
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
+from cratepy.storage.segment.time_slice import TimeSlice
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.types.casts import has_time_form, to_json_value
@@ -68,11 +70,19 @@ class LiveBlock:
     cache: ColumnCache
     #: Fails the shard copy on corruption and returns the error to raise.
     fail_as_corrupt: Callable[[SegmentDamaged], Exception]
+    #: Set if the rows are not a block of the segment. ``index`` then only names them, and ``first`` has no meaning.
+    time_slice: TimeSlice | None = None
 
     @property
-    def stored(self) -> StoredBlock | BufferedBlock:
+    def stored(self) -> StoredBlock | BufferedBlock | TimeSlice:
         """Return the segment's underlying block, which includes deleted rows."""
-        return self.live.segment.blocks[self.index]
+        return self.time_slice or self.live.segment.blocks[self.index]
+
+    @property
+    def long_run(self) -> Run | None:
+        """Return the block's run if that is sorted and has several blocks."""
+        run = find_run(self.live.segment.runs, self.index)
+        return run if run.sorted_by and len(run.blocks) > 1 and self.time_slice is None else None
 
     def column(self, source: str, positions: np.ndarray | None = None) -> pa.Array:
         """Return a column in execution representation: all live rows, or only those at ``positions``."""
@@ -86,7 +96,7 @@ class LiveBlock:
                 return self.stored.execution_column(
                     source, self.layout.type_of(source), self.stored_positions(positions)
                 )[0]
-            whole = _column(self.live, self.index, self.selection, source, self.layout, self.cache, self.first)
+            whole = _column(self, source)
         except SegmentDamaged as error:
             raise self.fail_as_corrupt(error) from error
         return whole if positions is None else take_rows(whole, positions)
@@ -265,21 +275,13 @@ def _selection(live: SearchableSegment, index: int, cache: ColumnCache) -> np.nd
     return selection
 
 
-def _column(
-    live: SearchableSegment,
-    index: int,
-    selection: np.ndarray | None,
-    source: str,
-    layout: Layout,
-    cache: ColumnCache,
-    first: int,
-) -> pa.Array:
+def _column(rows: LiveBlock, source: str) -> pa.Array:
     """Return a stored or virtual column for a block's live rows in execution representation, using the cache."""
     source = ID if source == "_uid" else source
-    block = live.segment.blocks[index]
-    count = block.row_count if selection is None else len(selection)
+    live, index, selection, layout, cache = rows.live, rows.index, rows.selection, rows.layout, rows.cache
+    block, count = rows.stored, rows.row_count
     if source == "_docid":
-        return pa.array(np.arange(first, first + count, dtype=np.int32))
+        return pa.array(np.arange(rows.first, rows.first + count, dtype=np.int32))
     if source == "_score":
         return pa.array(np.ones(count, dtype=np.float32))
     if source in ("_doc", "_raw"):
