@@ -22,26 +22,24 @@ from harness.processes import polls
 #: A server is quiet if its files keep their size for this long, and it uses less than this share of a processor.
 QUIET_S, _QUIET_SHARE = 1.0, 0.1
 _LIBC: Final = ctypes.CDLL(None)
-_HEADING: Final = ("bytes", "less empty", "unmerged", "CPU µs", "of it merge", "per second")
+_HEADING: Final = ("bytes", "less empty", "CPU µs", "per second")
 
 
 @dataclass(frozen=True, kw_only=True)
 class Cost:
     """What one sample, line or row costs, on all nodes together."""
 
-    #: The size of the files after the final merge, and with only the merges that the server has chosen itself.
+    #: The size of the files after the final merge.
     merged_bytes: float
-    unmerged_bytes: float
     #: The merged size without the files that the empty server had, which do not grow with the data.
     added_bytes: float
-    #: The processor time from the first request to the end of the final merge, and that of the final merge alone.
+    #: The processor time from the first request to the end of the final merge.
     cpu_us: float
-    merge_cpu_us: float
     #: The rate at which the requests were acknowledged.
     per_second: float
 
     def __str__(self) -> str:
-        figures = self.merged_bytes, self.added_bytes, self.unmerged_bytes, self.cpu_us, self.merge_cpu_us
+        figures = self.merged_bytes, self.added_bytes, self.cpu_us
         return "".join(f"{figure:12,.2f}" for figure in figures) + f"{self.per_second:12,.0f}"
 
 
@@ -58,14 +56,12 @@ def measure(server: Server, workload: Workload, *, is_profiled: bool = False, qu
         empty_bytes = count_bytes(server.list_directories())
         server.prepare(workload)
         send(server.urls[0], workload.target, workload.headers, workload.warm_up)
-        server.flush(workload)
+        server.refresh(workload)
         with profile(pids[0]) if is_profiled else contextlib.nullcontext():
             began, cpu_began_s = time.perf_counter(), cpu_seconds(pids)
             send_concurrently(server.urls, workload.target, workload.headers, workload.connections)
             wall_s = time.perf_counter() - began
-            server.flush(workload)
-            _wait_until_quiet(server, pids, quiet_s)
-            unmerged_bytes, cpu_flushed_s = count_bytes(server.list_directories()), cpu_seconds(pids)
+            server.refresh(workload)
             server.merge(workload)
             _wait_until_quiet(server, pids, quiet_s)
             cpu_merged_s = cpu_seconds(pids)
@@ -77,9 +73,7 @@ def measure(server: Server, workload: Workload, *, is_profiled: bool = False, qu
     return Cost(
         merged_bytes=merged_bytes / workload.count,
         added_bytes=(merged_bytes - empty_bytes) / workload.count,
-        unmerged_bytes=unmerged_bytes / workload.count,
         cpu_us=(cpu_merged_s - cpu_began_s) / timed * 1e6,
-        merge_cpu_us=(cpu_merged_s - cpu_flushed_s) / timed * 1e6,
         per_second=timed / wall_s,
     )
 

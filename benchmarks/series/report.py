@@ -157,7 +157,7 @@ def _cluster(options: Options) -> Iterator[Claim]:
 def _churn(options: Options) -> Iterator[Claim]:
     server, pods = _create(OURS, options, settings=(f"memory.limit={churn.LIMIT_MIB}mb",)), options.scale(10_000)
     assert isinstance(server, Cratepy)
-    found = churn.measure(server, pods=pods, scrapes=10)
+    found = churn.measure(server, pods=pods, scrapes=5)
     active = f"{pods * churn.SERIES_PER_POD:,} active series"
     print(
         f"  {active}, {found.series:,} in all, {found.samples:,} samples: {found.merged_bytes:.1f} bytes and "

@@ -45,11 +45,11 @@ class Server(Protocol):
     def prepare(self, workload: Workload) -> None:
         """Create the workload's table if that is needed."""
 
-    def flush(self, workload: Workload) -> None:
-        """Write what is in memory or in a log to the files in which it stays."""
+    def refresh(self, workload: Workload) -> None:
+        """Make all written rows visible to queries."""
 
     def merge(self, workload: Workload) -> None:
-        """Merge the files as far as the server can. The work may go on after the call."""
+        """Write all rows to files, and merge those as far as the server can. The work may go on after the call."""
 
     def list_directories(self) -> list[Path]:
         """Return the directories whose files count."""
@@ -85,10 +85,9 @@ class Cratepy:
         if workload.create:
             self.node.sql(workload.create)
 
-    def flush(self, workload: Workload) -> None:
+    def refresh(self, workload: Workload) -> None:
         self._wait_for_copies()
         self.node.sql(f"REFRESH TABLE {workload.table}", timeout_s=TIMEOUT_S)
-        self.node.sql(f"OPTIMIZE TABLE {workload.table}", timeout_s=TIMEOUT_S)
 
     def merge(self, workload: Workload) -> None:
         self.node.sql(f"OPTIMIZE TABLE {workload.table} WITH (max_num_segments = 1)", timeout_s=TIMEOUT_S)
@@ -142,12 +141,11 @@ class Prometheus:
     def prepare(self, workload: Workload) -> None:
         """Do nothing, because there are no tables."""
 
-    def flush(self, workload: Workload) -> None:
-        shutil.rmtree(self._data / "snapshots", ignore_errors=True)
-        _request(f"{self.urls[0]}/api/v1/admin/tsdb/snapshot", b"")
+    def refresh(self, workload: Workload) -> None:
+        """Do nothing, because samples are visible at once."""
 
     def merge(self, workload: Workload) -> None:
-        """Do nothing, because the snapshot has made one block."""
+        _request(f"{self.urls[0]}/api/v1/admin/tsdb/snapshot", b"")
 
     def list_directories(self) -> list[Path]:
         return list(self._data.glob("snapshots/*"))
@@ -188,10 +186,8 @@ class VictoriaMetrics:
     def prepare(self, workload: Workload) -> None:
         """Do nothing, because there are no tables."""
 
-    def flush(self, workload: Workload) -> None:
-        """Make the rows searchable, which leaves small parts in memory. A snapshot then writes those."""
-        for path in ("internal/force_flush", "snapshot/create", "snapshot/delete_all"):
-            _request(f"{self.urls[0]}/{path}")
+    def refresh(self, workload: Workload) -> None:
+        _request(f"{self.urls[0]}/internal/force_flush")
 
     def merge(self, workload: Workload) -> None:
         _request(f"{self.urls[0]}/internal/force_merge")

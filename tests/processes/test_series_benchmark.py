@@ -39,7 +39,7 @@ def test_a_workload_is_measured_and_read_back(name: str, tmp_path: Path) -> None
     server, workload = Cratepy("cratepy", Cluster(tmp_path, size=1)), _WORKLOADS[name]()
     cost = ingest.measure(server, workload, quiet_s=0.05)
     assert 0 < cost.added_bytes < cost.merged_bytes
-    assert 0 < cost.merge_cpu_us < cost.cpu_us
+    assert cost.cpu_us > 0
     with server.running(), pytest.raises(WrongData):
         server.check(_change_one_value(workload))
 
