@@ -14,6 +14,7 @@ conditions that are left may still be tested on dictionaries (:mod:`dictionary_f
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import compress
 from typing import Any, Final
 
@@ -43,6 +44,8 @@ _CODES_PER_NUMBER: Final = 16
 _COMPARED_VALUES_MAX: Final = 16
 #: Up to this many rows are tested however many pass. That covers the blocks at both ends of a time range.
 _ALWAYS_TESTED_ROWS: Final = 12 * limits.SEGMENT_BLOCK_ROWS
+#: Up to this many blocks of a sorted run count as one, because that many times fewer of their rows pass.
+_RUN_BLOCKS_MAX: Final = 16
 #: After this many rows, those that have passed are taken to predict the total.
 _SAMPLE_ROWS: Final = 2 * limits.SEGMENT_BLOCK_ROWS
 
@@ -67,7 +70,8 @@ class RowSelection:
         """
         undecided = list(map(self._undecided_ranges, blocks))
         total = row_count(list(compress(blocks, undecided)))
-        if total > limits.ROW_SELECTION_ROWS_MAX * (_CODES_PER_NUMBER if self.uses_codes else 1):
+        cost = sum([_weigh_rows(block, ranges[0]) for block, ranges in zip(blocks, undecided, strict=True) if ranges])
+        if cost > limits.ROW_SELECTION_ROWS_MAX * (_CODES_PER_NUMBER if self.uses_codes else 1):
             return None
         found, kept, tested, passed = [], 0, 0, 0
         for block, ranges in zip(blocks, undecided, strict=True):
@@ -77,7 +81,7 @@ class RowSelection:
             kept += count
             if limit is not None and kept >= limit:
                 break
-            if ranges and total > _ALWAYS_TESTED_ROWS:
+            if ranges and cost > _ALWAYS_TESTED_ROWS:
                 tested, passed = tested + block.row_count, passed + count
                 expected = passed if tested < _SAMPLE_ROWS else max(passed, passed * total // (2 * tested))
                 if expected > limits.SMALL_FRAGMENT_ROWS_MAX:
@@ -87,6 +91,16 @@ class RowSelection:
     def select(self, block: BlockRows) -> BlockRows:
         """Return the rows of one block that are in all ranges."""
         return self._select(block, self._undecided_ranges(block))
+
+    def restrict(self, bounds: ColumnRange) -> RowSelection:
+        """Return a selection that also keeps a column of integers or times within the bounds."""
+        for index, own in enumerate(self.ranges):
+            if own.source == bounds.source and not own.values:
+                lows: list[Any] = [one for one in (own.minimum, bounds.minimum) if one is not None]
+                highs: list[Any] = [one for one in (own.maximum, bounds.maximum) if one is not None]
+                both = ColumnRange(own.source, max(lows, default=None), min(highs, default=None), is_null=False)
+                return replace(self, ranges=[*self.ranges[:index], both, *self.ranges[index + 1 :]])
+        return replace(self, ranges=[*self.ranges, bounds] if self.uses_codes else [bounds, *self.ranges])
 
     def cost_rows(self, block: BlockRows) -> int:
         """Return the cost of :meth:`select` as a number of rows whose values are compared."""
@@ -108,6 +122,9 @@ class RowSelection:
             if not len(positions):
                 break
         return block if positions is None else block.with_positions(positions)
+
+
+NO_CONDITIONS: Final = RowSelection((), None, uses_codes=False, builds_postings=False)
 
 
 def select_rows(scan: BlockScan) -> Sequence[BlockRows] | Declined | None:
@@ -185,6 +202,11 @@ def _undecided(block: BlockRows, wanted: ColumnRange) -> ColumnRange | None:
     low = None if wanted.minimum is None or wanted.minimum <= chunk.minimum else wanted.minimum
     high = None if wanted.maximum is None or wanted.maximum >= chunk.maximum else wanted.maximum  # type: ignore[operator]
     return None if low is None and high is None else ColumnRange(wanted.source, low, high, is_null=False)
+
+
+def _weigh_rows(block: BlockRows, wanted: ColumnRange) -> int:
+    """Return the rows that testing a block counts as. A range of time cuts through all blocks of a sorted run."""
+    return block.row_count // min(block.count_overlapping(wanted.source), _RUN_BLOCKS_MAX)
 
 
 def _test_numbers(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnRange) -> np.ndarray:
