@@ -12,6 +12,8 @@ This module knows nothing about files or compression.
   SAME        no bytes: another column as a string (``_id`` of a table with one key column)
   KEYS        generated ids: a dictionary of prefixes, and the last 48 bits of base64url as integers
 
+SAME and the encodings from 16 on are derived from other columns; see :mod:`cratepy.storage.segment.derived_chunks`.
+
 Source: frame of reference and dictionaries as in Parquet, Lucene's doc values and DuckDB. The groups of 64 rows are our
 own.
 """
