@@ -735,6 +735,12 @@ class Shard:
             raise type(error)(f"A search would miss rows that cannot be refreshed: {core.health.last_error}") from error
 
     @property
+    def wants_segment(self) -> bool:
+        """Return True if the write buffer exceeds its quota, or has rows of a table that is to be compacted."""
+        size = self._core.buffered_bytes
+        return size > self._maintainer.buffer_bytes_max or (size > 0 and self._core.layout.is_compacted)
+
+    @property
     def wants_merge(self) -> bool:
         """Return True if :meth:`merge` may find work. Cheap while the segments and the definition are unchanged."""
         return self._merger.is_wanted

@@ -20,8 +20,9 @@ from tests.corpus.setups import in_shards, rewrite_insert
 _READS = re.compile(r"[(\s]*(select|with|values|table|show|explain)\b", re.IGNORECASE)
 _WRITES = re.compile(r"\s*(insert|update|delete|copy|create\s+table\b.*\bas)\b", re.IGNORECASE | re.DOTALL)
 #: Statements that neither create, rename nor drop a relation.
-#: Where the rows of a setup are when the records run. With "both", only those of its last statement are buffered.
-_STORAGE = ("segments", "buffer", "both")
+#: Where the rows of a setup are when the records run. Merged segments are sorted and packed. With "both", the rows of
+#: the last statement are buffered and the others are merged.
+_STORAGE = ("segments", "buffer", "both", "merged")
 _KEEPS_RELATIONS = re.compile(r"[(\s]*(select|with|values|insert|update|delete|refresh)\b", re.IGNORECASE)
 #: Statements that change session state. They are replayed on each session that is used, which is then discarded.
 _SESSION_STATEMENT = re.compile(
@@ -189,7 +190,7 @@ class _Run:
         first = group[0].record
         self._setup = first.setup
         self._schema = schema
-        self._storage = _STORAGE[(group[0].number // 2 + place.nodes) % len(_STORAGE)]
+        self._storage = _STORAGE[(group[0].number // 3 + place.nodes) % len(_STORAGE)]
         self._own = [sql for sql in first.setup if _SESSION_STATEMENT.match(sql)]
         self._is_used_up = bool(self._own) or _SESSION_STATEMENT.match(first.sql) is not None
         #: The name and the kind of each relation in the schema, or None if a statement may have changed them.
@@ -204,7 +205,7 @@ class _Run:
                     if _reads_by_key(writer, one.record):
                         open_ = [ask for ask in asks(one.number) if AccessPath.KEY_READS not in ask.closed]
                         self._ask(one.record, open_, ", before REFRESH")
-                self._refresh(writer, builds_segments=self._storage == "segments")
+                self._refresh(writer, builds_segments=self._storage in ("segments", "merged"))
                 for one in self._group:
                     self._ask(one.record, asks(one.number))
             except SetupFailed as failed:
@@ -254,7 +255,8 @@ class _Run:
         if tables := self._list_relations(writer, "BASE TABLE"):
             _execute_or_fail(writer, f"REFRESH TABLE {', '.join(tables)}")
             if builds_segments:
-                _execute_or_fail(writer, f"OPTIMIZE TABLE {', '.join(tables)} WITH (flush = false)")
+                options = f"only_expunge_deletes = {self._storage == 'segments'}, flush = false"
+                _execute_or_fail(writer, f"OPTIMIZE TABLE {', '.join(tables)} WITH ({options})")
 
     def _drop(self, writer: Client) -> None:
         stored = self._list_relations(writer, "MATERIALIZED VIEW")

@@ -140,7 +140,7 @@ class Checker:
 
 
 def fill(databases: Sequence[Database], rows: Sequence[tuple[str, str]], names: Sequence[str]) -> None:
-    """Replace the contents of the tables with these rows, in three batches: two segments and the write buffer."""
+    """Replace the contents of the tables with these rows, in a merged segment, a new one and the write buffer."""
     for database in databases:
         for name in names:
             database.do(f"DELETE FROM {name}")
@@ -148,5 +148,5 @@ def fill(databases: Sequence[Database], rows: Sequence[tuple[str, str]], names: 
             for first in range(min(3, len(own))):
                 database.do(f"INSERT INTO {name} VALUES {', '.join(own[first::3])}")
                 if first < 2:
-                    database.build_segments(name)
+                    database.build_segments(name, is_merged=first == 0)
         database.refresh(*names)

@@ -90,9 +90,10 @@ class Database:
         if self.is_ours:
             self.do(f"REFRESH TABLE {', '.join(names)}")
 
-    def build_segments(self, *names: str) -> None:
+    def build_segments(self, *names: str, is_merged: bool) -> None:
+        """Write the buffered rows as segments. With ``is_merged``, these are also sorted and packed."""
         if self.is_ours:
-            self.do(f"OPTIMIZE TABLE {', '.join(names)} WITH (flush = false)")
+            self.do(f"OPTIMIZE TABLE {', '.join(names)} WITH (only_expunge_deletes = {not is_merged}, flush = false)")
 
 
 def comparable(value: Any) -> Any:

@@ -117,7 +117,7 @@ def test_subcolumns_give_the_same_answers_before_and_after_merges(node: Node, dy
             {"v": i, "t": f"w{i % 3}", f"late{first}": i, "l": [{"x": i}, None]} for i in range(first, first + 100)
         ]
         node.sql(statement, bulk_args=[[part["v"], part] for part in parts])
-        node.sql(f"OPTIMIZE TABLE {dynamic} WITH (flush = false)")
+        node.sql(f"OPTIMIZE TABLE {dynamic} WITH (only_expunge_deletes = true, flush = false)")
     questions = (
         f"SELECT o['t'], count(*), sum(o['v']), count(o['late100']) FROM {dynamic} GROUP BY 1 ORDER BY 1",
         f"SELECT id FROM {dynamic} WHERE o['late200'] BETWEEN 250 AND 252 ORDER BY o['v'] DESC",

@@ -85,7 +85,7 @@ def test_random_queries_agree_with_duckdb_as_rows_change(cluster: Cluster, seed:
                 change(ROWS.format(first=rows + 1, last=rows + count, hosts=hosts, nulls=nulls))
                 rows += count
                 if rows % 3:
-                    session.execute("OPTIMIZE TABLE points WITH (flush = false)")
+                    session.execute("OPTIMIZE TABLE points WITH (only_expunge_deletes = true, flush = false)")
             change(f"DELETE FROM points WHERE id > {rows - 200} AND host = 'the host {chance.randrange(5)}'")
             change(f"UPDATE points SET ts = ts + 500, x = -x WHERE id % 400 = {chance.randrange(400)} AND x < 400")
             wait_until_green(cluster.nodes[0])

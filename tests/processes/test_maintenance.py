@@ -23,7 +23,7 @@ def test_optimize_merges_segments_and_frees_deleted_rows_on_all_nodes(cluster: C
         assert node.sql("REFRESH TABLE optimized")["rowcount"] == 1
         buffered = "FROM sys.segments WHERE table_name = 'optimized' AND primary AND segment_name = '_buffer'"
         assert _value(node, f"SELECT sum(num_docs) {buffered} AND memory > 0 AND size = 0 AND NOT committed") == 100
-        node.sql("OPTIMIZE TABLE optimized WITH (flush = false)")
+        node.sql("OPTIMIZE TABLE optimized WITH (only_expunge_deletes = true, flush = false)")
     node.sql("DELETE FROM optimized WHERE id < 150")
     node.sql("REFRESH TABLE optimized")
     of_table = "FROM sys.segments WHERE table_name = 'optimized' AND primary"

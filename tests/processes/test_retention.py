@@ -58,7 +58,7 @@ def test_a_partition_is_kept_until_all_its_rows_expire_and_while_it_is_read_only
     node.sql(f'{held} RESET ("blocks.read_only")')
     wait_for(node, "SELECT max(age) FROM aging", [[35]])
     merged = "SELECT count(DISTINCT partition_ident) FROM sys.segments WHERE table_name = 'aging' AND num_docs = 2"
-    wait_for(node, f"{merged} AND primary", [[1]])
+    wait_for(node, f"{merged} AND primary AND segment_name <> '_buffer'", [[1]])
     with pytest.raises(SqlError, match=r"blocks\.write"):
         node.sql("INSERT INTO aging (ts) VALUES (now() - '25 days'::interval)")
     assert any("retention has dropped partition" in one.log.read_text() for one in cluster.nodes)

@@ -79,7 +79,7 @@ class DueWork:
     """The shards that need each kind of background work now."""
 
     refresh: list[Shard] = field(default_factory=list)
-    #: The shards whose write buffers must become segments to free memory.
+    #: The shards whose write buffers must become segments, mostly to free memory.
     build: list[Shard] = field(default_factory=list)
     flush: list[Shard] = field(default_factory=list)
     sync: list[Shard] = field(default_factory=list)
@@ -187,7 +187,7 @@ class Schedule:
             due.sync.append(shard)
         is_awaited = shard.needs_refresh and shard.was_searched_recently
         if not shard.is_maintenance_deferred:
-            if shard.buffered_bytes > shard.buffer_bytes_max:
+            if shard.wants_segment:
                 due.build.append(shard)
             elif is_awaited:
                 due.refresh.append(shard)

@@ -144,8 +144,8 @@ class DashboardChecker:
             text = written_for(statement, is_ours=True)
             self._history.append(f"{text[:_SHOWN_CHARS]} …" if len(text) > _SHOWN_CHARS else f"{text};")
             self.writer.do(statement)
-            if zlib.crc32(text.encode()) % 2:
-                self.writer.build_segments(*NAMES)
+            if (turn := zlib.crc32(text.encode()) % 4) < 2:
+                self.writer.build_segments(*NAMES, is_merged=turn == 0)
             self.writer.refresh(*NAMES)
             if self.postgres:
                 self.postgres.do(statement)

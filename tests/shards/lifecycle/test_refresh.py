@@ -49,6 +49,10 @@ class Shard:
     synced_position: int = 10
 
     @property
+    def wants_segment(self) -> bool:
+        return self.buffered_bytes > self.buffer_bytes_max
+
+    @property
     def has_unrefreshed_changes(self) -> bool:
         return self.buffered_bytes > 0 and not self.is_refreshed
 

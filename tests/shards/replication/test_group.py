@@ -58,7 +58,7 @@ def test_a_refresh_by_itself_gets_lost_copies_marked_stale(tmp_path: Path) -> No
     refresh.start()
     refresh.join()
     assert behind[0] == ["b"]
-    assert group.shard.segment_count == 1
+    assert group.shard.row_count() == 1
 
 
 def test_a_joining_copy_is_tracked_before_it_is_marked_in_sync(tmp_path: Path) -> None:

@@ -185,6 +185,18 @@ def test_a_refresh_builds_a_segment_of_a_large_or_old_buffer(
     assert ([segment.rows for segment in shard.segments()], shard.buffered_bytes) == ([20], 0)
 
 
+def test_a_segment_is_wanted_above_the_quota_and_for_compaction(tmp_path: Path) -> None:
+    shard = open_shard(tmp_path)
+    write_rows(shard, 10)
+    for spare, is_wanted in ((-1, True), (0, False)):
+        shard.buffer_bytes_max = shard.buffered_bytes + spare
+        assert shard.wants_segment is is_wanted
+    shard.update_definition(table(version=2, settings={"blocks.write": True, "merge.compact_read_only": True}))
+    assert shard.wants_segment
+    shard.build_segment()
+    assert not shard.wants_segment
+
+
 def test_a_dashboard_reads_few_blocks_and_each_object_is_shredded_once_by_a_refresh(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
