@@ -102,11 +102,11 @@ class LiveBlock:
         return whole if positions is None else take_rows(whole, positions)
 
     def _should_copy_strings(self, source: str, positions: np.ndarray) -> bool:
-        """Return True if the positions select a few uncompressed strings, which are cheaper to copy than decoding the
+        """Return True if the positions select a few strings, which are cheaper to copy than decoding the
         whole column.
         """
         chunk = self.stored.chunk_metadata(source)
-        if chunk is None or chunk.raw_size or not self.stored.is_sparse_selection(chunk, positions):
+        if chunk is None or not self.stored.is_sparse_selection(chunk, positions):
             return False
         if chunk.encoding is Encoding.OBJECT:
             return self._should_rebuild_few(source, len(positions))
@@ -297,7 +297,7 @@ def _column(rows: LiveBlock, source: str) -> pa.Array:
         return made
     if not block.has(source):
         return pa.nulls(count, arrow_type(data_type))
-    column: pa.Array = cache.get(key, lambda: block.execution_column(source, data_type, selection))
+    column: pa.Array = cache.get(key, lambda: block.execution_column(source, data_type, selection, key))
     return column
 
 
