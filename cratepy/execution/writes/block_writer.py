@@ -164,11 +164,11 @@ class BlockWriter:
     ) -> tuple[RowBlock, StartedWrite | None]:
         """Build complete rows like `build`, and try to write them to their shards on the same thread.
 
-        They are written only if all are valid and local, and the block is not so small that it is built on the event
-        loop. Return the block and the started write, or None in its place if nothing was written. With ``only_if_new``,
-        nothing is written if one of the keys may exist. This saves a thread switch, and ``read`` runs on that thread
-        too. Without ``may_inline`` even a few rows go to a thread, as they must if their values may be large. The
-        caller must call `write` afterwards in either case.
+        Those of local shards are written, and only if all rows are valid and the block is not so small that it is built
+        on the event loop. Return the block and the started write, or None in its place if nothing was written. With
+        ``only_if_new``, nothing is written if one of the keys may exist. This saves a thread switch, and ``read`` runs
+        on that thread too. Without ``may_inline`` even a few rows go to a thread, as they must if their values may be
+        large. The caller must call `write` afterwards in either case.
         """
         definition = definition_of(self._cluster, program.table_uuid, program.table)
         is_small = count <= limits.WRITE_INLINE_ROWS and count * len(program.targets) <= limits.BULK_INLINE_VALUES

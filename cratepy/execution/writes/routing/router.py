@@ -86,11 +86,13 @@ class _LocalBatch:
 
 @dataclass(frozen=True, slots=True)
 class StartedWrite:
-    """A write whose rows are all in the translogs of local primaries, so that only the wait for durability remains."""
+    """A write that is split by shard, and whose rows for local primaries are in their translogs."""
 
     writes: RowWrites
     local: list[_LocalBatch]
     results: list[WriteResult | CrateError | StaleRouting]
+    #: The batches that have yet to be sent.
+    remote: list[ShardBatch]
 
 
 class WriteRouter:
@@ -105,11 +107,12 @@ class WriteRouter:
     def start_local_write(
         self, writes: RowWrites, *, only_if_new: bool = False, has_new_ids: bool = False
     ) -> StartedWrite | None:
-        """Write all rows on the calling worker thread, if all their primaries are local and the buffer has capacity.
+        """Split the rows on the calling worker thread, and write those of local primaries if the buffer has capacity.
 
         The caller must then pass the result to `write`; this saves one thread switch. Return None if nothing was
         written, in which case `write` does everything. With ``only_if_new``, nothing is written if one of the ids may
-        exist. ``has_new_ids`` promises that the ids were generated for this call, so that none exists.
+        exist or belongs to another node. ``has_new_ids`` promises that the ids were generated for this call, so that
+        none exists.
         """
         if not self._primary.has_capacity:
             return None
@@ -117,7 +120,7 @@ class WriteRouter:
             local, remote = self._split_local_and_remote(writes)
         except PartitionUnknown:
             return None
-        if remote:
+        if remote and only_if_new:
             return None
         batches = []
         for one in local:
@@ -126,7 +129,7 @@ class WriteRouter:
                 return None
             batch = one.shard_batch.batch(one.primary_term, one.op_id, has_new_ids=has_new_ids, checked_at=checked_at)
             batches.append((one.copy, batch))
-        return StartedWrite(writes, local, self._primary.write_on_current_thread(batches))
+        return StartedWrite(writes, local, self._primary.write_on_current_thread(batches), remote)
 
     async def write(
         self, writes: RowWrites, *, wants_versions: bool = False, started: StartedWrite | None = None
@@ -140,11 +143,10 @@ class WriteRouter:
         if wants_versions:
             report.versions = [None] * len(writes.ids)
         logged: list[tuple[_LocalBatch, WriteResult]] = []
-        remote: list[ShardBatch] = []
         if started is None:
             local, remote = self._split_local_and_remote(writes)
         else:
-            local = started.local
+            local, remote = started.local, list(started.remote)
         if local:
             if started is None:
                 results = await self._primary.write_all([(one.copy, one.batch) for one in local])
