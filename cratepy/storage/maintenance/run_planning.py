@@ -34,6 +34,8 @@ from cratepy.types.fixed_width import is_fixed_width, view_numbers
 _HASHES_KEPT: Final = 1_024
 #: A run of several blocks must have this many times the rows per series of one block, unless its key is declared.
 _GAIN_MIN: Final = 1.25
+#: A run with this share of the rows per series is not sorted again for the rest.
+_FULL_SHARE: Final = 0.8
 #: A run that spans more than ``RUN_SPAN_MS`` settles for this share of the rows per series.
 _SPARSE_SHARE: Final = 1 / 4
 #: Rows continue the series of a run if at most this share of their series is new.
@@ -182,11 +184,11 @@ class RunPlanner:
     def _describe(self, first: int, end: int, rows: int, hashes: np.ndarray, *, is_cut: bool) -> RunChoice:
         """Return the choice of these parts. ``is_cut`` says that no later merge will make their run longer."""
         series = _count(hashes)
-        enough = int(rows / (series * limits.RUN_ROWS_PER_SERIES))
+        enough = rows / (series * limits.RUN_ROWS_PER_SERIES)
         return RunChoice(
             parts=end - first,
-            is_full=is_cut or (enough > 0 and fills_half_a_block(rows, 0)),
-            runs=max(min(enough, -(-rows // limits.SEGMENT_BLOCK_ROWS)), 1),
+            is_full=is_cut or (enough >= _FULL_SHARE and fills_half_a_block(rows, 0)),
+            runs=max(min(int(enough), -(-rows // limits.SEGMENT_BLOCK_ROWS)), 1),
             has_series=bool(self._series_sources) and rows >= 2 * series,
         )
 

@@ -22,6 +22,7 @@ from cratepy.storage.buffer.buffered_segment import BufferedBlock, SearchableSeg
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.blocks import SEQ_NO
 from cratepy.storage.segment.column_cache import ColumnCache, live_rows
+from cratepy.storage.segment.derived_chunks import DERIVATIONS
 from cratepy.storage.segment.dictionary_arrays import expand, expanded_bytes
 from cratepy.storage.segment.gathered_rows import GatheredRows
 from cratepy.storage.segment.runs import Run
@@ -127,7 +128,7 @@ def _read_window(segment: Segment, run: Run, sources: Sequence[str], first: int,
         block = segment.blocks[index]
         numbers = _read_seq_nos(block)
         if len(inside := np.flatnonzero((numbers >= first) & (numbers <= last))):
-            rows.add(block.batch_with_dictionaries(sources).take(pa.array(inside)))
+            rows.add(_read_rows(block, sources, inside))
             segment_rows.append(inside + segment.starts[index])
             seq_nos.append(numbers[inside])
     for source in sources:
@@ -138,6 +139,18 @@ def _read_window(segment: Segment, run: Run, sources: Sequence[str], first: int,
         rows=rows, positions=order, segment_rows=np.concatenate(segment_rows)[order], seq_nos=joined[order]
     )
     return window, rows.held_bytes + _ROW_BYTES * rows.row_count + _ENTRY_BYTES
+
+
+def _read_rows(block: StoredBlock, sources: Sequence[str], positions: np.ndarray) -> pa.RecordBatch:
+    """Return some rows of a block. Ids and objects that are not stored as such are built only for these rows."""
+    wanted, columns = pa.array(positions), []
+    for source in sources:
+        chunk = block.chunk_metadata(source)
+        if chunk is not None and chunk.encoding in DERIVATIONS:
+            columns.append(block.values(source, positions))
+        else:
+            columns.append(block.batch_with_dictionaries([source]).column(0).take(wanted))
+    return pa.RecordBatch.from_arrays(columns, sources)
 
 
 def _list_window(live: LiveSegment, window: _Window, after: int) -> Iterator[OrderedRows]:

@@ -17,8 +17,8 @@ from cratepy.storage.segment.blocks import ID, SEQ_NO
 from cratepy.storage.segment.dictionary_arrays import concatenate, is_dictionary, listed_values
 from cratepy.types.fixed_width import from_numpy, is_fixed_width
 
-#: A column's dictionary is extended once this much, or as much as the dictionary itself, has been added.
-_FOLDED_BYTES: Final = 4 * limits.MIB
+#: The dictionaries are extended whenever this much has been added. Each time, their values are hashed again.
+_FOLDED_BYTES: Final = limits.RUN_BYTES_MAX // 4
 #: A column of integers gets a dictionary only if its values occur this often on average.
 _REPEATS_MIN: Final = 4
 
@@ -29,6 +29,7 @@ class GatheredRows:
     def __init__(self) -> None:
         self._columns: dict[str, _GatheredColumn] = {}
         self.row_count = 0
+        self._folded_bytes = 0
 
     @property
     def names(self) -> Sequence[str]:
@@ -46,6 +47,10 @@ class GatheredRows:
         for name, column in self._columns.items():
             column.add(batch.column(name))
         self.row_count += batch.num_rows
+        if self.held_bytes - self._folded_bytes >= _FOLDED_BYTES:
+            for column in self._columns.values():
+                column.fold()
+            self._folded_bytes = self.held_bytes
 
     def column(self, name: str) -> pa.Array:
         """Return all rows of a column, as a plain array or a dictionary array of any type."""
@@ -65,29 +70,26 @@ class _GatheredColumn:
         self._dictionary: pa.Array | None = None
         self._codes: list[pa.Array] = []
         self._added: list[pa.Array] = []
-        self._added_bytes = 0
         self._joined: pa.Array | None = None
         self.held_bytes = 0
 
     def add(self, array: pa.Array) -> None:
         assert self._joined is None
         self._added.append(array)
-        size = array.nbytes
-        self._added_bytes += size
-        self.held_bytes += size
-        kind = listed_values(array).type
-        is_coded = kind == pa.string() or (is_fixed_width(kind) and not pa.types.is_floating(kind))
-        known_bytes = 0 if self._dictionary is None else self._dictionary.nbytes
-        if is_coded and self._may_repeat and self._added_bytes >= max(_FOLDED_BYTES, known_bytes):
-            self._fold()
+        self.held_bytes += array.nbytes
 
-    def _fold(self) -> None:
-        """Replace the added arrays by codes, unless they are integers that turn out to repeat too rarely."""
+    def fold(self) -> None:
+        """Replace the added arrays by codes, if they are strings, or integers that repeat often enough."""
+        if not self._added or not self._may_repeat:
+            return
+        kind = listed_values(self._added[0]).type
+        if kind != pa.string() and (not is_fixed_width(kind) or pa.types.is_floating(kind)):
+            return
         known = [] if self._dictionary is None else [self._dictionary]
         # Values are numbered as they first occur, so the known ones keep their codes.
         encoded = pa.concat_arrays([*known, *map(listed_values, self._added)]).dictionary_encode()
         count = len(encoded.dictionary)
-        if not known and encoded.dictionary.type != pa.string() and count * _REPEATS_MIN > sum(map(len, self._added)):
+        if not known and kind != pa.string() and count * _REPEATS_MIN > sum(map(len, self._added)):
             self._may_repeat = False
             return
         narrowed, first = encoded.indices.cast(_code_type(count)), sum(map(len, known))
@@ -96,7 +98,7 @@ class _GatheredColumn:
             # A slice is copied, because it would keep the codes of the known values alive.
             self._codes.append(codes.take(array.indices) if is_dictionary(array) else pa.concat_arrays([codes]))
             first += len(codes)
-        self._dictionary, self._added, self._added_bytes = encoded.dictionary, [], 0
+        self._dictionary, self._added = encoded.dictionary, []
         self.held_bytes = self._dictionary.nbytes + sum(codes.nbytes for codes in self._codes)
 
     def join(self) -> pa.Array:
@@ -105,8 +107,7 @@ class _GatheredColumn:
             if self._dictionary is None:
                 self._joined = concatenate(self._added)
             else:
-                if self._added:
-                    self._fold()
+                self.fold()
                 kind = _code_type(len(self._dictionary))
                 codes = pa.concat_arrays([part.cast(kind) for part in self._codes])
                 self._joined = pa.DictionaryArray.from_arrays(codes, self._dictionary, safe=False)

@@ -298,11 +298,11 @@ def test_small_pages_decode_a_long_run_only_a_few_times(tmp_path: Path, monkeypa
     monkeypatch.setattr(limits, "CHANGE_PAGE_ROWS", 32)
     monkeypatch.setattr(written_order, "_WINDOW_SHARE", 100_000 / limits.COLUMN_CACHE_BYTES_MAX)
     decode, calls = StoredBlock.batch_with_dictionaries, []
-    monkeypatch.setattr(StoredBlock, "batch_with_dictionaries", lambda *given: calls.append(1) or decode(*given))
+    monkeypatch.setattr(StoredBlock, "batch_with_dictionaries", lambda *given: calls.extend(given[1]) or decode(*given))
     pages = [shard.changes.read(None, ALL)]
     while not pages[-1].is_last:
         pages.append(shard.changes.read(pages[-1].cursor, ALL))
     assert [number for page in pages for number in page.rows.column("c4").to_pylist()] == list(range(2_048))
     assert len(pages) == 64
-    assert len(calls) <= 4 * 32
+    assert 32 < calls.count("c4") <= 4 * 32
     assert shard.changes.oldest_ids(until=2) == ["k0", "k1", "k2"]
