@@ -39,8 +39,8 @@ _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
 _ZSTD: Final = pa.Codec("zstd", compression_level=3)
 #: The short matches that higher levels find in numbers are chance, and cost more than they save.
 _NUMBERS_ZSTD: Final = pa.Codec("zstd", compression_level=1)
-#: Packing a smaller chunk saves less than its entry in ``meta`` takes.
-_CHUNK_BYTES_MIN: Final = 128
+#: Packing fewer bytes saves less than a chunk's entry in ``meta`` takes.
+_SMALL_BYTES: Final = 128
 #: The parameters of a run pay off from about this many rows.
 _SERIES_ROWS_MIN: Final = 8
 #: The length of a run of floats where the series are not known.
@@ -65,6 +65,7 @@ class Effort:
     mapped_ratio_max: float
     #: Larger ARROW chunks are not packed, because reading one of their values unpacks them all.
     arrow_bytes_max: int
+    chunk_bytes_min: int = _SMALL_BYTES
 
 
 BALANCED: Final = Effort(
@@ -127,7 +128,7 @@ def find_series(keys: Iterable[pa.Array]) -> np.ndarray | None:
         if len(values) < 2 or not (is_fixed_width(values.type) or values.type in (pa.string(), pa.bool_())):
             break
         differs = pc.not_equal(values.slice(1), values.slice(0, len(values) - 1))
-        changes = np.flatnonzero(differs.fill_null(False).to_numpy(zero_copy_only=False)) + 1
+        changes: np.ndarray = np.flatnonzero(differs.fill_null(False).to_numpy(zero_copy_only=False)) + 1
         if len(changes) * _SERIES_ROWS_MIN > len(values):
             break
         starts = np.union1d([0] if starts is None else starts, changes)
@@ -150,7 +151,7 @@ def pack_chunk(
     """
     is_mapped = chunk.encoding in (Encoding.PLAIN, Encoding.ARROW)
     ratio_max = effort.mapped_ratio_max if is_mapped else effort.ratio_max
-    if len(data) < _CHUNK_BYTES_MIN or (chunk.encoding is Encoding.ARROW and len(data) > effort.arrow_bytes_max):
+    if len(data) < effort.chunk_bytes_min or (chunk.encoding is Encoding.ARROW and len(data) > effort.arrow_bytes_max):
         return chunk, data
     if is_mapped and not is_fixed_width(storage_type) and _seems_incompressible(data, ratio_max):
         return chunk, data
@@ -205,7 +206,7 @@ class _Packer:
             self._head, self._valid = [self._pages(validity)], _valid_rows(validity, self._rows)
         if chunk.encoding is Encoding.DICTIONARY:
             yield self._dictionary(*read_indices_and_values(chunk, parts, self._rows, self._type))
-            if is_text or self._series is None or chunk.count * _ROWS_PER_ENTRY_MIN <= self._rows:
+            if is_text or self._series is None or (chunk.count - 1) * _ROWS_PER_ENTRY_MIN <= self._rows:
                 return
         array = decode(chunk, self._data, self._rows, self._type)
         if is_text:
@@ -223,7 +224,7 @@ class _Packer:
         """
         chunk, indices = self._chunk, self._present(indices)
         if values.type == pa.string():
-            changes = np.flatnonzero(indices[1:] != indices[:-1]) + 1
+            changes: np.ndarray = np.flatnonzero(indices[1:] != indices[:-1]) + 1
             firsts: np.ndarray = np.full(chunk.count, len(indices))
             np.minimum.at(firsts, indices[changes], changes)
             firsts[indices[0]] = 0
@@ -289,8 +290,8 @@ class _Packer:
         return starts[starts < count]
 
     def _numbers(self, values: np.ndarray) -> Section:
-        """Pack numbers that do not belong to rows: offsets, or the entries of a dictionary."""
-        if values.nbytes < _CHUNK_BYTES_MIN:
+        """Pack a whole section of numbers, such as offsets or the entries of a dictionary."""
+        if values.nbytes < _SMALL_BYTES:
             return self._pages(values.view(np.uint8))
         if values.dtype.kind == "f":
             packed: PackedNumbers = pack_floats(values, np.arange(0, len(values), _RUN_ROWS), _NUMBERS_ZSTD)
@@ -325,7 +326,7 @@ def is_packed(chunk: ColumnChunk, stored: bytes) -> bool:
 def read_sections(stored: pa.Buffer) -> list[Section] | None:
     """Return the sections of a packed chunk without copying their contents, or None for a single zstd frame."""
     view = memoryview(stored).cast("B")
-    return None if view[: len(_ZSTD_MAGIC)] == _ZSTD_MAGIC else _decode_sections(view)
+    return None if bytes(view[: len(_ZSTD_MAGIC)]) == _ZSTD_MAGIC else _decode_sections(view)
 
 
 def unpack_sections(sections: Sequence[Section]) -> pa.Buffer:
