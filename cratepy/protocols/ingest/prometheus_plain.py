@@ -59,7 +59,9 @@ class PlainReader:
     def __init__(self, wire: WireBytes, fields: Fields, *, version: int, allowance: Allowance) -> None:
         self._wire, self._version, self._allowance = wire, version, allowance
         is_symbol = fields.tags == (_SYMBOL if version == 2 else -1)
-        is_part = np.isin(fields.tags, (_SERIES_1, _METADATA_1)) if version == 1 else fields.tags == _SERIES_2
+        is_part = (
+            (fields.tags == _SERIES_1) | (fields.tags == _METADATA_1) if version == 1 else fields.tags == _SERIES_2
+        )
         self._tags, self._ends = fields.tags[is_part], fields.ends[is_part]
         self._starts = wire.find_contents(fields.starts[is_part])
         self._symbol_starts, self._symbol_ends = fields.starts[is_symbol], fields.ends[is_symbol]

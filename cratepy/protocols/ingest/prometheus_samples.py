@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from functools import cached_property
 from typing import Final
 
 import numpy as np
@@ -48,6 +49,11 @@ class SampleCollector:
         self._allowance.take(_SAMPLE_BYTES * len(positions))
         self._arrays.append(np.vstack((samples, series, positions)))
 
+    @cached_property
+    def series(self) -> SeriesColumns:
+        """The columns of all series. No more may be added after the first use."""
+        return unpack_series(self._identities)
+
     def build(self, key: Sequence[str]) -> ColumnRows | None:
         """Return the samples in the order of their positions, or None if there are none. ``key`` is their table's."""
         samples = np.hstack([*self._arrays, np.frombuffer(self._singles, np.int64).reshape(-1, 5).T])
@@ -56,7 +62,7 @@ class SampleCollector:
         if self._singles and self._arrays:
             samples = samples[:, np.argsort(samples[4])]
         bits, times, starts, indexes, positions = np.ascontiguousarray(samples)
-        series, codes = unpack_series(self._identities), indexes.astype(np.int32)
+        series, codes = self.series, indexes.astype(np.int32)
         has_metric = series.has_metric[indexes]
         columns = {"time": pa.array(times * 1000).view(TIME.arrow)}
         if has_metric.any():

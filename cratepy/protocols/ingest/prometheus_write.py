@@ -49,9 +49,9 @@ from cratepy.protocols.ingest.prometheus_messages import (
     WriteRequestV2,
     is_stale,
 )
-from cratepy.protocols.ingest.prometheus_plain import PlainReader, PlainSeries, open_plain
+from cratepy.protocols.ingest.prometheus_plain import PlainReader, open_plain
 from cratepy.protocols.ingest.prometheus_samples import SampleCollector
-from cratepy.protocols.ingest.series import NO_CACHE, unpack_one_series, unpack_series
+from cratepy.protocols.ingest.series import NO_CACHE, unpack_one_series
 
 _SERIES: Final = {"time": TIME, "metric": TEXT, "labels": OBJECT, "series_id": BIGINT}
 _INDEXES: Final = ColumnType("BIGINT[]", pa.list_(pa.int64()))
@@ -150,6 +150,8 @@ class _Decoder:
         self._symbols = _Symbols(records.allowance)
         #: The last metadata of each metric in version 2.0, with numbers that order the series that have given it.
         self._metadata: dict[str, tuple[tuple[int, int], Row]] = {}
+        #: The metadata of plain series, with two further rows: the index of each series, and its last position.
+        self._plain_metadata: list[np.ndarray] = []
 
     def add_version_1(self, plain: PlainReader | None) -> None:
         """Add all records of a request of version 1.0."""
@@ -188,6 +190,8 @@ class _Decoder:
                 records.refuse(error)
         if records.is_empty and any(value for name in _OF_VERSION_1 for value in reader.list_values(reader.root, name)):
             raise BodyRefused(Refusal(415, "The body is of remote write 1.0, but its Content-Type says 2.0"))
+        if self._plain_metadata:
+            self._add_plain_metadata()
         for metric in sorted(self._metadata):
             records.add(METADATA, self._metadata[metric][1])
 
@@ -204,22 +208,22 @@ class _Decoder:
             records.advance(int(totals[-1]) - counted)
             if run.identities:
                 counts = run.counts[run.counts > 0]
-                series = np.repeat(np.arange(len(counts)) + self.samples.add_series(run.identities), counts)
+                series = np.arange(len(counts)) + self.samples.add_series(run.identities)
                 positions = np.arange(first, first + totals[-1]) + np.repeat(np.cumsum(other_counts), run.counts)
-                self.samples.extend(run.samples, series=series, positions=positions)
+                self.samples.extend(run.samples, series=np.repeat(series, counts), positions=positions)
                 if run.metadata.any():
-                    self._add_plain_metadata(run, positions[np.cumsum(counts) - 1])
+                    self._plain_metadata.append(np.vstack((run.metadata, series, positions[np.cumsum(counts) - 1])))
 
-    def _add_plain_metadata(self, run: PlainSeries, positions: np.ndarray) -> None:
-        """Add the metadata of the last series of each metric that has any. ``positions`` orders the series."""
-        series = unpack_series(run.identities)
-        metrics = series.metrics.dictionary_encode()
-        given = np.flatnonzero(run.metadata.any(axis=0) & series.has_metric)
+    def _add_plain_metadata(self) -> None:
+        """Add the metadata of the last plain series of each metric that has any."""
+        series, given = self.samples.series, np.hstack(self._plain_metadata)
+        given = given[:, given[:3].any(axis=0) & series.has_metric[given[3]]][:, ::-1]
         # The type decides which metric the metadata is for.
-        pairs = run.metadata[0, given] * len(metrics.dictionary) + metrics.indices.to_numpy()[given]
-        last = given[::-1][np.unique(pairs[::-1], return_index=True)[1]]
-        found = series.metrics.take(last).to_pylist(), run.metadata[:, last].T.tolist(), positions[last].tolist()
-        for metric, metadata, position in zip(*found, strict=True):
+        pairs = given[0] * len(series.ids) + series.metrics.dictionary_encode().indices.to_numpy()[given[3]]
+        last = given[:, np.unique(pairs, return_index=True)[1]]
+        for metric, (*metadata, _, position) in zip(
+            series.metrics.take(last[3]).to_pylist(), last.T.tolist(), strict=True
+        ):
             self._add_metadata(metric, metadata, (position, 0), is_native=False)
 
     def _add_metadata(self, metric: str, given: Sequence[int], order: tuple[int, int], *, is_native: bool) -> None:

@@ -18,6 +18,7 @@ import orjson
 import pyarrow as pa
 
 from cratepy.caches import BulkCache, CacheName
+from cratepy.errors import BodyTooLarge
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 
@@ -61,25 +62,27 @@ def unpack_one_series(identity: bytes) -> tuple[int, bytes, bytes, bytes]:
 
 
 def unpack_series(identities: Sequence[bytes]) -> SeriesColumns:
-    """Return the columns of at least one identity."""
-    count = len(identities)
-    _, offsets, data = pa.array(identities, pa.large_binary()).buffers()
-    bounds = np.frombuffer(offsets, np.int64, count + 1)
-    starts = bounds[:-1]
-    words: np.ndarray = np.ndarray((bounds[-1] - 7,), "<i8", data, strides=(1,))
+    """Return the columns of at least one identity. Raises BodyTooLarge."""
+    count, data = len(identities), b"".join(identities)
+    if len(data) >= 2**31:
+        raise BodyTooLarge("The labels take more than 2 GiB. Send smaller batches.")
+    sizes = np.fromiter(map(len, identities), np.int64, count)
+    ends = sizes.cumsum()
+    starts = ends - sizes
+    words: np.ndarray = np.ndarray((len(data) - 7,), "<i8", data, strides=(1,))
     metric_bytes, names_bytes = words[starts + 8].view("<i4").reshape(count, 2).T
-    cuts: np.ndarray = np.empty(4 * count + 1, np.int64)
-    cuts[0::4], cuts[1::4] = bounds, starts + _HEADER.size
+    cuts: np.ndarray = np.zeros(4 * count + 1, np.int32)
+    cuts[1::4], cuts[4::4] = starts + _HEADER.size, ends
     cuts[2::4] = cuts[1::4] + np.maximum(metric_bytes, 0)
     cuts[3::4] = cuts[2::4] + names_bytes
-    pieces = pa.Array.from_buffers(pa.large_string(), 4 * count, [None, pa.py_buffer(cuts), data])
+    pieces = pa.Array.from_buffers(pa.string(), 4 * count, [None, pa.py_buffer(cuts), pa.py_buffer(data)])
     metrics, names, labels = (pc.take(pieces, np.arange(part, 4 * count, 4), boundscheck=False) for part in (1, 2, 3))
     return SeriesColumns(
         ids=words[starts],
-        metrics=metrics.cast(pa.string()),
+        metrics=metrics,
         has_metric=metric_bytes >= 0,
-        labels=labels.cast(pa.string()),
-        text_bytes=np.diff(bounds) - _HEADER.size - names_bytes,
+        labels=labels,
+        text_bytes=sizes - _HEADER.size - names_bytes,
         names=unite_names(names.unique().to_pylist()),
     )
 
