@@ -7,6 +7,8 @@ batches are derived from that.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import field
+from itertools import compress, repeat
 from typing import Any, Final
 
 import msgspec
@@ -35,6 +37,7 @@ Row = dict[str, Any]
 #: The primary keys of the tables that exist, by their names.
 TableKeys = Mapping[str, Sequence[str]]
 
+_NOTHING_SHARED: Final[Row] = {}
 #: The memory of a row apart from its texts and lists, for each of its columns.
 _CELL_BYTES: Final = 64
 #: The memory of an element of a list, and of a byte of JSON, in Python and in Arrow together.
@@ -115,6 +118,16 @@ class OversizedRecord(MalformedRecord):
     """A record cannot be parsed because it alone needs more memory than the node has for a request."""
 
 
+@dataclass(frozen=True, slots=True)
+class _TableRows:
+    """The records of one table. Each has its own values, and those that it shares with its neighbours."""
+
+    table: FixedTable
+    own: list[Row] = field(default_factory=list)
+    shared: list[Row] = field(default_factory=list)
+    positions: list[int] = field(default_factory=list)
+
+
 class RecordCollector:
     """Numbers the records of one request from 1, and collects the rows of the valid ones for each table.
 
@@ -127,7 +140,7 @@ class RecordCollector:
         self.allowance = allowance
         self._schema = schema
         self._main_name = table_name(schema, main_table.name)
-        self._tables: dict[str, tuple[FixedTable, list[Row], list[int]]] = {}
+        self._tables: dict[str, _TableRows] = {}
         self._columns: list[tuple[FixedTable, ColumnRows]] = []
         #: The records so far, which is the position of the last one.
         self.count = 0
@@ -138,12 +151,16 @@ class RecordCollector:
         """Whether no record has been added or refused."""
         return not self.count
 
-    def add(self, table: FixedTable, row: Row, own_bytes: int = 0) -> None:
-        """Add the next record as a row of the table. ``own_bytes`` is the memory of its unshared JSON and lists."""
-        self.allowance.take(_CELL_BYTES * len(row) + own_bytes)
-        _, rows, positions = self._tables.get(table.name) or self._tables.setdefault(table.name, (table, [], []))
-        rows.append(row)
-        positions.append(self.advance(1))
+    def add(self, table: FixedTable, row: Row, own_bytes: int = 0, *, shared: Row = _NOTHING_SHARED) -> None:
+        """Add the next record as a row of the table. ``own_bytes`` is the memory of its unshared JSON and lists.
+
+        ``shared`` has further columns, which no row of the table has itself. Neighbours pass the same object.
+        """
+        self.allowance.take(_CELL_BYTES * (len(row) + len(shared)) + own_bytes)
+        rows = self._tables.get(table.name) or self._tables.setdefault(table.name, _TableRows(table))
+        rows.own.append(row)
+        rows.shared.append(shared)
+        rows.positions.append(self.advance(1))
 
     def add_columns(self, table: FixedTable, rows: ColumnRows) -> None:
         """Add all records of a table at once. They have got their positions from :meth:`advance`."""
@@ -165,11 +182,10 @@ class RecordCollector:
         if not self._tables and not self._columns and self._first_damage is not None:
             raise self._first_damage
         built = list(self._columns)
-        for table, rows, numbers in self._tables.values():
-            conflicts = np.array(sorted(_find_conflicts(table, rows, table.find_key(keys))), np.int64)
-            built.append(
-                (table, ColumnRows(rows=_build_batch(table, rows), positions=np.array(numbers), conflicts=conflicts))
-            )
+        for rows in self._tables.values():
+            conflicts = np.array(sorted(_find_conflicts(rows, rows.table.find_key(keys))), np.int64)
+            columns = ColumnRows(rows=_build_batch(rows), positions=np.array(rows.positions), conflicts=conflicts)
+            built.append((rows.table, columns))
         batches = []
         for table, own in sorted(built, key=lambda entry: entry[1].positions[0]):
             target, batch, positions = table_name(self._schema, table.name), own.rows, own.positions
@@ -201,18 +217,24 @@ class RecordCollector:
         return self.count
 
 
-def _find_conflicts(table: FixedTable, rows: list[Row], key: Sequence[str]) -> set[int]:
+def _find_conflicts(rows: _TableRows, key: Sequence[str]) -> set[int]:
     """Return the indexes of the rows that the table would skip although they differ from the first with their key."""
-    if not key or table.on_duplicate is not OnDuplicate.SKIP or not table.columns.keys() >= set(key):
+    if not key or rows.table.on_duplicate is not OnDuplicate.SKIP or not rows.table.columns.keys() >= set(key):
         return set()
-    values = list(zip(*([row.get(name) for row in rows] for name in key), strict=True))
+    columns = (_list_values(rows.shared if name in rows.shared[0] else rows.own, name) for name in key)
+    values = list(zip(*columns, strict=True))
     try:
-        if len(set(values)) == len(rows):
+        if len(set(values)) == len(values):
             return set()
     except TypeError:  # A user's table has an array in its key.
         return set()
-    firsts: dict[tuple[Any, ...], Row] = {}
-    return {index for index, row in enumerate(rows) if _differs(row, firsts.setdefault(values[index], row))}
+    firsts: dict[tuple[Any, ...], int] = {}
+    pairs = ((index, firsts.setdefault(value, index)) for index, value in enumerate(values))
+    return {one for one, first in pairs if any(_differs(part[one], part[first]) for part in (rows.own, rows.shared))}
+
+
+def _list_values(rows: Sequence[Row], name: str) -> list[Any]:
+    return list(map(dict.get, rows, repeat(name)))
 
 
 def _differs(row: Row, other: Row) -> bool:
@@ -228,30 +250,37 @@ def name_enum(number: int, names: Sequence[str]) -> str:
     return names[number] if 0 <= number < len(names) else str(number)
 
 
-def _build_batch(table: FixedTable, rows: list[Row]) -> pa.RecordBatch:
+def _build_batch(rows: _TableRows) -> pa.RecordBatch:
     """Return the rows as a batch, without the columns that are NULL in all of them."""
-    arrays, given = {}, set[str]().union(*rows)
-    assert given <= table.columns.keys(), given
-    for name, kind in table.columns.items():
-        if name in given and (values := [row.get(name) for row in rows]).count(None) < len(rows):
-            is_text = kind.arrow in (None, TEXT.arrow)
-            arrays[name] = _build_texts(values, kind) if is_text else pa.array(values, kind.arrow)
+    is_first = np.diff(np.fromiter(map(id, rows.shared), np.int64, len(rows.shared)), prepend=0) != 0
+    shared, indexes = list(compress(rows.shared, is_first.tolist())), np.cumsum(is_first) - 1
+    arrays, sources = {}, {name: part for part in (rows.own, shared) for name in set[str]().union(*part)}
+    assert sources.keys() <= rows.table.columns.keys(), sources.keys()
+    for name, kind in rows.table.columns.items():
+        if name in sources and (values := _list_values(sources[name], name)).count(None) < len(values):
+            of_rows = indexes if sources[name] is shared else None
+            if kind.arrow in (None, TEXT.arrow):
+                arrays[name] = _build_texts(values, kind, of_rows)
+            else:
+                array = pa.array(values, kind.arrow)
+                arrays[name] = array if of_rows is None else array.take(of_rows)
     return pa.RecordBatch.from_pydict(arrays)
 
 
-def _build_texts(values: list[Any], kind: ColumnType) -> pa.Array:
-    """Return strings or JSON texts as an array, which is a dictionary if several rows share one Python object.
+def _build_texts(values: list[Any], kind: ColumnType, indexes: np.ndarray | None) -> pa.Array:
+    """Return strings or JSON texts as an array, in which row ``i`` has ``values[indexes[i]]`` if there are indexes.
 
-    A small request can give one long text to very many rows, and the writer measures the rows before it expands them.
+    Texts that are equal are a dictionary. A small request can give one long text to very many rows, and the writer
+    measures the rows before it expands them.
     """
-    ids = np.fromiter(map(id, values), np.int64, len(values))
-    is_null = ids == id(None)
-    rows = np.flatnonzero(~is_null)
-    distinct, firsts = np.unique(ids[rows], return_index=True)
+    numbers = {
+        value: number for number, value in enumerate(value for value in dict.fromkeys(values) if value is not None)
+    }
     codes = None
-    if len(distinct) < len(rows):
-        codes = pa.array(np.searchsorted(distinct, ids), pa.int32(), mask=is_null)
-        values = [values[row] for row in rows[firsts].tolist()]
+    if indexes is not None or len(numbers) < len(values) - values.count(None):
+        found = np.fromiter(map(numbers.get, values, repeat(-1)), np.int32, len(values))
+        found = found if indexes is None else found[indexes]
+        codes, values = pa.array(found, mask=found < 0), list(numbers)
     if kind.arrow is None:
         return json_column(values, codes)
     texts = pa.array(values, kind.arrow)

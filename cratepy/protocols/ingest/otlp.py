@@ -7,9 +7,9 @@ nanoseconds to microseconds.
 
 from __future__ import annotations
 
-from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
+from itertools import repeat
 from typing import Any, Final
 
 import msgspec
@@ -17,6 +17,7 @@ from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsSer
 from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
+from cratepy.caches import BulkCache
 from cratepy.errors import BadRequest
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import Outcome, TableBatch, series_id, shorten
@@ -33,7 +34,14 @@ from cratepy.protocols.ingest.fixed_tables import (
 )
 from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING
 from cratepy.protocols.ingest.message_reader import MessageReader, check_kind, descriptor_of
+from cratepy.protocols.ingest.otlp_attributes import (
+    convert_attributes,
+    convert_value,
+    describe_resource,
+    list_point_attributes,
+)
 from cratepy.protocols.ingest.otlp_tables import LOGS, METRICS, SPANS
+from cratepy.protocols.ingest.series import NO_CACHE
 from cratepy.types.canonical_strings import spell_non_finite
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -73,6 +81,7 @@ def decode_export_request(
     now_us: int,
     allowance: Allowance | None = None,
     keys: TableKeys | None = None,
+    cache: BulkCache = NO_CACHE,
 ) -> tuple[list[TableBatch], Outcome]:
     """Return the batch for the signal's table in the schema, and an outcome that counts the invalid records.
 
@@ -81,13 +90,13 @@ def decode_export_request(
     """
     records = RecordCollector(schema, _TABLES[signal], allowance or Allowance())
     reader = MessageReader(_SIGNALS[signal][0], body, allowance=records.allowance, is_json=is_json)
-    scopes = _walk_scopes(reader, signal, records)
+    scopes = _walk_scopes(reader, signal, records, cache)
     if signal == "logs":
         _add_logs(reader, scopes, records, now_us)
     elif signal == "traces":
         _add_spans(reader, scopes, records, is_json=is_json)
     else:
-        _add_metrics(reader, scopes, records)
+        _add_metrics(reader, scopes, records, cache)
     if records.is_empty:
         _check_signal(body, signal, is_json=is_json)
     if reader.has_repaired:
@@ -111,7 +120,7 @@ def _check_signal(body: bytes, signal: str, *, is_json: bool) -> None:
 # --- what all signals share ------------------------------------------------------------------------------------------
 
 
-def _walk_scopes(reader: MessageReader, signal: str, records: RecordCollector) -> Iterator[_Scope]:
+def _walk_scopes(reader: MessageReader, signal: str, records: RecordCollector, cache: BulkCache) -> Iterator[_Scope]:
     _, resources_field, scopes_field, records_field = _SIGNALS[signal]
     for resource_part in reader.open(reader.root, resources_field)[1]:
         group, scope_parts = reader.open(resource_part, scopes_field)
@@ -120,11 +129,10 @@ def _walk_scopes(reader: MessageReader, signal: str, records: RecordCollector) -
         except InvalidRecord as error:
             records.refuse(error)
             continue
-        attributes = _convert_attributes(group.resource.attributes)
-        service, text = attributes.get("service.name"), encode_json(attributes)
+        service, text = describe_resource(group.resource, cache)
         records.allowance.take(JSON_FACTOR * len(text))
         resource = {
-            "service": service if isinstance(service, str) else None,
+            "service": service,
             "resource": text,
             "resource_schema_url": group.schema_url or None,
             "resource_dropped_attributes": group.resource.dropped_attributes_count or None,
@@ -143,33 +151,10 @@ def _walk_scopes(reader: MessageReader, signal: str, records: RecordCollector) -
             yield parts, {**resource, "scope": text}, b"%d %d" % (resource_id, series_id(text))
 
 
-def _convert_attributes(pairs: Any) -> dict[str, Any]:
-    """Return attributes as a dict for JSON. If a key is repeated, which OTLP forbids, its last value counts."""
-    # A slice of a repeated field is a list, which is faster to iterate over.
-    return {pair.key: (value := pair.value).string_value or _convert_value(value) for pair in pairs[:]}
-
-
-def _convert_value(value: Any) -> Any:
-    """Return an AnyValue as a value for JSON, with bytes in Base64. The parser has limited its depth."""
-    match kind := value.WhichOneof("value"):
-        case "int_value" | "bool_value" | "string_value":
-            return getattr(value, kind)
-        case "double_value":
-            return spell_non_finite(value.double_value)
-        case "array_value":
-            return [_convert_value(element) for element in value.array_value.values]
-        case "kvlist_value":
-            return _convert_attributes(value.kvlist_value.values)
-        case "bytes_value":
-            return b64encode(value.bytes_value).decode()
-        case _:
-            return None
-
-
 def _convert_nested_attributes(message: Any) -> Row:
     """Return the keys for the attributes of a scope, an event or a link."""
     return {
-        "attributes": _convert_attributes(message.attributes) or None,
+        "attributes": convert_attributes(message.attributes) or None,
         "dropped_attributes": message.dropped_attributes_count or None,
     }
 
@@ -205,23 +190,22 @@ def _add_logs(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCo
     for parts, origin, _ in scopes:
         for part in parts:
             try:
-                row = _convert_log_record(reader.parse(part), origin, now_us)
+                row = _convert_log_record(reader.parse(part), now_us)
             except InvalidRecord as error:
                 records.refuse(error)
                 continue
             json_bytes = len(row["attributes"]) + (len(row["body"]) if row["is_body_json"] else 0)
-            records.add(LOGS, row, JSON_FACTOR * json_bytes)
+            records.add(LOGS, row, JSON_FACTOR * json_bytes, shared=origin)
 
 
-def _convert_log_record(record: Any, origin: Row, now_us: int) -> Row:
+def _convert_log_record(record: Any, now_us: int) -> Row:
     """Return the row of a log record. Raises MalformedRecord if it is a span or a metric."""
     observed_ns = record.observed_time_unix_nano
     if not (time_ns := record.time_unix_nano or observed_ns):
         check_kind(record)
-    body = record.body.string_value or _convert_value(record.body)
+    body = record.body.string_value or convert_value(record.body)
     is_json = body is not None and not isinstance(body, str)
     return {
-        **origin,
         "time": time_ns // 1000 if time_ns else now_us,
         "observed_time": _convert_time(observed_ns),
         "severity_number": record.severity_number or None,
@@ -229,7 +213,7 @@ def _convert_log_record(record: Any, origin: Row, now_us: int) -> Row:
         "body": encode_json(body) if is_json else body,
         "is_body_json": is_json,
         "event_name": record.event_name or None,
-        "attributes": encode_json(_convert_attributes(record.attributes)),
+        "attributes": encode_json(convert_attributes(record.attributes)),
         "dropped_attributes": record.dropped_attributes_count or None,
         "trace_id": _format_id(record.trace_id),
         "span_id": _format_id(record.span_id),
@@ -247,12 +231,12 @@ def _add_spans(reader: MessageReader, scopes: Iterable[_Scope], records: RecordC
                 span = reader.parse(part)
                 if not is_json and not span.start_time_unix_nano:
                     _check_is_span(span)
-                row = _convert_span(span, origin)
+                row = _convert_span(span)
             except InvalidRecord as error:
                 records.refuse(error)
                 continue
             json_bytes = len(row["attributes"]) + len(row["events"] or b"") + len(row["links"] or b"")
-            records.add(SPANS, row, JSON_FACTOR * json_bytes)
+            records.add(SPANS, row, JSON_FACTOR * json_bytes, shared=origin)
 
 
 def _check_is_span(span: Any) -> None:
@@ -263,7 +247,7 @@ def _check_is_span(span: Any) -> None:
         raise MalformedRecord("Not a valid Span: it has neither ids nor a start. Check the URL")
 
 
-def _convert_span(span: Any, origin: Row) -> Row:
+def _convert_span(span: Any) -> Row:
     """Return the row of a span. Raises InvalidRecord if its ids or times are invalid."""
     trace_id, span_id = _format_id(span.trace_id), _format_id(span.span_id)
     start_ns, end_ns, status = span.start_time_unix_nano, span.end_time_unix_nano, span.status
@@ -272,7 +256,6 @@ def _convert_span(span: Any, origin: Row) -> Row:
     if not start_ns or max(start_ns, end_ns) >= 2**63:
         raise InvalidRecord("A span needs a start time, and its times must lie before the year 2262")
     return {
-        **origin,
         "time": _convert_time(start_ns),
         "end_time": _convert_time(end_ns),
         "duration_ns": end_ns - start_ns if end_ns else None,
@@ -283,7 +266,7 @@ def _convert_span(span: Any, origin: Row) -> Row:
         "kind": name_enum(span.kind, _SPAN_KINDS),
         "status": name_enum(status.code, _STATUSES),
         "status_message": status.message or None,
-        "attributes": encode_json(_convert_attributes(span.attributes)),
+        "attributes": encode_json(convert_attributes(span.attributes)),
         "dropped_attributes": span.dropped_attributes_count or None,
         "events": _encode_objects(span.events, _convert_event),
         "dropped_events": span.dropped_events_count or None,
@@ -311,7 +294,7 @@ def _convert_link(link: Any) -> Row:
 # --- metrics ---------------------------------------------------------------------------------------------------------
 
 
-def _add_metrics(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector) -> None:
+def _add_metrics(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, cache: BulkCache) -> None:
     for parts, origin, origin_id in scopes:
         for part in parts:
             metric, data_parts = reader.open(part, "data")
@@ -322,14 +305,19 @@ def _add_metrics(reader: MessageReader, scopes: Iterable[_Scope], records: Recor
                 continue
             has_data = False
             for data_part in data_parts:
-                _add_points(reader, metric, data_part, (origin, origin_id), records)
+                _add_points(reader, metric, data_part, (origin, origin_id), records, cache)
                 has_data = True
             if not has_data and not records.outcome.warnings:
                 records.outcome.warnings.append(f"Metric {shorten(metric.name)!r} has no data of a known kind")
 
 
 def _add_points(
-    reader: MessageReader, metric: Any, data_part: Any, origin: tuple[Row, bytes], records: RecordCollector
+    reader: MessageReader,
+    metric: Any,
+    data_part: Any,
+    origin: tuple[Row, bytes],
+    records: RecordCollector,
+    cache: BulkCache,
 ) -> None:
     """Add the data points of one metric. ``origin`` has the columns for their origin, and its id."""
     kind = _METRIC_KINDS[descriptor_of(data_part).name]
@@ -341,14 +329,16 @@ def _add_points(
         "kind": kind,
         "unit": metric.unit or None,
         "description": metric.description or None,
-        "metadata": encode_json(_convert_attributes(metric.metadata)) if metric.metadata else None,
+        "metadata": encode_json(convert_attributes(metric.metadata)) if metric.metadata else None,
         "temporality": None if temporality is None else name_enum(temporality, _TEMPORALITIES),
         "is_monotonic": getattr(data, "is_monotonic", None),
     }
     records.allowance.take(JSON_FACTOR * len(shared["metadata"] or b""))
     metric_id = series_id(origin[1] + encode_json([shared[name] for name in _METRIC_IDENTITY]))
     is_delta, has_lists = shared["temporality"] == "delta", convert is not _convert_number
-    for part in parts:
+    # A message that had to be split comes without its points.
+    texts = list_point_attributes(data, cache) or repeat(None)
+    for part, text in zip(parts, texts, strict=False):
         try:
             point = reader.parse(part)
             if not (time_ns := point.time_unix_nano) or not shared["metric"]:
@@ -356,13 +346,12 @@ def _add_points(
         except InvalidRecord as error:
             records.refuse(error)
             continue
-        attributes, values = encode_json(_convert_attributes(point.attributes)), convert(point)
+        attributes, values = text or encode_json(convert_attributes(point.attributes)), convert(point)
         start_ns, exemplars = (
             point.start_time_unix_nano,
             _encode_objects(getattr(point, "exemplars", ()), _convert_exemplar),
         )
         row = {
-            **shared,
             "time": time_ns // 1000,
             "start_time": _convert_time(start_ns),
             "attributes": attributes,
@@ -376,7 +365,7 @@ def _add_points(
         own_bytes = JSON_FACTOR * (len(attributes) + len(exemplars or b""))
         if has_lists:
             own_bytes += ELEMENT_BYTES * sum(len(value) for value in values.values() if isinstance(value, list))
-        records.add(METRICS, row, own_bytes)
+        records.add(METRICS, row, own_bytes, shared=shared)
 
 
 def _convert_number(point: Any) -> Row:
@@ -432,7 +421,7 @@ def _convert_exemplar(exemplar: Any) -> Row:
         "time": _convert_nested_time(exemplar.time_unix_nano),
         "trace_id": _format_id(exemplar.trace_id),
         "span_id": _format_id(exemplar.span_id),
-        "attributes": _convert_attributes(exemplar.filtered_attributes) or None,
+        "attributes": convert_attributes(exemplar.filtered_attributes) or None,
         **spell_non_finite(_convert_number(exemplar)),
     }
 

@@ -43,6 +43,7 @@ async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_fi
             now_us=call.arrival_us,
             allowance=call.allowance,
             keys=keys,
+            cache=call.load.series,
         )
 
     batches, outcome = await call.decode(decode, predict=None)

@@ -267,15 +267,18 @@ async def _merge(session: Session, target: TargetTable, rows: _Rows, outcome: Ou
     if table is None:
         raise errors.RelationUnknown(f"Relation '{name}' unknown")
     names, fixed = rows.batch.schema.names, _fixed_columns(table)
-    assigned = [quoted_name(column) for column in names if column not in fixed and table.column(column)]
+    assigned = [column for column in names if column not in fixed and table.column(column)]
     outcome.written += len(rows.positions)
     if not assigned:
         return
     overwrites = may_overwrite(session, name)
     assignment = "{0} = coalesce(excluded.{0}, {0})" if overwrites else "{0} = coalesce({0}, excluded.{0})"
+    # Without NULLs there is nothing to choose, which saves evaluating an expression for each row.
+    plain = {column for column in assigned if overwrites and rows.batch.column(column).is_valid().false_count == 0}
+    items = (("{0} = excluded.{0}" if one in plain else assignment).format(quoted_name(one)) for one in assigned)
     text = (
         f"{_insert_statement(name, names, ())} ON CONFLICT ({', '.join(map(_quote_path, table.primary_key))})"
-        f" DO UPDATE SET {', '.join(map(assignment.format, assigned))}"
+        f" DO UPDATE SET {', '.join(items)}"
     )
     pending, retries_left = [rows], limits.INGEST_MERGE_RETRIES_MAX
     while pending:

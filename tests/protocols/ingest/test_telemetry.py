@@ -12,8 +12,11 @@ from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportM
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from cratepy import limits
+from cratepy.caches import BulkCache, CacheName
 from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.protocols.http.requests import BodyRefused
+from cratepy.protocols.ingest import otlp_attributes
+from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.otlp import decode_export_request
 from cratepy.protocols.ingest.prometheus_messages import ReadRequest, ReadResponse, WriteRequest
@@ -183,3 +186,25 @@ def test_rows_that_a_user_has_written_are_grouped_by_the_meaning_of_their_labels
     expected = encode_series({"__name__": "m", "a": "1", "b": "x"}, [(0, STALE), (1, STALE)])
     found = decompress(response.encode(), "snappy", bytes_max=1000)
     assert found == ReadResponse.FromString(encode_fields((1, expected))).SerializeToString()
+
+
+def test_cached_attributes_are_those_of_points_that_are_converted_one_by_one(monkeypatch):
+    def describe(body, **options):
+        allowance = Allowance()
+        batches, outcome = decode_otlp(body, signal="metrics", is_json=False, allowance=allowance, **options)
+        rows = [
+            repr((one.view(pa.int64()) if pa.types.is_timestamp(one.type) else one).to_pylist())
+            for batch in batches
+            for one in batch.rows
+        ]
+        return rows, outcome.refused, allowance.used_bytes
+
+    chance, large = random.Random(effort.seed(7)), BulkCache(CacheName.SERIES, 10 * limits.MIB)
+    small = BulkCache(CacheName.SERIES, 50 * limits.KIB)
+    for _ in range(effort.choose(short=8, long=500)):
+        body = fill(ExportMetricsServiceRequest(), chance).SerializeToString()
+        monkeypatch.setattr(otlp_attributes, "_CACHED_POINTS_MIN", 10**9)
+        expected = describe(body)
+        monkeypatch.setattr(otlp_attributes, "_CACHED_POINTS_MIN", 1)
+        assert [describe(body, cache=cache) for cache in (large, large, small)] == [expected] * 3
+    assert large.size

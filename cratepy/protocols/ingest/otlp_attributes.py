@@ -1,0 +1,104 @@
+"""Converts the attributes of OTLP to JSON. Those of resources and data points repeat, and are cached by their bytes."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from opentelemetry.proto.metrics.v1 import metrics_pb2
+from opentelemetry.proto.resource.v1.resource_pb2 import Resource
+
+from cratepy.caches import BulkCache
+from cratepy.protocols.ingest.fixed_tables import encode_json
+from cratepy.types.canonical_strings import spell_non_finite
+
+#: With fewer data points, finding the bytes of their attributes costs more than converting them.
+_CACHED_POINTS_MIN: Final = 3
+
+
+def convert_attributes(pairs: Any) -> dict[str, Any]:
+    """Return attributes as a dict for JSON. If a key is repeated, which OTLP forbids, its last value counts."""
+    # A slice of a repeated field is a list, which is faster to iterate over.
+    return {pair.key: (value := pair.value).string_value or convert_value(value) for pair in pairs[:]}
+
+
+def convert_value(value: Any) -> Any:
+    """Return an AnyValue as a value for JSON, with bytes in Base64. The parser has limited its depth."""
+    match kind := value.WhichOneof("value"):
+        case "int_value" | "bool_value" | "string_value":
+            return getattr(value, kind)
+        case "double_value":
+            return spell_non_finite(value.double_value)
+        case "array_value":
+            return [convert_value(element) for element in value.array_value.values]
+        case "kvlist_value":
+            return convert_attributes(value.kvlist_value.values)
+        case "bytes_value":
+            return b64encode(value.bytes_value).decode()
+        case _:
+            return None
+
+
+def describe_resource(resource: Any, cache: BulkCache) -> tuple[str | None, bytes]:
+    """Return the name of a resource's service, and the JSON text of its attributes."""
+    (found,) = cache.map(_convert_resource, [resource.SerializeToString()])
+    assert found is not None
+    text, has_service, service = found.partition(b"\n")
+    return service.decode() if has_service else None, text
+
+
+def list_point_attributes(data: Any, cache: BulkCache) -> list[bytes | None] | None:
+    """Return the JSON text of the attributes of each point of a gauge, a sum and so on, or None if it has few."""
+    if len(data.data_points) < _CACHED_POINTS_MIN:
+        return None
+    attributes_only, convert = _POINT_READERS[data.DESCRIPTOR.name]
+    points = attributes_only.FromString(data.SerializeToString())
+    points.DiscardUnknownFields()
+    return cache.map(convert, _ENCODED_POINTS.FromString(points.SerializeToString()).points[:])
+
+
+def _convert_resource(encoded: bytes) -> bytes:
+    """Return the attributes of a resource, and the name of its service after a newline, which JSON texts lack."""
+    attributes = convert_attributes(Resource.FromString(encoded).attributes)
+    service, text = attributes.get("service.name"), encode_json(attributes)
+    return b"%b\n%b" % (text, service.encode()) if isinstance(service, str) else text
+
+
+def _convert_point(point_class: Any, encoded: bytes) -> bytes:
+    return encode_json(convert_attributes(point_class.FromString(encoded).attributes))
+
+
+def _declare_points(attributes_number: int | None) -> Any:
+    """Return the class of a message with data points that have only their encoded attributes, or that stay encoded."""
+    field = descriptor_pb2.FieldDescriptorProto
+    file = descriptor_pb2.FileDescriptorProto(name="points.proto", syntax="proto3")
+    points = file.message_type.add(name="Points").field.add(
+        name="points", number=1, label=field.LABEL_REPEATED, type=field.TYPE_BYTES
+    )
+    if attributes_number is not None:
+        points.type, points.type_name = field.TYPE_MESSAGE, ".Point"
+        file.message_type.add(name="Point").field.add(
+            name="attributes", number=attributes_number, label=field.LABEL_REPEATED, type=field.TYPE_BYTES
+        )
+    pool = descriptor_pool.DescriptorPool()
+    pool.Add(file)
+    return message_factory.GetMessageClass(pool.FindMessageTypeByName("Points"))
+
+
+def _make_point_reader(point_class: Any) -> tuple[Any, Callable[[bytes], bytes]]:
+    number = point_class.DESCRIPTOR.fields_by_name["attributes"].number
+    return _declare_points(number), partial(_convert_point, point_class)
+
+
+_ENCODED_POINTS: Final = _declare_points(None)
+#: For each kind of metric, the class that keeps only the attributes of its points, and the function that converts them.
+_POINT_READERS: Final = {
+    "Gauge": _make_point_reader(metrics_pb2.NumberDataPoint),
+    "Sum": _make_point_reader(metrics_pb2.NumberDataPoint),
+    "Histogram": _make_point_reader(metrics_pb2.HistogramDataPoint),
+    "ExponentialHistogram": _make_point_reader(metrics_pb2.ExponentialHistogramDataPoint),
+    "Summary": _make_point_reader(metrics_pb2.SummaryDataPoint),
+}
