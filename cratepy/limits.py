@@ -619,7 +619,7 @@ INGEST_FEW_COLUMNS_MAX: Final = 300
 #: The most rows of an agent's batch that are written as single rows.
 INGEST_SINGLE_ROWS_MAX: Final = 8
 #: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
-INGEST_PLAIN_BODY_BYTES_MIN: Final = 4 * KIB
+INGEST_PLAIN_BODY_BYTES_MIN: Final = 8 * KIB
 INGEST_PLAIN_RUN_BYTES: Final = 2 * MIB
 #: The rows and the messages of one Arrow stream.
 INGEST_STREAM_ROWS_MAX: Final = 10_000_000

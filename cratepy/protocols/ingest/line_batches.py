@@ -99,28 +99,26 @@ def decode_lines(
             refuse(np.flatnonzero((faults == reason)[line_series]), reason)
     if not is_good.any():
         return [], outcome
-    identities = [one or _NO_SERIES for one in found]
-    series = unpack_series(identities)
+    series = unpack_series([one or _NO_SERIES for one in found])
     measurements, line_ids = series.metrics.dictionary_encode(), series.ids[line_series]
     groups = measurements.indices.to_numpy()[line_series].astype(np.int64) * limits.INGEST_TYPE_VARIANTS_MAX
     refuse(_separate_types(points, groups, line_ids, is_good), "field type conflict with other fields of the request")
     batches, escape = [], ESCAPE_IN_QUESTDB if is_questdb else ESCAPE_IN_NAME
     for lines, fields in _gather_columns(points, groups, is_good, escape, allowance or Allowance()):
         used, indices = np.unique(line_series[lines], return_inverse=True)
-        own = series if len(used) == len(identities) else unpack_series([identities[one] for one in used.tolist()])
         micros, nanos = np.divmod(points.times[lines], 1000)
         columns = {
             _TIME: pa.array(micros).view(TIME_TYPE),
-            _TAGS: json_column(own.labels, indices.astype(np.int32)),
+            _TAGS: json_column(series.labels.take(used), indices.astype(np.int32)),
             _SERIES: pa.array(line_ids[lines]),
             _NANOS: pa.array(nanos.astype(np.int16)),
         }
         # The tags of a row are within its series' texts, and its strings within its line.
-        text_bytes = int(own.text_bytes[indices].sum())
+        text_bytes = int(series.text_bytes[line_series[lines]].sum())
         if FieldKind.STRING in points.values:
             text_bytes += int((points.ends[lines] - points.starts[lines]).sum())
-        flat = FlatRows(text_bytes=text_bytes, keys={_TAGS: own.names})
-        table = table_name(schema, own.metrics[0].as_py())
+        flat = FlatRows(text_bytes=text_bytes, keys={_TAGS: series.collect_names(used)})
+        table = table_name(schema, series.metrics[int(used[0])].as_py())
         batches.append(make_batch(table, pa.record_batch(columns | fields), points.numbers[lines], flat))
     return batches, outcome
 

@@ -77,7 +77,7 @@ class SampleCollector:
         return ColumnRows(
             rows=pa.record_batch(columns),
             positions=positions.copy(),
-            flat=FlatRows(text_bytes=int(series.text_bytes[indexes].sum()), keys={"labels": series.names}),
+            flat=FlatRows(text_bytes=int(series.text_bytes[indexes].sum()), keys={"labels": series.collect_names()}),
             conflicts=_find_conflicts(samples, series, key),
         )
 

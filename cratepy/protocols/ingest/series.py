@@ -39,8 +39,12 @@ class SeriesColumns:
     labels: pa.StringArray
     #: The bytes of each series' metric and labels.
     text_bytes: np.ndarray
-    #: The names of the labels of all the series.
-    names: frozenset[str]
+    #: The names of each series' labels, as a JSON array.
+    names: pa.StringArray
+
+    def collect_names(self, indexes: np.ndarray | None = None) -> frozenset[str]:
+        """Return the names of the labels of all series, or of those at the indexes."""
+        return unite_names((self.names if indexes is None else self.names.take(indexes)).unique().to_pylist())
 
 
 def pack_series(series_id: int, metric: str | None, labels: Mapping[str, str], text: bytes) -> bytes:
@@ -83,7 +87,7 @@ def unpack_series(identities: Sequence[bytes]) -> SeriesColumns:
         has_metric=metric_bytes >= 0,
         labels=labels,
         text_bytes=sizes - _HEADER.size - names_bytes,
-        names=unite_names(names.unique().to_pylist()),
+        names=names,
     )
 
 
