@@ -193,7 +193,7 @@ class RecordCollector:
                 key = ", ".join(table.find_key(keys))
                 reason = f"An earlier record of the request has the same key ({key}) but other values"
                 self.outcome.refuse(positions[own.conflicts], BadRequest(reason), table=target)
-                kept = np.delete(np.arange(len(positions)), own.conflicts)
+                kept: np.ndarray = np.delete(np.arange(len(positions)), own.conflicts)
                 batch, positions = batch.take(kept), positions[kept]
                 batch = batch.select([name for name in batch.schema.names if batch[name].null_count < len(kept)])
             batches.append(

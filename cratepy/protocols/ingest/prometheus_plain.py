@@ -106,7 +106,7 @@ class PlainReader:
         own = np.flatnonzero(is_sample)
         owners = fields.owners[own]
         samples, is_valid = wire.read_scalars(wire.find_contents(fields.starts[own]), fields.ends[own], _SAMPLE_TAGS)
-        metadata = np.zeros((len(_METADATA_TAGS), count), np.int64)
+        metadata: np.ndarray = np.zeros((len(_METADATA_TAGS), count), np.int64)
         is_known = is_label | is_sample
         if self._version == 2:
             is_known |= self._read_metadata(fields, metadata, is_plain)
@@ -152,7 +152,7 @@ class PlainReader:
         own = np.flatnonzero(is_label & is_plain[fields.owners])
         references, counts = self._wire.read_packed(self._wire.find_contents(fields.starts[own]), fields.ends[own])
         # A reference to no symbol counts as one that is too long.
-        sizes = np.append(self._symbol_ends - self._symbol_starts, limits.INGEST_SERIES_KEY_BYTES_MAX + 1)
+        sizes: np.ndarray = np.append(self._symbol_ends - self._symbol_starts, limits.INGEST_SERIES_KEY_BYTES_MAX + 1)
         totals = np.concatenate(([0], np.cumsum(sizes[np.minimum(references, len(sizes) - 1)])))
         key_bytes = np.diff(totals[np.cumsum(counts)], prepend=0)
         is_kept = (key_bytes > 0) & (key_bytes <= limits.INGEST_SERIES_KEY_BYTES_MAX)
@@ -182,7 +182,7 @@ class PlainReader:
         """Give the samples without a start that of their series. Return a mask of the fields that hold those."""
         is_own = fields.tags == _CREATED
         if len(own := np.flatnonzero(is_own)):
-            created = np.zeros(len(is_plain), np.int64)
+            created: np.ndarray = np.zeros(len(is_plain), np.int64)
             created[fields.owners[own]] = self._wire.read_varints(fields.starts[own] + 1)[0]
             is_plain &= np.bincount(fields.owners[own], minlength=len(is_plain)) <= 1
             np.copyto(starts, created[owners], where=starts == 0)

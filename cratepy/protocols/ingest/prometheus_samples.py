@@ -104,7 +104,8 @@ def _find_conflicts(samples: np.ndarray, series: SeriesColumns, key: Sequence[st
     names = ("time", "metric", "labels", "series_id", "value", "is_stale", "start_time")
     if not key or not set(key).issubset(names):
         return np.arange(0)
-    keys, hashes = list(map(number_values, key)), np.zeros(len(bits), np.int64)
+    keys = list(map(number_values, key))
+    hashes: np.ndarray = np.zeros(len(bits), np.int64)
     for numbers in keys:
         hashes = (hashes + numbers) * _MIXER
     if np.diff(np.sort(hashes)).all():

@@ -208,7 +208,7 @@ class _Decoder:
             records.advance(int(totals[-1]) - counted)
             if run.identities:
                 counts = run.counts[run.counts > 0]
-                series = np.arange(len(counts)) + self.samples.add_series(run.identities)
+                series: np.ndarray = np.arange(len(counts)) + self.samples.add_series(run.identities)
                 positions = np.arange(first, first + totals[-1]) + np.repeat(np.cumsum(other_counts), run.counts)
                 self.samples.extend(run.samples, series=np.repeat(series, counts), positions=positions)
                 if run.metadata.any():

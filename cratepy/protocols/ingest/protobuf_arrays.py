@@ -83,12 +83,12 @@ class WireBytes:
         field_ends = np.empty_like(positions)
         field_ends[:-1] = positions[1:]
         field_ends[np.cumsum(counts)[counts > 0] - 1] = ends[counts > 0]
-        owners = np.repeat(np.arange(len(starts)), counts)
+        owners: np.ndarray = np.repeat(np.arange(len(starts)), counts)
         return Fields(tags=self._bytes[positions], starts=positions, ends=field_ends, owners=owners), is_regular
 
     def find_contents(self, starts: np.ndarray) -> np.ndarray:
         """Return where the contents of the length-delimited fields at these positions start."""
-        contents = starts + 2
+        contents: np.ndarray = starts + 2
         while (goes_on := self._bytes[contents - 1] > 0x7F).any():
             contents += goes_on
         return contents
@@ -99,8 +99,8 @@ class WireBytes:
         Return a row of integers for each tag, with the bits of a double and 0 for a missing field, and a mask of the
         regular messages. The last value of a repeated field counts.
         """
-        values, last = np.zeros((len(tags), len(starts)), np.int64), starts.copy()
-        active = np.flatnonzero(starts < ends)
+        values: np.ndarray = np.zeros((len(tags), len(starts)), np.int64)
+        last, active = starts.copy(), np.flatnonzero(starts < ends)
         for _ in tags:
             at = last[active]
             found = self._bytes[at]

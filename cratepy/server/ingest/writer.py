@@ -33,6 +33,7 @@ from cratepy.server.ingest.new_columns import select_columns
 from cratepy.server.ingest.statuses import is_fault_of_rows
 from cratepy.server.ingest.tables import TargetTable, create_table, find_excess_tables, may_overwrite
 from cratepy.server.session.session import Session
+from cratepy.types.data_types import TEXT
 
 
 async def write_batches(session: Session, batches: Sequence[TableBatch], outcome: Outcome) -> None:
@@ -274,7 +275,7 @@ async def _merge(session: Session, target: TargetTable, rows: _Rows, outcome: Ou
     overwrites = may_overwrite(session, name)
     assignment = "{0} = coalesce(excluded.{0}, {0})" if overwrites else "{0} = coalesce({0}, excluded.{0})"
     # Without NULLs there is nothing to choose, which saves evaluating an expression for each row.
-    plain = {column for column in assigned if overwrites and rows.batch.column(column).is_valid().false_count == 0}
+    plain = {column for column in assigned if overwrites and _has_only_texts(rows.batch, table, column)}
     items = (("{0} = excluded.{0}" if one in plain else assignment).format(quoted_name(one)) for one in assigned)
     text = (
         f"{_insert_statement(name, names, ())} ON CONFLICT ({', '.join(map(_quote_path, table.primary_key))})"
@@ -302,6 +303,14 @@ async def _merge(session: Session, target: TargetTable, rows: _Rows, outcome: Ou
         if is_retried.any():
             retries_left -= 2
             pending += reversed(await trio.to_thread.run_sync(_halve_groups, rows, groups, is_retried))
+
+
+def _has_only_texts(batch: pa.RecordBatch, table: TableDefinition, name: str) -> bool:
+    """Return True if a text column gets a string in every row. Other values, such as JSON, may turn into NULL."""
+    array, column = batch.column(name), table.column(name)
+    texts = array.dictionary if pa.types.is_dictionary(array.type) else array
+    is_text = column is not None and column.type == TEXT and pa.types.is_string(texts.type)
+    return is_text and not array.null_count and not texts.null_count
 
 
 def _halve_groups(rows: _Rows, groups: np.ndarray, is_chosen: np.ndarray) -> list[_Rows]:
