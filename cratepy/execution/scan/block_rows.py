@@ -125,8 +125,18 @@ class BlockRows(msgspec.Struct, frozen=True):
         """Return the block's metadata (min, max, NULL count) for a column, or None if it is not stored."""
         return self.block.chunk_metadata(source)
 
+    def count_overlapping(self, source: str) -> int:
+        """Return how many blocks share this block's range of a column because they are sorted together, at least 1.
+
+        The time of a series is such a column. In the order of writing, its range would be that many times narrower.
+        """
+        run = self.block.long_run
+        return len(run.blocks) if run is not None and source in run.sorted_by[1:] else 1
+
     def may_match(self, wanted: ColumnRange) -> bool:
         """Return False if the block's statistics prove that no row is in the range."""
+        if self.block.time_slice is not None:
+            return self.block.time_slice.may_match(wanted)
         return self.block.live.segment.may_match(self.block.index, (wanted,), self.block.layout)
 
 

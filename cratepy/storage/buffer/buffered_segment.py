@@ -12,7 +12,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import field
 from typing import Final, TypeVar
 
-import msgspec
 import numpy as np
 import pyarrow as pa
 from pyroaring import BitMap
@@ -21,21 +20,20 @@ from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.records import dataclass
 from cratepy.storage.buffer.write_buffer import WriteBuffer
-from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.rows.cells import CellReader, read_null
-from cratepy.storage.segment.blocks import ID, SYSTEM_TYPES, Layout
+from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.column_cache import ColumnCache
-from cratepy.storage.segment.dictionary_arrays import concatenate, listed_values
+from cratepy.storage.segment.dictionary_arrays import concatenate
 from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.encoding import ColumnChunk, encode
+from cratepy.storage.segment.encoding import ColumnChunk
+from cratepy.storage.segment.memory_blocks import encode_in_memory
 from cratepy.storage.segment.object_keys import KeyStatistics
 from cratepy.storage.segment.runs import locate_runs
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.shredding import shred
-from cratepy.storage.segment.sketches import build_sketch
-from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match, value_bounds
-from cratepy.storage.segment.stored_blocks import StoredBlock, StoredColumns
+from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match
+from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType
 
@@ -74,7 +72,7 @@ class BufferedBlock:
         #: Identifies these rows in the node's cache.
         self.key = object()
         self.encoded_bytes = 0
-        self._buffer = buffer
+        self.buffer = buffer
         self._layout = layout
         self._cache = cache
         self._reads = reads
@@ -84,12 +82,12 @@ class BufferedBlock:
     @functools.cached_property
     def schema(self) -> pa.Schema:
         """Return the names and storage types of the columns, without the sub-columns."""
-        return self._layout.stored_schema(self._buffer.schemas(self.first, self.end))
+        return self._layout.stored_schema(self.buffer.schemas(self.first, self.end))
 
     @property
     def raw_bytes(self) -> int:
         """Estimate the size of the rows."""
-        return self._buffer.buffered_bytes * self.row_count // self._buffer.row_count
+        return self.buffer.buffered_bytes * self.row_count // self.buffer.row_count
 
     def has(self, source: str) -> bool:
         """Return True if the rows have the column or sub-column ``source``."""
@@ -105,7 +103,7 @@ class BufferedBlock:
             return None
         if source in self._encoded or source in self._layout.subcolumns:
             return self._read(source).column(source)
-        return self._buffer.column(found, self.first, self.end)
+        return self.buffer.column(found, self.first, self.end)
 
     def values(self, source: str, positions: np.ndarray | None) -> pa.Array:
         """Return the rows at ``positions`` (all if None) of a column that the rows have, in storage representation."""
@@ -115,10 +113,12 @@ class BufferedBlock:
         """Return the columns of ``schema`` in storage representation."""
         return pa.RecordBatch.from_arrays([self.column(name) for name in schema.names], schema=schema)
 
-    def execution_column(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[pa.Array, int]:
+    def execution_column(
+        self, source: str, data_type: DataType, live: np.ndarray | None, cache_key: object = None
+    ) -> tuple[pa.Array, int]:
         """Return a column's rows at the positions ``live`` in execution representation, and the memory they hold."""
         block = self._read(source)
-        array, size = block.execution_column(source, data_type, live)
+        array, size = block.execution_column(source, data_type, live, cache_key)
         return array, size + block.raw_bytes
 
     def codes(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[Codes | None, int]:
@@ -155,7 +155,7 @@ class BufferedBlock:
         for name, array in self._convert(fields, replaced[-1].end if replaced else self.first, self.end).items():
             parts[name].append(array)
         for one in fields:
-            encoded = _encode_column(one, concatenate(parts.pop(one.name)), self._cache, self.key)
+            encoded = encode_in_memory(one, concatenate(parts.pop(one.name)), self._cache, self.key)
             if self._encoded.setdefault(one.name, encoded) is encoded:
                 self.encoded_bytes += encoded.raw_bytes + _COLUMN_BYTES
                 self._reads.encoded_bytes += encoded.raw_bytes + _COLUMN_BYTES
@@ -197,27 +197,13 @@ class BufferedBlock:
         by_object: dict[str, list[Subcolumn]] = {}
         for one in fields:
             if (leaf := self._layout.subcolumns.get(one.name)) is None:
-                arrays[one.name] = self._buffer.column(one, first, end)
+                arrays[one.name] = self.buffer.column(one, first, end)
             else:
                 by_object.setdefault(leaf.base, []).append(leaf)
         for base, leaves in by_object.items():
-            objects = arrays[base] if base in arrays else self._buffer.column(self.schema.field(base), first, end)
+            objects = arrays[base] if base in arrays else self.buffer.column(self.schema.field(base), first, end)
             arrays.update(zip((leaf.source for leaf in leaves), shred(objects, leaves), strict=True))
         return arrays
-
-
-def _encode_column(column: pa.Field, array: pa.Array, cache: ColumnCache, key: object) -> StoredBlock:
-    """Return a block in memory that stores this one column."""
-    minimum, maximum = (None, None) if column.name == ID else value_bounds(listed_values(array))
-    chunk, data = encode(array, minimum, maximum)
-    sketch = b"" if column.name in SYSTEM_TYPES else build_sketch(array, chunk, data)
-    # Readers take an immutable buffer for a mapped file, whose memory they do not count.
-    stored = pa.py_buffer(bytearray(data))
-    chunk = msgspec.structs.replace(chunk, size=len(data), checksum=checksum_of(stored), sketch=sketch)
-    columns = StoredColumns(
-        stored, pa.schema([column]), path="the write buffer", cache=cache, key=key, has_sound_texts=True
-    )
-    return StoredBlock(columns, 0, len(array), [chunk])
 
 
 class BufferedSegment:
