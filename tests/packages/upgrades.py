@@ -153,16 +153,27 @@ def test_segments_keep_their_format_until_the_last_node_is_upgraded(tmp_path, re
             first.sql("ALTER TABLE series SET (sort_key = 'ts')")
         assert last.stop() == 0
         first.sql("CREATE TABLE meanwhile AS SELECT 1 AS n")
+        first.sql("CREATE TABLE found (body text INDEX USING fulltext) CLUSTERED INTO 1 SHARDS")
+        first.sql("INSERT INTO found SELECT 'word' || g % 10 FROM generate_series(1, 1000) g")
+        first.sql("OPTIMIZE TABLE found")
         rows = add(10_000)
         last.start()
         cluster.wait_ready()
         wait_for(first, "green")
         assert last.sql(query)["rows"] == rows
+        first.sql(
+            f"""ALTER TABLE found SET ("routing.allocation.require._name" = '{last.name}', number_of_replicas = 0)"""
+        )
+        holders = "SELECT node['name'] FROM sys.shards WHERE table_name = 'found'"
+        assert any(first.sql(holders)["rows"] == [[last.name]] for _ in polls(60))
+        for limit, count in (5, 5), (1000, 100):
+            search = f"SELECT body FROM found WHERE MATCH(body, 'word3') ORDER BY _score DESC LIMIT {limit}"
+            assert last.sql(search)["rows"] == [["word3"]] * count
         assert _formats_on_disk(cluster) == {2}
 
         upgrade(cluster, [last])
         goes_on()
-        first.sql("OPTIMIZE TABLE series, meanwhile, t WITH (max_num_segments = 1)")
+        first.sql("OPTIMIZE TABLE series, meanwhile, found, t WITH (max_num_segments = 1)")
         assert any(_formats_on_disk(cluster) == {3} for _ in polls(30))
         assert all(node.sql(query)["rows"] == rows for node in cluster.nodes)
         assert first.sql("INSERT INTO series VALUES ('d7', 3000) ON CONFLICT DO NOTHING")["rowcount"] == 0
