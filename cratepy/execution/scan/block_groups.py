@@ -74,10 +74,18 @@ def find_obstacle(step: Aggregation, blocks: Sequence[BlockRows]) -> str:
         return "a key is neither a stored column nor a time bucket of one length"
     if not all(is_plain_aggregate(one) and _has_column_arguments(one) for one in _list_aggregates(step)):
         return "an aggregate is not the count, min, max, sum or avg of a column"
-    # Reading some rows of a block may decode all of them.
-    rows = sum([max(block.block.row_count, _BLOCK_COST_ROWS) for block in blocks])
+    rows = sum([max(_weigh_rows(block), _BLOCK_COST_ROWS) for block in blocks])
     is_small = rows * (len(step.keys) + len(step.aggregates)) <= limits.BLOCK_GROUPS_VALUES_MAX
     return "" if is_small else "the scan is too large to be grouped on one thread"
+
+
+def _weigh_rows(block: BlockRows) -> int:
+    """Return the rows that grouping a block counts as.
+
+    Reading some rows of a block may decode all of them. A range of time takes some from every block of a sorted run,
+    and the engine would decode those too.
+    """
+    return block.block.row_count if block.block.long_run is None else block.row_count
 
 
 def group_blocks(step: Aggregation, blocks: Sequence[BlockRows]) -> pa.RecordBatch | None:

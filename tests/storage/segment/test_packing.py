@@ -19,10 +19,9 @@ from cratepy.storage.segment.packing import BALANCED, SMALLEST, Effort, find_ser
 from cratepy.storage.segment.statistics import value_bounds
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 from tests import effort
+from tests.storage.shards import ALWAYS_PACK
 
 STALE_MARKER = 0x7FF0000000000002
-#: Packs whatever the size, so that random data reaches the packed forms too.
-ALWAYS = Effort(zstd=BALANCED.zstd, page_bytes=1_000, ratio_max=99, mapped_ratio_max=99, arrow_bytes_max=2**30)
 INTEGERS = (pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.date32(), pa.timestamp("us", "UTC"))
 SERIES, POINTS = 90, 720
 
@@ -106,7 +105,7 @@ def test_every_bit_survives(kind: pa.DataType) -> None:
     packed = 0
     for seed in effort.seeds(short=60 if pa.types.is_floating(kind) else 25, long=3_000):
         array, series = random_block(np.random.default_rng(seed), kind)
-        chunk, data = pack(array, series, ALWAYS)
+        chunk, data = pack(array, series, ALWAYS_PACK)
         if chunk.raw_size:
             packed += 1
             if len(array) < 1_000:
