@@ -506,10 +506,11 @@ ID_TURN_TRIES_MAX: Final = 64
 #: Memory for the stored texts of objects that clients send repeatedly, and the columns that have such texts.
 OBJECT_CACHE_BYTES_MAX: Final = 16 * MIB
 OBJECT_CACHE_COLUMNS_MAX: Final = 64
-#: The largest bulk request that is written together with concurrent ones, and the most requests in one batch.
-COMBINED_REQUEST_ROWS_MAX: Final = 256
-COMBINED_REQUEST_BYTES_MAX: Final = 128 * KIB
+#: The largest bulk request that is written together with concurrent ones, and the largest such batch.
+COMBINED_REQUEST_ROWS_MAX: Final = 2_048
+COMBINED_REQUEST_BYTES_MAX: Final = 512 * KIB
 COMBINED_REQUESTS_MAX: Final = 16
+COMBINED_ROWS_MAX: Final = 4_096
 #: How long such requests wait for the previous batch of their statement to be built.
 COMBINED_WAIT_S: Final = 0.05
 #: Array elements that are unnested on the event loop, at about 10 ns each. More go to a worker thread.
@@ -607,7 +608,7 @@ INGEST_NAME_VARIANTS_MAX: Final = 256
 INGEST_MERGE_RETRIES_MAX: Final = 64
 #: The node's memory is divided by this for the identities of agents' series, up to a number of bytes.
 INGEST_SERIES_MEMORY_FRACTION: Final = 12
-INGEST_SERIES_CACHE_BYTES_MAX: Final = 1024 * MIB
+INGEST_SERIES_CACHE_BYTES_MAX: Final = 512 * MIB
 #: The encoded labels of a series whose identity is cached.
 INGEST_SERIES_KEY_BYTES_MAX: Final = 8 * KIB
 #: A body that is decoded on the event loop: its bytes, and its lines, tags and fields, tables and columns.
@@ -619,7 +620,7 @@ INGEST_FEW_COLUMNS_MAX: Final = 300
 #: The most rows of an agent's batch that are written as single rows.
 INGEST_SINGLE_ROWS_MAX: Final = 8
 #: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
-INGEST_PLAIN_BODY_BYTES_MIN: Final = 4 * KIB
+INGEST_PLAIN_BODY_BYTES_MIN: Final = 8 * KIB
 INGEST_PLAIN_RUN_BYTES: Final = 2 * MIB
 #: The rows and the messages of one Arrow stream.
 INGEST_STREAM_ROWS_MAX: Final = 10_000_000

@@ -123,7 +123,7 @@ def _plan_windows(segment: Segment, run: Run, sources: Sequence[str], window_byt
 
 def _read_window(segment: Segment, run: Run, sources: Sequence[str], first: int, last: int) -> tuple[_Window, int]:
     """Return the rows of a run whose seq_no is from ``first`` to ``last``, and the memory that they take."""
-    rows, segment_rows, seq_nos = GatheredRows(), [], []
+    rows, segment_rows, seq_nos = GatheredRows(), list[np.ndarray](), list[np.ndarray]()
     for index in run.blocks:
         block = segment.blocks[index]
         numbers = _read_seq_nos(block)

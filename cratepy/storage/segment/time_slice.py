@@ -51,7 +51,16 @@ class TimeSlice:
     def column(self, source: str) -> pa.Array | None:
         return self._read(source).column(source)
 
-    def execution_column(self, source: str, data_type: DataType, live: np.ndarray | None) -> tuple[pa.Array, int]:
+    def values(self, source: str, positions: np.ndarray | None) -> pa.Array:
+        return self._read(source).values(source, positions)
+
+    def cached(self, name: tuple[str, str], make: Callable[[], tuple[_T, int]]) -> _T:
+        """Return what ``make`` builds from the column ``name[0]``, through the node's cache."""
+        return self._read(name[0]).cached(name, make)
+
+    def execution_column(
+        self, source: str, data_type: DataType, live: np.ndarray | None, cache_key: object = None
+    ) -> tuple[pa.Array, int]:
         """Return a column's rows at the positions ``live`` in execution representation, and the memory they hold."""
         block = self._read(source)
         array, size = block.execution_column(source, data_type, live)
