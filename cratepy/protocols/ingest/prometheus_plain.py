@@ -73,7 +73,7 @@ class PlainReader:
 
     def list_symbols(self) -> list[bytes]:
         """Return the symbols of a request of version 2.0."""
-        return _cut(self._wire.body, self._wire.find_contents(self._symbol_starts), self._symbol_ends)
+        return _to_list(self._wire.slice(self._wire.find_contents(self._symbol_starts), self._symbol_ends))
 
     def read(self, cache: BulkCache, count_expanded: Callable[[int], None]) -> Iterator[PlainSeries]:
         """Yield all parts in runs. ``count_expanded`` is told the bytes of the labels that symbols stand for."""
@@ -137,7 +137,7 @@ class PlainReader:
         owners, starts, ends = fields.owners[firsts], fields.starts[firsts], fields.ends[np.flatnonzero(is_last)]
         is_plain &= np.bincount(owners, minlength=len(is_plain)) == 1
         is_plain[owners[ends - starts > limits.INGEST_SERIES_KEY_BYTES_MAX]] = False
-        return _cut(self._wire.body, starts[is_plain[owners]], ends[is_plain[owners]])
+        return _to_list(self._wire.slice(starts[is_plain[owners]], ends[is_plain[owners]]))
 
     def _identify_references(
         self,
@@ -163,7 +163,8 @@ class PlainReader:
         count_expanded(int(ends[-1]))
         with self._allowance.borrow(_KEY_FACTOR * int(ends[-1])):
             symbols = pc.take(self._symbol_fields, pa.array(references[np.repeat(is_kept, counts)]))
-            keys = _cut(symbols.buffers()[2].to_pybytes(), ends - key_bytes[is_kept], ends)
+            buffers = [None, pa.py_buffer(np.append(0, ends)), symbols.buffers()[2]]
+            keys = _to_list(pa.Array.from_buffers(pa.large_binary(), len(ends), buffers))
             return cache.map(identify_symbols, keys)
 
     def _read_metadata(self, fields: Fields, metadata: np.ndarray, is_plain: np.ndarray) -> np.ndarray:
@@ -205,5 +206,6 @@ def open_plain(body: bytes, *, version: int, allowance: Allowance) -> PlainReade
     return PlainReader(wire, fields, version=version, allowance=allowance)
 
 
-def _cut(data: bytes, starts: np.ndarray, ends: np.ndarray) -> list[bytes]:
-    return [data[start:end] for start, end in zip(starts.tolist(), ends.tolist(), strict=True)]
+def _to_list(array: pa.LargeBinaryArray) -> list[bytes]:
+    values: list[bytes] = array.to_pylist()
+    return values

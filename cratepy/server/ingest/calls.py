@@ -121,7 +121,8 @@ def _is_node_full() -> bool:
 def predict_text_bytes(body: bytes) -> int:
     """Return the memory for decoding a text like line protocol, in which each separator becomes several numbers."""
     data = np.frombuffer(body, np.uint8)
-    separators = sum(size * int(np.count_nonzero(data == ord(one))) for one, size in _SEPARATOR_BYTES.items())
+    present = ((ord(one), size) for one, size in _SEPARATOR_BYTES.items() if ord(one) in body)
+    separators = sum(size * int(np.count_nonzero(data == byte)) for byte, size in present)
     return _TEXT_FACTOR * len(body) + separators + _BLANK_BYTES * int(np.count_nonzero(data <= ord(" ")))
 
 
