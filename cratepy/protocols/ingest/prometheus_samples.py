@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from functools import cached_property
 from typing import Final
 
 import numpy as np
@@ -48,6 +49,11 @@ class SampleCollector:
         self._allowance.take(_SAMPLE_BYTES * len(positions))
         self._arrays.append(np.vstack((samples, series, positions)))
 
+    @cached_property
+    def series(self) -> SeriesColumns:
+        """The columns of all series. No more may be added after the first use."""
+        return unpack_series(self._identities)
+
     def build(self, key: Sequence[str]) -> ColumnRows | None:
         """Return the samples in the order of their positions, or None if there are none. ``key`` is their table's."""
         samples = np.hstack([*self._arrays, np.frombuffer(self._singles, np.int64).reshape(-1, 5).T])
@@ -56,7 +62,7 @@ class SampleCollector:
         if self._singles and self._arrays:
             samples = samples[:, np.argsort(samples[4])]
         bits, times, starts, indexes, positions = np.ascontiguousarray(samples)
-        series, codes = unpack_series(self._identities), indexes.astype(np.int32)
+        series, codes = self.series, indexes.astype(np.int32)
         has_metric = series.has_metric[indexes]
         columns = {"time": pa.array(times * 1000).view(TIME.arrow)}
         if has_metric.any():
@@ -71,7 +77,7 @@ class SampleCollector:
         return ColumnRows(
             rows=pa.record_batch(columns),
             positions=positions.copy(),
-            flat=FlatRows(text_bytes=int(series.text_bytes[indexes].sum()), keys={"labels": series.names}),
+            flat=FlatRows(text_bytes=int(series.text_bytes[indexes].sum()), keys={"labels": series.collect_names()}),
             conflicts=_find_conflicts(samples, series, key),
         )
 
@@ -98,7 +104,8 @@ def _find_conflicts(samples: np.ndarray, series: SeriesColumns, key: Sequence[st
     names = ("time", "metric", "labels", "series_id", "value", "is_stale", "start_time")
     if not key or not set(key).issubset(names):
         return np.arange(0)
-    keys, hashes = list(map(number_values, key)), np.zeros(len(bits), np.int64)
+    keys = list(map(number_values, key))
+    hashes: np.ndarray = np.zeros(len(bits), np.int64)
     for numbers in keys:
         hashes = (hashes + numbers) * _MIXER
     if np.diff(np.sort(hashes)).all():

@@ -94,5 +94,5 @@ def _spread(ranks: np.ndarray, count: int, indices: pa.Array) -> _Ranks:
     """Return the ranks of rows, given those of the values in their dictionary."""
     if not indices.null_count:
         return ranks[view_numbers(indices)], count
-    with_null = np.append(ranks, np.uint64(count))
+    with_null: np.ndarray = np.append(ranks, np.uint64(count))
     return with_null[view_numbers(indices.cast(pa.int32()).fill_null(pa.scalar(len(ranks), pa.int32())))], count + 1
