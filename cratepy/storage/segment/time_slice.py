@@ -39,14 +39,14 @@ class TimeSlice:
         return wanted.source != self._time or may_match(self._bounds, wanted)
 
     def has(self, source: str) -> bool:
-        """Return True, because missing values and sub-columns are resolved as the rows are gathered."""
-        return True
+        """Return True unless the column is virtual. Gathering the rows resolves missing values and sub-columns."""
+        return not source.startswith("_")
 
     def chunk_metadata(self, source: str) -> ColumnChunk | None:
         """Return a column's encoding and statistics. Those of the time are known without gathering it."""
         if source == self._time:
             return ColumnChunk(Encoding.PLAIN, 0, self._bounds.minimum, self._bounds.maximum)
-        return self._read(source).chunks[0]
+        return self._read(source).chunks[0] if self.has(source) else None
 
     def column(self, source: str) -> pa.Array | None:
         return self._read(source).column(source)

@@ -42,6 +42,7 @@ _QUERIES: Final = (
     "SELECT count(DISTINCT _docid), min(_id) FROM t WHERE {0}",
     "SELECT n FROM t WHERE {0} ORDER BY ts DESC, n LIMIT 70",
     "SELECT n FROM t WHERE {0} AND host = 'the name of host 5' ORDER BY ts, n LIMIT 3",
+    "SELECT sum(n), max(x), max(host) FROM (SELECT * FROM t WHERE {0} ORDER BY ts DESC, n LIMIT 70) AS latest",
     "SELECT count(*) FROM t a JOIN (SELECT n, count(*) FROM t WHERE {0} GROUP BY 1) b USING (n)",
 )
 
