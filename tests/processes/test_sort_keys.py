@@ -41,3 +41,18 @@ def test_a_sort_key_follows_renamed_and_dropped_columns(cluster):
         node.sql("ALTER TABLE resorted SET (sort_key = 'device')")
     with pytest.raises(SqlError, match="applies to a whole table"):
         node.sql("ALTER TABLE resorted PARTITION (day = 1) SET (sort_key = 'n')")
+
+
+def test_a_table_can_be_created_again_after_parts_of_its_sort_key_became_unsuitable(cluster):
+    node = cluster.nodes[0]
+    node.sql(
+        "CREATE TABLE unsuited (o OBJECT, s TEXT, n INT) CLUSTERED INTO 1 SHARDS "
+        "WITH (sort_key = 'o[''list''], o[''flat''][''x''], s, o[''later''], n')"
+    )
+    node.sql("INSERT INTO unsuited VALUES ({list = [1], flat = 1, later = NULL}, '1.5', 1)")
+    node.sql("ALTER TABLE unsuited ALTER COLUMN s TYPE NUMERIC USING s::NUMERIC")
+    assert shown_key(node, "unsuited") == "o[''later''], n"
+    node.sql("INSERT INTO unsuited (o) VALUES ({later = 1})")
+    node.sql(node.sql("SHOW CREATE TABLE unsuited")["rows"][0][0].replace("unsuited", "unsuited_again"))
+    settings = node.sql("SELECT settings FROM information_schema.tables WHERE table_name = 'unsuited_again'")["rows"]
+    assert settings[0][0]["sort_key"] == "o['later'], n"

@@ -22,6 +22,7 @@ from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.names import BLOB_SCHEMA, CATALOG_NAME, DEFAULT_SCHEMA, RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.catalog.sequences import shown_default
+from cratepy.model.catalog.sort_keys import SORT_KEY, show_sort_key
 from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
 from cratepy.model.catalog.temporary_schemas import is_temporary
@@ -111,7 +112,7 @@ def _tables(view: SystemView) -> Iterator[Row]:
             "routing_hash_function": "Murmur3",
             "reference_generation": "SYSTEM GENERATED",
             "self_referencing_column_name": "_id",
-            "settings": table_settings(definition.settings),
+            "settings": _show_settings(definition),
             "version": {"created": "6.4.3", "upgraded": None},
         }
     for definition_of_view in sorted(view.state.views.values(), key=lambda found: found.name):
@@ -166,6 +167,12 @@ def _unsharded_table_row(name: RelationName, table_type: str) -> Row:
         "column_policy": "strict",
         "reference_generation": "SYSTEM GENERATED",
     }
+
+
+def _show_settings(definition: TableDefinition) -> dict[str, Any]:
+    """Return the settings object of a table, with its sort key if it declares one."""
+    sort_key = show_sort_key(definition)
+    return table_settings(definition.settings) | ({} if sort_key is None else {SORT_KEY: sort_key})
 
 
 def table_settings(given: Mapping[str, Any]) -> dict[str, Any]:

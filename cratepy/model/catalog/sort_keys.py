@@ -15,7 +15,7 @@ from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import is_scalar_subcolumn_type, split_path, subcolumn_at
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import UNDEFINED, DataType, TypeKind
 
 SORT_KEY: Final = "sort_key"
 
@@ -39,7 +39,8 @@ def parse_sort_key(table: TableDefinition, value: object) -> tuple[str, ...] | N
             )
         name = part["plain"].lower() if part["plain"] else part["quoted"].replace('""', '"')
         path = name + part["keys"]
-        _check_sortable(table, path)
+        if (obstacle := _find_obstacle(table, path)) is not None:
+            raise SQLParseError(f"The {SORT_KEY} {obstacle}")
         if path in paths:
             raise SQLParseError(f"The {SORT_KEY} names the column {path} more than once")
         paths.append(path)
@@ -49,8 +50,8 @@ def parse_sort_key(table: TableDefinition, value: object) -> tuple[str, ...] | N
     return tuple(paths)
 
 
-def _check_sortable(table: TableDefinition, path: str) -> None:
-    """Raise SQLParseError unless the path is a scalar column or sub-column, or a key that a write may still add."""
+def _find_obstacle(table: TableDefinition, path: str) -> str | None:
+    """Return why a sort key cannot have the path, or None for a scalar, or a key that a write may still make one."""
     name, keys = split_path(path)
     column = next((column for column in table.visible_columns if column.name == name), None)
     kind: DataType | None = None if column is None else column.type
@@ -59,14 +60,25 @@ def _check_sortable(table: TableDefinition, path: str) -> None:
             kind = None
             break
         if kind.policy == "ignored":
-            raise SQLParseError(f"The {SORT_KEY} cannot have {path}, which is in an IGNORED object")
-        if kind.field(key) is None and kind.policy != "strict":
-            return
+            return f"cannot have {path}, which is in an IGNORED object"
+        if kind.field(key) in (None, UNDEFINED) and kind.policy != "strict":
+            return None
         kind = kind.field(key)
     if kind is None:
-        raise SQLParseError(f"The {SORT_KEY} names the column {path}, which table '{table.name}' does not have")
+        return f"names the column {path}, which table '{table.name}' does not have"
     if not is_scalar_subcolumn_type(kind):
-        raise SQLParseError(f"The {SORT_KEY} cannot have {path}: it takes numbers, times, booleans and texts")
+        return f"cannot have {path}: it takes numbers, times, booleans and texts, and NUMERIC needs a precision"
+    return None
+
+
+def _list_usable(table: TableDefinition) -> list[str]:
+    """Return the declared sort key without the parts to which a write or ALTER TABLE has given an unsuitable type."""
+    return [path for path in table.sort_key or () if _find_obstacle(table, path) is None]
+
+
+def show_sort_key(table: TableDefinition) -> str | None:
+    """Return the setting's value that declares the table's sort key again, or None if it has the default."""
+    return None if table.sort_key is None else format_sort_key(_list_usable(table))
 
 
 def format_sort_key(paths: Iterable[str]) -> str:
@@ -89,7 +101,7 @@ def change_sort_key(
 def find_sort_sources(definition: TableDefinition) -> tuple[str, ...]:
     """Return the storage names of the columns and sub-columns of the sort key, which defaults to the primary key."""
     sources = []
-    for path in definition.primary_key if definition.sort_key is None else definition.sort_key:
+    for path in definition.primary_key if definition.sort_key is None else _list_usable(definition):
         name, keys = split_path(path)
         if (column := definition.column(name)) is None:
             continue

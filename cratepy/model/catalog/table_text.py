@@ -9,7 +9,7 @@ from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.names import quote_identifier, quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, SettingValue, TableDefinition
-from cratepy.model.catalog.sort_keys import SORT_KEY, format_sort_key
+from cratepy.model.catalog.sort_keys import SORT_KEY, show_sort_key
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.catalog.subcolumns import split_path
@@ -83,8 +83,8 @@ def setting_texts(table: TableDefinition) -> list[str]:
         "column_policy": table.column_policy,
         "number_of_replicas": table.replicas,
     }
-    if table.sort_key is not None:
-        settings[SORT_KEY] = format_sort_key(table.sort_key)
+    if (sort_key := show_sort_key(table)) is not None:
+        settings[SORT_KEY] = sort_key
     return [f"{_setting_name(name)} = {_setting_text(settings[name])}" for name in sorted(settings)]
 
 
