@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 import shutil
+import time
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator, Mapping
@@ -190,10 +191,16 @@ class VictoriaMetrics:
         _request(f"{self.urls[0]}/internal/force_flush")
 
     def merge(self, workload: Workload) -> None:
-        _request(f"{self.urls[0]}/internal/force_merge")
-        for _ in polls(TIMEOUT_S, interval_s=0.5):
-            if re.search(rb"^vm_active_force_merges 0$", _request(f"{self.urls[0]}/metrics"), re.MULTILINE):
+        """Ask for merges until one part is left, because a single request can leave several."""
+        for _ in polls(TIMEOUT_S, interval_s=0):
+            time.sleep(1.1)  # The metrics are cached for a second.
+            metrics = _request(f"{self.urls[0]}/metrics").decode()
+            if re.search(r"^vm_active_(force_)?merges\S* [1-9]", metrics, re.MULTILINE):
+                continue
+            parts = sum(map(int, re.findall(r'^vm_parts\{type="storage/\w+"\} (\d+)', metrics, re.MULTILINE)))
+            if parts == len(list(self._data.rglob("values.bin"))) == 1:
                 return
+            _request(f"{self.urls[0]}/internal/force_merge")
         raise RuntimeError("VictoriaMetrics did not finish its merge")
 
     def list_directories(self) -> list[Path]:
