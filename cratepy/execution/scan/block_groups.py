@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
@@ -37,15 +38,18 @@ from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.execution.scan.pre_execution import PreExecution
 from cratepy.functions.time_buckets import as_time_bucket
 from cratepy.model.plan.expressions import Aggregate, Column, Expression
-from cratepy.model.plan.relations import Aggregation, ExchangeInput, Filter, Relation, output_columns
+from cratepy.model.plan.relations import Aggregation, ExchangeInput, Filter, Item, Relation, output_columns
 from cratepy.model.plan.walk import expression_key, substitute
 from cratepy.model.settings.access_paths import Declined, pays
+from cratepy.storage.segment.column_cache import take_rows
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import BIGINT, DataType, TypeKind
 
 #: The memory of an Arrow array as a Python object, beyond its buffers.
 _ARRAY_BYTES: Final = 512
+#: The group numbers of a whole block are computed and cached if this share of its rows is selected.
+_NARROWED_SHARE_MIN: Final = 1 / 4
 #: The fixed cost of a block, as a number of rows.
 _BLOCK_COST_ROWS: Final = 8_192
 
@@ -93,7 +97,7 @@ def group_blocks(step: Aggregation, blocks: Sequence[BlockRows]) -> pa.RecordBat
 
     Call it on a worker thread.
     """
-    total, name = row_count(blocks), _describe(step, blocks[0])
+    total, name = row_count(blocks), _describe((*step.keys, *step.aggregates), blocks[0])
     parts: list[list[pa.Array]] = []
     found = rows = size = 0
     try:
@@ -112,18 +116,55 @@ def group_blocks(step: Aggregation, blocks: Sequence[BlockRows]) -> pa.RecordBat
         return None
 
 
-def _describe(step: Aggregation, block: BlockRows) -> bytes:
-    """Return a name that is the same for all statements that compute the same groups of a block."""
+def _describe(items: Sequence[Item], block: BlockRows) -> bytes:
+    """Return a name that is the same for all statements that compute the same items from a block."""
     stored = {column.id: Column(0, column.source, column.type) for column in block.columns}
-    items = (*step.keys, *step.aggregates)
     return b"".join([expression_key(substitute(item.expression, stored)) for item in items])
 
 
 def _group_block(step: Aggregation, block: BlockRows) -> tuple[list[pa.Array], int]:
     """Return the keys and the partial results of the groups of one block, and the memory that they take."""
-    groups = group_rows([_encode_key(item.expression, block) for item in step.keys], block.row_count)
+    groups = _narrow_groups(step, block) or _find_groups(step, block)
     columns = [*groups.keys, *(part for one in _list_aggregates(step) for part in _aggregate(one, block, groups))]
     return columns, sum(column.get_total_buffer_size() + _ARRAY_BYTES for column in columns)
+
+
+def _find_groups(step: Aggregation, block: BlockRows) -> Groups:
+    return group_rows([_encode_key(item.expression, block) for item in step.keys], block.row_count)
+
+
+def _narrow_groups(step: Aggregation, block: BlockRows) -> Groups | None:
+    """Return the groups of many selected rows of a block that is sorted by series, or None for any other rows.
+
+    A range of time takes some rows of each series. Their cached group numbers are faster to pick than their keys.
+    """
+    whole = BlockRows(block.block, block.columns, block.schema, block.number)
+    if block.positions is None or block.row_count < _NARROWED_SHARE_MIN * whole.row_count:
+        return None
+    if not any(block.has_series_of(column.source) for column in block.columns):
+        return None
+    name = b"numbers " + _describe(step.keys, block)
+    if (
+        found := block.block.compute_cached(block.columns[0].source, name, partial(_number_groups, step, whole))
+    ) is None:
+        return None
+    numbers, keys = found
+    cells = numbers.take(block.positions).astype(np.intp)
+    sizes = np.bincount(cells, minlength=len(keys[0]))
+    (used,) = sizes.nonzero()
+    return Groups(cells, sizes, used, [take_rows(key, used) for key in keys])
+
+
+def _number_groups(step: Aggregation, block: BlockRows) -> tuple[tuple[np.ndarray, list[pa.Array]] | None, int]:
+    """Return the group number of each row of a block and the keys of the groups, and the memory that they take."""
+    try:
+        groups = _find_groups(step, block)
+    except NeedsEngine:
+        return None, _ARRAY_BYTES  # The rows that cause this may not be among the selected ones.
+    numbers = (np.cumsum(groups.sizes > 0) - 1).astype(np.uint16).take(groups.cells)
+    return (numbers, groups.keys), numbers.nbytes + sum(
+        key.get_total_buffer_size() + _ARRAY_BYTES for key in groups.keys
+    )
 
 
 def _list_aggregates(step: Aggregation) -> list[Aggregate]:

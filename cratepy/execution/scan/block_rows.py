@@ -19,6 +19,7 @@ from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.column_cache import VIEW_BYTES
 from cratepy.storage.segment.dictionary_codes import Codes
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding
+from cratepy.storage.segment.runs import find_run
 from cratepy.storage.shard import Shard
 from cratepy.storage.text.matches import Matches
 from cratepy.types.arrow import arrow_schema, from_arrow, to_arrow
@@ -124,6 +125,11 @@ class BlockRows(msgspec.Struct, frozen=True):
     def statistics(self, source: str) -> ColumnChunk | None:
         """Return the block's metadata (min, max, NULL count) for a column, or None if it is not stored."""
         return self.block.chunk_metadata(source)
+
+    def has_series_of(self, source: str) -> bool:
+        """Return True if the block is sorted by series, and each series by this column or by one before it."""
+        is_slice = self.block.time_slice is not None
+        return not is_slice and source in find_run(self.block.live.segment.runs, self.block.index).sorted_by[1:]
 
     def count_overlapping(self, source: str) -> int:
         """Return how many blocks share this block's range of a column because they are sorted together, at least 1.

@@ -148,12 +148,12 @@ class GroupCutoffs:
     def is_promising(self, blocks: Sequence[BlockRows]) -> bool:
         """Return True if the groups of the largest block can be listed, and the search can leave out most rows.
 
-        That is so if some block lies wholly behind the first one, or if the blocks hold long series.
+        That is so if some block lies wholly behind the first one, or if blocks are sorted by series.
         """
         reverse = SortKey(self._key.expression, not self._key.is_descending)
         worst = -_best_rank(blocks[0].statistics(self.source), reverse)
         largest = max(blocks, key=lambda block: block.row_count).block
-        is_selective = any(self.rank_block(one) > worst or self.count_overlapping(one) > 1 for one in blocks)
+        is_selective = any(self.rank_block(one) > worst or one.has_series_of(self.source) for one in blocks)
         return is_selective and self._list_groups(largest) is not None
 
     def excludes_all(self, bound: float) -> bool:
