@@ -112,6 +112,8 @@ OPTIMIZER_PASSES_MAX: Final = 10
 PRIMARY_KEY_GETS_MAX: Final = 10_000
 #: Keys that are read on the event loop, at some 5 µs each; more are read on a worker thread.
 GET_INLINE_KEYS: Final = 128
+#: The bytes that a lookup may unpack or index on the event loop, in about a millisecond; more on a worker thread.
+COLD_INLINE_BYTES: Final = 512 * KIB
 
 #: Pairs of edges that may cross in one comparison of shapes: about a second, and far more than two countries need.
 SHAPE_CHECKS_MAX: Final = 300_000

@@ -55,6 +55,7 @@ from cratepy.storage.replica.follower import PrimaryHistory
 from cratepy.storage.replica.replication import ShardReplication
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.cold_reads import run_if_warm
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.segment import LiveSegment, Segment, verify_segment
 from cratepy.storage.segment.statistics import combine_bounds
@@ -240,6 +241,13 @@ class Shard:
         self._maintainer.enforce_limits(len(batch.ids))
         return result
 
+    def write_nowait(self, batch: WriteBatch, *, is_awaited: bool = False) -> WriteResult | None:
+        """Write a small batch like :meth:`write`, or return None and write nothing if looking up its ids takes long."""
+        result = run_if_warm(self._writer.write, batch, is_awaited=is_awaited)
+        if result is not None:
+            self._maintainer.enforce_limits(len(batch.ids))
+        return result
+
     def write_row(
         self, id: str, row: TupleRow, *, primary_term: int, is_awaited: bool, operation: str = ""
     ) -> tuple[int, int] | None:
@@ -308,6 +316,10 @@ class Shard:
             return get_rows(core.state, ids, sources, core.layout)
         except SegmentDamaged as error:
             raise core.health.fail_with(error) from error
+
+    def get_nowait(self, ids: Sequence[str], sources: Sequence[str]) -> list[tuple[Any, ...] | None] | None:
+        """Return what :meth:`get` does, or None if that needs a worker thread: the copy is idle, or the rows cold."""
+        return None if self._core.is_idle else run_if_warm(self.get, ids, sources)
 
     def are_all_new(self, ids: Sequence[str], rows: pa.RecordBatch | None = None) -> bool:
         """Return True if the ids are distinct and none has a row.

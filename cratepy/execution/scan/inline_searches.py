@@ -18,6 +18,7 @@ from cratepy.execution.scan.top_k import TopKPlan, as_top_k_plan
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.plans import NO_STATEMENT, Plan, QueryPlan, StatementContext
 from cratepy.records import dataclass
+from cratepy.storage.segment.cold_reads import run_if_warm
 
 if TYPE_CHECKING:
     from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
@@ -86,7 +87,7 @@ class InlineSearches:
             if cost > limits.SEARCH_INLINE_ENTRIES:
                 return None
             found.append(short)
-        return _merge_hits(found, best, reader, slice(offset, offset + count))
+        return run_if_warm(_merge_hits, found, best, reader, slice(offset, offset + count))
 
     def _search_of(self, plan: QueryPlan) -> _Search | None:
         """Return the cached analysis of the plan, or None if it is not a local top-k search."""

@@ -6,7 +6,7 @@ sees data that a power failure could undo. Updates and deletes read the rows the
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import trio
@@ -37,6 +37,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
 Row = tuple[Any, ...]
+_RowsRead = tuple[list[Row | None], list[tuple[Shard, int]]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,12 +50,19 @@ class ShardRead:
     sources: Sequence[str]
     for_change: bool
 
-    def read(self, copy: Shard) -> tuple[list[Row | None], list[tuple[Shard, int]]]:
+    def read(self, copy: Shard) -> _RowsRead:
         """Read the rows from a local shard copy.
 
         Also return the translog positions that must be durable before a client may see them.
         """
-        rows = copy.get(self.ids, self.sources)
+        return self._with_positions(copy, copy.get(self.ids, self.sources))
+
+    def read_nowait(self, copy: Shard) -> _RowsRead | None:
+        """Return what :meth:`read` does, or None if that would hold the event loop for too long."""
+        rows = copy.get_nowait(self.ids, self.sources) if len(self.ids) <= limits.GET_INLINE_KEYS else None
+        return None if rows is None else self._with_positions(copy, rows)
+
+    def _with_positions(self, copy: Shard, rows: list[Row | None]) -> _RowsRead:
         position = None if self.for_change else copy.position_to_await(self.ids)
         return rows, [] if position is None else [(copy, position)]
 
@@ -87,7 +95,7 @@ class RowReader:
         self, definition: TableDefinition, shard_key: int, ids: Sequence[str], sources: Sequence[str]
     ) -> list[Row | None] | None:
         """Return the rows (None for a missing one) without waiting, if the primary is open on this node and they are
-        durable.
+        durable and quick to read.
 
         Otherwise return None; use :meth:`read`. Raise ShardUnavailable if the shard has no primary.
         """
@@ -96,9 +104,8 @@ class RowReader:
         except PartitionUnknown:
             return [None] * len(ids)
         copy = self._local_primary(definition, shard)
-        if copy is None or copy.is_idle:
+        if copy is None or (rows := copy.get_nowait(ids, sources)) is None:
             return None
-        rows = copy.get(ids, sources)
         return rows if copy.position_to_await(ids) is None else None
 
     def start_remote_read(
@@ -182,7 +189,7 @@ class RowReader:
         remote: list[tuple[ShardRead, list[int]]] = []
         unsynced: list[tuple[Shard, int]] = []
 
-        def read_here() -> None:
+        def read_here(read: Callable[[ShardRead, Shard], _RowsRead | None]) -> None:
             for shard_key, positions in by_shard.items():
                 try:
                     entry, shard = resolve_shard_key(state, definition, shard_key)
@@ -190,18 +197,18 @@ class RowReader:
                     continue
                 wanted = ShardRead(entry, shard, [ids[i] for i in positions], sources, for_change)
                 copy = self._local_primary(entry, shard)
-                if copy is None or copy.is_idle:
+                if copy is None or copy.is_idle or (result := read(wanted, copy)) is None:
                     remote.append((wanted, positions))
                     continue
-                rows, waiting = wanted.read(copy)
+                rows, waiting = result
                 unsynced.extend(waiting)
                 for position, row in zip(positions, rows, strict=True):
                     found[position] = row
 
         if len(ids) <= limits.GET_INLINE_KEYS:
-            read_here()
+            read_here(ShardRead.read_nowait)
         else:
-            await trio.to_thread.run_sync(read_here)
+            await trio.to_thread.run_sync(read_here, ShardRead.read)
         if remote:
             async with trio.open_nursery() as nursery:
                 failures: list[Exception] = []
@@ -250,7 +257,7 @@ class RowReader:
                 copy = self._local_primary(definition, shard)
                 if copy is None:
                     return await self._read_remote(primary_of(state, definition.uuid, shard, definition.name), wanted)
-                rows, unsynced = await trio.to_thread.run_sync(wanted.read, copy) if copy.is_idle else wanted.read(copy)
+                rows, unsynced = wanted.read_nowait(copy) or await trio.to_thread.run_sync(wanted.read, copy)
                 await self._durability.wait(unsynced)
                 return rows
             except (StaleRouting, PeerUnavailable, RequestTimeout) as error:
@@ -331,10 +338,11 @@ class RowReader:
             copy = primary_nowait(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
             if (
                 copy is not None
-                and not (copy.is_sealed or copy.is_idle)
+                and not copy.is_sealed
                 and (copy.global_checkpoint is None or self._cluster.may_read_by_key)
+                and (result := _shard_read_of(copy, request).read_nowait(copy)) is not None
             ):
-                rows, unsynced = _shard_read_of(copy, request).read(copy)
+                rows, unsynced = result
                 if not unsynced:
                     return _build_reply(copy, rows)
         return self._serve_get(request)
@@ -353,10 +361,7 @@ class RowReader:
         if copy.is_sealed:
             return ShardRows(status="stale")
         wanted = _shard_read_of(copy, request)
-        if len(request.ids) <= limits.GET_INLINE_KEYS and not copy.is_idle:
-            rows, unsynced = wanted.read(copy)
-        else:
-            rows, unsynced = await trio.to_thread.run_sync(wanted.read, copy)
+        rows, unsynced = wanted.read_nowait(copy) or await trio.to_thread.run_sync(wanted.read, copy)
         await self._durability.wait(unsynced)
         return _build_reply(copy, rows)
 

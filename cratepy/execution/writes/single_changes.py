@@ -95,7 +95,9 @@ class SingleRowChanges:
         copy, term = self._router.local_primary(state, definition, shard)
         if copy is None:
             return MUST_WAIT
-        (found,) = copy.get((row_id,), ("_seq_no", "_primary_term", *layout.schema.names))
+        if (rows := copy.get_nowait((row_id,), ("_seq_no", "_primary_term", *layout.schema.names))) is None:
+            return MUST_WAIT
+        (found,) = rows
         if found is None and proposed is None:
             return pending_local_write(self._primary, copy, copy.position, 0, resolve_as_not_written)
         write = self._router.write_local_row_nowait

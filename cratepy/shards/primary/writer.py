@@ -21,6 +21,7 @@ from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.shards.primary.durability import Durability
 from cratepy.storage.operations import WriteBatch, WriteResult
 from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.storage.segment.cold_reads import run_if_warm
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
@@ -63,8 +64,8 @@ class PrimaryWriter:
     def write_nowait(self, copy: Shard, batch: WriteBatch) -> WriteResult | None:
         """Write a small batch inline, without waiting for durability.
 
-        Return None, writing nothing, if the shard is idle or over its quota, or the node's write buffer is found to be
-        full.
+        Return None, writing nothing, if the shard is idle or over its quota, the node's write buffer is found to be
+        full, or looking up the ids takes long.
         """
         if copy.is_over_quota or copy.is_idle or self._looks_full(is_small=True):
             return None
@@ -75,29 +76,29 @@ class PrimaryWriter:
     ) -> tuple[int, bool] | None:
         """Insert one row inline, and return its translog position and whether it was rejected as a duplicate.
 
-        This does not wait for durability. Return None, writing nothing, if the shard is idle or over its quota, or the
-        node's write buffer is found to be full.
+        This does not wait for durability. It returns None, writing nothing, where :meth:`write_nowait` does.
         """
         if copy.is_over_quota or copy.is_idle or self._looks_full(is_small=True):
             return None
         self._check_blocks(copy.definition, "insert")
         before = copy.position
-        written = copy.write_row(
-            id, row, primary_term=primary_term, is_awaited=copy.is_synchronous, operation=operation
+        written = run_if_warm(
+            copy.write_row, id, row, primary_term=primary_term, is_awaited=copy.is_synchronous, operation=operation
         )
         if written is None:
             batch = WriteBatch(kind="insert", ids=(id,), rows=row, primary_term=primary_term, operation=operation)
             result = self._write_row(copy, batch)
-            return result.position, bool(result.failures)
+            return None if result is None else (result.position, bool(result.failures))
         self._unchecked_bytes += written[0] - before
         return written[0], False
 
-    def _write_row(self, copy: Shard, batch: WriteBatch) -> WriteResult:
-        """Check the table's blocks and write the batch to the primary, counting the translog bytes it adds."""
+    def _write_row(self, copy: Shard, batch: WriteBatch) -> WriteResult | None:
+        """Check the table's blocks and try to write the batch to the primary, counting the translog bytes it adds."""
         self._check_blocks(copy.definition, batch.kind)
         before = copy.position
-        result = copy.write(batch, is_awaited=copy.is_synchronous)
-        self._unchecked_bytes += result.position - before
+        result = copy.write_nowait(batch, is_awaited=copy.is_synchronous)
+        if result is not None:
+            self._unchecked_bytes += result.position - before
         return result
 
     def _check_blocks(self, definition: TableDefinition, kind: str) -> None:
@@ -122,10 +123,14 @@ class PrimaryWriter:
         is_small = is_small and not any(copy.is_idle for copy, _ in batches)
         for copy, _ in batches if is_small else batches[:1]:
             await self._wait_for_capacity(copy, is_small=is_small)
-        if is_small:
-            return _write_each(batches, self._begin_no_sync)
+        done = _write_each(batches, self._begin_no_sync, Shard.write_nowait) if is_small else []
+        if not (rest := batches[len(done) :]):
+            return done
         # A write that has started is never abandoned, because its outcome would be unknown.
-        return await trio.to_thread.run_sync(_write_each, batches, self._begin_sync, limiter=self._threads)
+        with trio.CancelScope(shield=bool(done)):
+            write = _write_cold if is_small else Shard.write
+            done += await trio.to_thread.run_sync(_write_each, rest, self._begin_sync, write, limiter=self._threads)
+        return done
 
     @property
     def has_capacity(self) -> bool:
@@ -139,7 +144,7 @@ class PrimaryWriter:
 
         The caller must have checked `has_capacity`.
         """
-        return _write_each(batches, self._begin_sync)
+        return _write_each(batches, self._begin_sync, Shard.write)
 
     def _begin_sync(self, copy: Shard, position: int) -> None:
         """Start syncing a shard's translog now, so that it overlaps with writing the next shard.
@@ -305,18 +310,27 @@ def _fit_inline(batches: Sequence[tuple[Shard, WriteBatch]]) -> bool:
     return sum(batch.get_total_buffer_size() for batch in rows) <= limits.WRITE_INLINE_BYTES
 
 
+def _write_cold(copy: Shard, batch: WriteBatch) -> WriteResult:
+    """Write a batch after reading its rows into the caches, because the event loop may wait for the write lock."""
+    copy.get(batch.ids, ("_seq_no", "_primary_term", "_version"))
+    return copy.write(batch)
+
+
 def _write_each(
-    batches: Sequence[tuple[Shard, WriteBatch]], begin_sync: Callable[[Shard, int], None]
+    batches: Sequence[tuple[Shard, WriteBatch]],
+    begin_sync: Callable[[Shard, int], None],
+    write: Callable[[Shard, WriteBatch], WriteResult | None],
 ) -> list[WriteResult | CrateError | StaleRouting]:
     """Write each batch to its shard in turn, and return a result or an error for each.
 
-    An error affects only its own shard.
+    An error affects only its own shard. The results end before the first batch for which ``write`` returns None.
     """
     results: list[WriteResult | CrateError | StaleRouting] = []
     for copy, batch in batches:
         try:
             _check_writable(copy.definition, batch.kind)
-            result = copy.write(batch)
+            if (result := write(copy, batch)) is None:
+                break
             results.append(result)
             begin_sync(copy, result.position)
         except (CrateError, StaleRouting) as error:

@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
+import msgspec
 import trio
 
 from cratepy import limits
@@ -43,6 +44,7 @@ from cratepy.shards.replication.replica_messages import (
 )
 from cratepy.storage.replica.follower import Diverged, OutOfOrder, PrimaryHistory
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
+from cratepy.storage.segment.cold_reads import run_if_warm
 from cratepy.storage.translog.log_batches import LogBatch
 from cratepy.storage.translog.records import uncompressed_record_size
 
@@ -277,7 +279,9 @@ class ReplicaHost:
         assert copy is not None
         reply: Future[Reply] = Future()
         try:
-            position = _log_operations(copy, request)
+            position = run_if_warm(_log_operations, copy, request)
+            if position is None:
+                return self._apply_operations(request, is_logged=True)
             if request.frame is None:
                 reply.complete(_make_acknowledgement(copy, copy.replication.logged_seq_no))
             else:
@@ -298,8 +302,11 @@ class ReplicaHost:
             for copy in table.routing[replica.shard].copies
         )
 
-    async def _apply_operations(self, request: ReplicateOperations) -> Reply:
-        """Log a batch of operations, wait until it is durable, and reply. This is the general path, which may block."""
+    async def _apply_operations(self, request: ReplicateOperations, *, is_logged: bool = False) -> Reply:
+        """Log a batch of operations, wait until it is durable, and reply. This is the general path, which may block.
+
+        ``is_logged`` means that the event loop has logged the batch, and left the operations that are due unapplied.
+        """
         replica, frame = request.replica, request.frame
         async with self._lock_shard(replica):
             copy = self._get_open_replica(replica)
@@ -310,10 +317,12 @@ class ReplicaHost:
             try:
                 if copy.is_over_quota:
                     await trio.to_thread.run_sync(copy.enforce_limits, limiter=self._threads)
-                if _is_quick(copy, frame):
-                    position = _log_operations(copy, request)
-                else:
-                    position = await trio.to_thread.run_sync(_log_operations, copy, request, limiter=self._threads)
+                position = None
+                if not is_logged and _is_quick(copy, frame):
+                    position, is_logged = run_if_warm(_log_operations, copy, request), True
+                if position is None:
+                    rest = msgspec.structs.replace(request, frame=None) if is_logged else request
+                    position = await trio.to_thread.run_sync(_log_operations, copy, rest, limiter=self._threads)
                 if frame is not None:
                     await self._durability.wait(((copy, position),))
                 if copy.needs_refresh and self._ends_recovery(request):

@@ -171,9 +171,10 @@ class ShardFollower:
     def _apply_up_to(self, seq_no: int) -> None:
         """Apply the logged operations up to ``seq_no`` to the write buffer."""
         while self._unapplied and self._unapplied[0].last_seq_no <= seq_no:
-            operation = self._unapplied.popleft()
+            operation = self._unapplied[0]
             ids, rows = operation.decode()
             self._writer.apply_logged(operation.header, ids, rows, uncompressed_size(operation.body))
+            self._unapplied.popleft()  # It stays if the lookup of its ids was too cold for the event loop.
 
     def promote(self, primary_term: int) -> int:
         """Make this replica the primary, apply all logged operations, and return the last known global checkpoint.

@@ -19,6 +19,7 @@ from cratepy.decoders import make_json_decoder
 from cratepy.records import dataclass
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.blocks import ID, SEQ_NO
+from cratepy.storage.segment.cold_reads import spend_bytes
 from cratepy.storage.segment.derivation import Derivation, DerivedChunk, SourceBlock
 from cratepy.storage.segment.encoding import (
     ALPHABET,
@@ -34,6 +35,8 @@ from cratepy.types.fixed_width import view_numbers
 
 _PREFIX_CHARS: Final = KEY_CHARS - TAIL_CHARS
 _COUNTER_BYTES: Final = 6
+#: Decoding a counter takes about as long as unpacking this many bytes.
+_ROW_COST_BYTES: Final = 32
 _TO_STANDARD: Final = bytes.maketrans(b"-_", b"+/")
 _TO_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 
@@ -140,6 +143,7 @@ def read_counters(block: SourceBlock) -> Counters:
 def _decode_counters(block: SourceBlock) -> Counters:
     chunk, rows = block.chunk_metadata(ID), block.row_count
     assert chunk is not None
+    spend_bytes(_ROW_COST_BYTES * rows)
     prefixes, lows, _ = zip(*read_counter_ranges(chunk), strict=True)
     parts = SectionReader(block.chunk_bytes(ID))
     listed = parts.array(rows, np.uint8) if len(prefixes) > 1 else np.zeros(rows, np.uint8)

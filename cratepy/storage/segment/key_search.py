@@ -19,6 +19,7 @@ import numpy as np
 from cratepy.model.cluster.routing import key_text
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.blocks import ID
+from cratepy.storage.segment.cold_reads import spend_bytes
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.derived_ids import read_recipe
 from cratepy.storage.segment.encoding import Encoding
@@ -40,6 +41,8 @@ _KEYS_PER_BLOCK_MIN: Final = 8
 #: The masks of a group of boxes take memory in proportion to the square of this number.
 _GROUP_BOXES: Final = 1_024
 _ENTRY_BYTES: Final = 512
+#: Indexing a row takes about as long as unpacking this many bytes.
+_ROW_COST_BYTES: Final = 32
 _NOTHING: Final = np.empty(0, np.int64)
 
 #: The lower and the upper bound of each value of a key. Either is None if it is unknown.
@@ -83,7 +86,8 @@ class _BlockKeys:
         return [[(None, None) if chunk is None else (chunk.minimum, chunk.maximum) for chunk in chunks]]
 
     def columns(self) -> list[KeyValues]:
-        """Decode the keys of all rows."""
+        """Decode the keys of all rows, in order to index them."""
+        spend_bytes(_ROW_COST_BYTES * self._block.row_count)
         if not self._recipe:
             split = read_counters(self._block)
             return [split.prefix_array, split.counters]
@@ -151,8 +155,8 @@ class _BlockKeys:
     def _build_index(self) -> tuple[memoryview, int]:
         """Return the sorted entries of the hash index, and its size. Takes 20 to 50 ns for each row."""
         assert self._block.row_count <= _POSITION
-        self._bisections = 0
         entries = hash_keys(self.columns()) & ~np.uint64(_POSITION)
+        self._bisections = 0
         entries |= np.arange(len(entries), dtype=np.uint64)
         entries.sort()
         return entries.data, entries.nbytes + _ENTRY_BYTES

@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.storage.rows.cells import CellReader, bit_reader
+from cratepy.storage.segment.cold_reads import spend_bytes
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.decoding import chunk_reader, is_read_in_place
 from cratepy.storage.segment.encoding import ColumnChunk, Encoding, SectionReader
@@ -28,6 +29,8 @@ from cratepy.types.data_types import DataType
 _ENTRY_BYTES: Final = 2_048
 #: Strings are unpacked as a whole once single reads have cost one part in this many of that work.
 _WHOLE_PARTS: Final = 4
+#: Unpacking any chunk takes at least as long as unpacking this many bytes.
+_FIXED_COST_BYTES: Final = 32 * limits.KIB
 
 
 class _Unpacked:
@@ -67,7 +70,7 @@ class UnpackedChunks:
     def get_once(self, chunk: ColumnChunk) -> pa.Buffer:
         """Return the unpacked bytes of a chunk without adding them to the cache, as a merge needs them."""
         entry: _Unpacked | None = self._cache.peek((self._key, chunk.offset))
-        return unpack_chunk(chunk, self._stored(chunk)) if entry is None else entry.data
+        return self._unpack(chunk) if entry is None else entry.data
 
     def share(self, chunk: ColumnChunk, cache_key: object) -> int:
         """Return the bytes that the column cache's entry ``cache_key`` must count for pointing into a chunk.
@@ -120,7 +123,7 @@ class UnpackedChunks:
         released = self._columns.released
 
         def make() -> tuple[_Unpacked, int]:
-            return _Unpacked(unpack_chunk(chunk, self._stored(chunk)), released), chunk.raw_size + _ENTRY_BYTES
+            return _Unpacked(self._unpack(chunk), released), chunk.raw_size + _ENTRY_BYTES
 
         entry: _Unpacked = self._cache.get((self._key, chunk.offset), make)
         if released:
@@ -128,6 +131,10 @@ class UnpackedChunks:
                 while released:
                     self._columns.remove(released.pop())
         return entry
+
+    def _unpack(self, chunk: ColumnChunk) -> pa.Buffer:
+        spend_bytes(chunk.raw_size + _FIXED_COST_BYTES)
+        return unpack_chunk(chunk, self._stored(chunk))
 
     def _stored(self, chunk: ColumnChunk) -> pa.Buffer:
         return self._file.slice(chunk.offset, chunk.size)
@@ -143,6 +150,7 @@ class UnpackedChunks:
         characters = sections[-1] if sections else None
         if not isinstance(characters, Pages) or len(characters.pages) <= _WHOLE_PARTS:
             return None, _ENTRY_BYTES
+        spend_bytes(chunk.raw_size - characters.size + _FIXED_COST_BYTES)
         data = unpack_sections(sections[:-1])
         locate, key = _string_locator(chunk, data, rows), (self._key, chunk.offset)
         fits, reads = _WHOLE_PARTS * chunk.raw_size <= self._cache.bytes_max, 0
@@ -151,10 +159,11 @@ class UnpackedChunks:
             nonlocal reads
             reads += 1
             if (fits and reads * _WHOLE_PARTS > len(characters.pages)) or self._cache.peek(key) is not None:
-                reads = 0
-                return read_whole()(row)
+                whole, reads = read_whole(), 0
+                return whole(row)
             if (span := locate(row)) is None:
                 return None
+            spend_bytes(characters.page_bytes)
             text = characters.read(*span)
             return msgspec.json.decode(text) if is_json else text.decode()
 
