@@ -98,6 +98,8 @@ class _ShardTimes:
     synced_at: float
     written_at: float
     position: int
+    #: True from a write until the shard is quiet and its leftovers are merged. A flush in between does not merge them.
+    has_leftovers: bool
     #: True if there is nothing to do until the next write or the next version of the table definition.
     is_settled: bool = False
     version: int = 0
@@ -134,7 +136,7 @@ class Schedule:
             seen = known.get(id(shard))
             if seen is None:
                 since = -math.inf if shard.was_woken else now  # The write that woke it has waited for this check.
-                seen = _ShardTimes(since, since, now, shard.position)
+                seen = _ShardTimes(since, since, now, shard.position, shard.is_unflushed)
             self._seen[id(shard)] = seen
             if seen.is_settled and shard.position == seen.position and shard.definition.version == seen.version:
                 if now - shard.used_at < inactive_s:
@@ -147,6 +149,7 @@ class Schedule:
                 and shard.synced_position >= shard.position
                 and not shard.wants_merge
                 and not shard.is_unflushed
+                and not seen.has_leftovers
             )
         self._relieve_memory(shards, due)
         return due, max(wait_s, _TICK_S_MIN)
@@ -169,13 +172,14 @@ class Schedule:
         """Add the shard to the lists of ``due`` that apply, and return the seconds until it should be checked again."""
         settings = shard.definition.settings
         if shard.position != seen.position:
-            seen.position, seen.written_at = shard.position, now
+            seen.position, seen.written_at, seen.has_leftovers = shard.position, now, True
         if not shard.is_maintenance_deferred:
             is_quiet = now - seen.written_at >= inactive_s
             is_long = shard.translog_bytes > shard.flush_bytes
             if is_long or shard.wants_space or (is_quiet and shard.is_unflushed):
                 due.flush.append(shard)
-            if is_quiet and shard.is_unflushed:
+            if is_quiet and (seen.has_leftovers or shard.is_unflushed):
+                seen.has_leftovers = False
                 due.merge_leftovers.append(shard)
             if shard.wants_merge:
                 due.merge.append(shard)

@@ -145,6 +145,23 @@ def test_an_inactive_shard_is_flushed() -> None:
     assert not schedule.find_due_work(shards, 2 * quiet + 1)[0].flush
 
 
+@pytest.mark.parametrize("is_written_later", [False, True])
+def test_leftovers_are_merged_once_although_a_flush_has_followed_the_last_write(is_written_later: bool) -> None:
+    shard, schedule = Shard(buffered_bytes=0, is_unflushed=not is_written_later), Schedule()
+    shards: list[Any] = [shard]
+    schedule.find_due_work(shards, 0.0)
+    shard.is_unflushed = False
+    shard.position = shard.synced_position = shard.position + is_written_later
+    times = (1.0, 2.0, limits.SHARD_INACTIVE_S + 1, limits.SHARD_INACTIVE_S + 2)
+    found = [schedule.find_due_work(shards, now)[0] for now in times]
+    assert [(bool(due.merge_leftovers), bool(due.make_idle)) for due in found] == [
+        (False, False),
+        (False, False),
+        (True, False),
+        (False, True),
+    ]
+
+
 def test_the_leftover_segments_of_an_inactive_shard_are_merged() -> None:
     quiet = limits.SHARD_INACTIVE_S
     assert rounds("merge_leftovers", Shard(), [0.0, quiet - 1, quiet]) == [quiet]
