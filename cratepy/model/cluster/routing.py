@@ -90,6 +90,9 @@ def key_array(array: pa.Array, data_type: DataType) -> pa.StringArray:
         return array.cast(pa.string())
     if data_type.is_timestamp:
         return array.view(pa.int64()).cast(pa.string())
+    if pa.types.is_list(array.type):
+        lists = from_arrow(array, data_type)
+        return pa.array([None if one is None else key_text(one, data_type) for one in lists], pa.string())
     # Each distinct value is formatted once. Floats are compared by their bits, because 0.0 and -0.0 are different keys.
     is_float = pa.types.is_floating(array.type)
     encoded = (array.view(pa.binary(array.type.byte_width)) if is_float else array).dictionary_encode()

@@ -22,7 +22,19 @@ from cratepy.model.cluster.routing import (
     shard_router,
     shards_of,
 )
-from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, REAL, TEXT, TIMESTAMP, DataType
+from cratepy.types.arrow import to_arrow
+from cratepy.types.data_types import (
+    BIGINT,
+    BOOLEAN,
+    DOUBLE,
+    INTEGER,
+    REAL,
+    TEXT,
+    TIMESTAMP,
+    DataType,
+    TypeKind,
+    array_of,
+)
 from tests.fake_clock import FakeClock
 
 
@@ -153,3 +165,20 @@ def test_many_short_composite_ids_are_those_of_single_rows() -> None:
     rows = [(str(n * n), "é" * (n % 64), "") for n in range(6_000)]
     columns = [pa.array(column, pa.string()) for column in zip(*rows, strict=True)]
     assert composite_ids(columns, 1).to_pylist() == [composite_id(row, 1) for row in rows]
+
+
+@pytest.mark.parametrize("for_storage", [True, False])
+@pytest.mark.parametrize(
+    ("data_type", "value"),
+    [
+        (DataType(TypeKind.FLOAT_VECTOR, length=2), [0.5, 1.0]),
+        (DataType(TypeKind.GEO_POINT), [1.5, 2.0]),
+        (DataType(TypeKind.OBJECT), {"a": 1}),
+        (DataType(TypeKind.NUMERIC), "1.5"),
+        (DataType(TypeKind.REGCLASS), 7),
+        (array_of(DataType(TypeKind.TEXT)), ["a", None]),
+    ],
+)
+def test_a_column_of_unusual_keys_gives_the_text_of_each(data_type: DataType, value: object, for_storage: bool) -> None:
+    array = to_arrow([value, None, value], data_type, for_storage=for_storage)
+    assert key_texts(array, data_type) == [key_text(value, data_type), None, key_text(value, data_type)]
