@@ -79,7 +79,7 @@ def can_derive_ids(schema: pa.Schema, layout: Layout) -> bool:
     if not recipe or not has_key_columns(schema, recipe):
         return False
     if layout.segment_format != OLDEST_SEGMENT_FORMAT:
-        return True
+        return all(part.is_specified for part in recipe)
     (part, *others) = recipe
     is_plain = part.is_ordered and schema.field(part.source).type in _SAME_TYPES
     return is_plain and not others and part.source not in layout.subcolumns

@@ -50,6 +50,11 @@ class KeyPart(msgspec.Struct, frozen=True, array_like=True):
         """
         return self.kind == TypeKind.TEXT or self.is_number
 
+    @property
+    def is_specified(self) -> bool:
+        """Return True if the segment format says what the text of a value is. It does not for vectors, for example."""
+        return self.is_ordered or self.kind in (TypeKind.BOOLEAN, TypeKind.REAL, TypeKind.DOUBLE, TypeKind.NUMERIC)
+
 
 #: The key columns in the order in which their values appear in the id.
 KeyRecipe: TypeAlias = tuple[KeyPart, ...]

@@ -14,7 +14,7 @@ from cratepy.errors import ShardFailed
 from cratepy.model.cluster.routing import IdGenerator, composite_id, routing_hash
 from cratepy.storage.segment import derived_ids
 from cratepy.storage.segment.encoding import Encoding
-from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMP, DataType, Field, object_of
+from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMP, DataType, Field, TypeKind, object_of
 from tests import effort
 from tests.fake_clock import FakeClock
 from tests.storage.segment.keyed_shards import batch_of, id_bytes, id_encodings
@@ -39,6 +39,16 @@ def test_format_2_derives_only_what_earlier_versions_can_read(
     shard.build_segment()
     assert id_encodings(shard) == {encoding}
     assert [file.name for file in shard.segments()[0].entry.files] == ["columns", "meta", "ids"]
+
+
+def test_ids_are_stored_if_the_format_does_not_specify_the_text_of_a_key(tmp_path: Path) -> None:
+    definition = table((("k", BIGINT), ("v", DataType(TypeKind.FLOAT_VECTOR, length=2))), primary_key=("k", "v"))
+    shard = open_shard(tmp_path, definition=definition)
+    batch = batch_of([(1, [0.5, 2.0]), (2, [0.0, 1.0])], definition)
+    shard.write(batch)
+    shard.optimize(max_num_segments=1)
+    assert id_encodings(shard) == {Encoding.PLAIN}
+    assert shard.get(batch.ids, ["c1"]) == [(1,), (2,)]
 
 
 @pytest.mark.parametrize("segment_format", [2, 3])
