@@ -229,6 +229,7 @@ def test_doubles_are_written_with_their_shortest_digits() -> None:
     numbers = [struct.unpack("d", rng.randbytes(8))[0] for _ in range(5_000)]
     numbers += [round(rng.uniform(-1, 1) * 10 ** rng.randint(-5, 16), rng.randrange(18)) for _ in range(20_000)]
     numbers += [2.0**power for power in range(-15, 52)] + [10.0**power for power in range(-5, 17)]
+    numbers += [2.0**49 + quarters / 4 for quarters in range(8)]  # Some lie halfway between two shortest decimals.
     expected = [repr(one) if one == 0 or 1e-4 <= abs(one) < 1e15 else "null" for one in numbers]
     assert format_json(pa.array(numbers, pa.float64())).to_pylist() == expected
 
