@@ -114,3 +114,24 @@ def test_the_second_scan_schedules_the_time_index(tmp_path: Path, monkeypatch: p
         assert [await count_rows(run, "block_statistics", sql) for _ in range(3)] == [960, 960, 144]
 
     run_local_script(script, tmp_path)
+
+
+def test_a_wide_range_of_a_run_is_grouped_from_its_blocks(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        run = await load(node)
+        await run("DELETE FROM t WHERE n % 7 = 0")
+        await run("REFRESH TABLE t")
+        await run("SET force_optimizations = on")
+        for low in (3, 7, 20):
+            sql = f"""SELECT date_trunc('minute', ts), host, max(n), count(*) FROM t WHERE ts >= {low * 10_000}
+                GROUP BY 1, 2"""
+            groups: dict[tuple[int, str], list[int]] = {}
+            for n in range(low * 60, 1_920):
+                if n % 7:
+                    groups.setdefault((n // 360 * 60_000, f"the name of host {n % 60}"), []).append(n)
+            assert sorted(map(tuple, await run(sql))) == sorted(
+                (*key, max(own), len(own)) for key, own in groups.items()
+            )
+            assert await count_rows(run, "code_groups", sql) == len(groups)
+
+    run_local_script(script, tmp_path)
