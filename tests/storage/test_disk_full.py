@@ -12,6 +12,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from cratepy import limits
@@ -190,6 +191,19 @@ def test_a_merge_leaves_the_space_that_a_refresh_needs() -> None:
     disk.quota = None
     assert shard.merge()
     assert shard.segment_count < limits.MERGE_SEGMENTS
+
+
+def test_a_merge_that_unpacks_a_segment_needs_the_space_of_the_unpacked_rows() -> None:
+    disk = SimulatedDisk()
+    shard = open_shard(DIRECTORY, files=disk)
+    shard.write(insert({f"k{number}": (number, f"{number:0500}") for number in range(1_000)}))
+    shard.optimize()
+    shard.update_definition(msgspec.structs.replace(shard.definition, settings={"codec": "uncompressed"}, version=2))
+    disk.quota = disk.used() + 300_000
+    assert not shard.merge(is_quiet=True)
+    assert not shard.is_maintenance_deferred
+    disk.quota = None
+    assert shard.merge(is_quiet=True)
 
 
 def test_small_segments_are_merged_on_a_nearly_full_disk() -> None:

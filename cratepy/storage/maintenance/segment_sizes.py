@@ -9,7 +9,7 @@ from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT
 from cratepy.storage.maintenance.merge_policy import SegmentSize
 from cratepy.storage.maintenance.merged_rows import has_merged_encodings
 from cratepy.storage.maintenance.run_planning import find_sort_key, has_current_order
-from cratepy.storage.segment.blocks import BEST_COMPRESSION, Layout
+from cratepy.storage.segment.blocks import BEST_COMPRESSION, DEFAULT_CODEC, Layout
 from cratepy.storage.segment.segment import LiveSegment, Segment
 
 #: The blocks from which a segment's compression is estimated.
@@ -34,11 +34,12 @@ def describe_segment(live: LiveSegment, layout: Layout, *, is_busy: bool) -> Seg
 def estimate_written_bytes(live: LiveSegment, layout: Layout) -> int:
     """Estimate the disk space that a segment's live rows take once they are merged.
 
-    That is what they take now, unless they lose the format or the order to which they owe their compression.
+    That is what they take now, unless they lose the format, codec or order to which they owe their compression.
     """
     segment, key = live.segment, find_sort_key(layout)
     is_reordered = any(run.sorted_by not in ((), key) for run in segment.runs)
-    may_grow = is_reordered or segment.entry.format > layout.segment_format
+    is_unpacked = layout.merge_codec == DEFAULT_CODEC and segment.codec != DEFAULT_CODEC
+    may_grow = is_reordered or is_unpacked or segment.entry.format > layout.segment_format
     return (_uncompressed_bytes(segment) if may_grow else segment.size_bytes) * live.live_count // segment.rows
 
 
