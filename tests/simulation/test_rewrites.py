@@ -464,7 +464,7 @@ def test_all_blocks_of_an_ingested_batch_are_written_on_one_side_of_a_rewrite(tm
 
         async def insert_and_let_the_rewrite_try(*arguments):
             skipped = await insert(*arguments)
-            if arguments[2].positions[0] == 1:
+            if arguments[3].positions[0] == 1:
                 nursery.start_soon(node.sql, "ALTER TABLE t ALTER k TYPE BIGINT USING k * 100")
                 with trio.move_on_after(2):
                     await node.cluster.wait_for(lambda state: uuid not in state.tables, timeout_s=_TIMEOUT_S)
