@@ -2,8 +2,8 @@
 
 The order in which its rows arrived predicts the keys that come next. If the newest rows lie among the older ones in
 every key column, as random UUIDs do, then bounds will exclude nothing, and each batch would have to search every block.
-If they move on in one column, as times and serial numbers do, new keys will miss the segment. The decision only affects
-speed and size.
+If they move on in one column, as times and serial numbers do, new keys will miss the segment. A sort key can also
+scatter the keys, over all blocks of a run. The decision only affects speed and size.
 """
 
 from __future__ import annotations
@@ -32,14 +32,20 @@ _NEWEST_SHARE: Final = 8
 _OUTLIER_SHARE: Final = 10
 #: Keys come in stretches if the newest rows of the sample have each of their values this often.
 _STRETCH_ROWS_MIN: Final = 4
+#: A lookup should not have to search more blocks of a run, because each may need a hash index that takes milliseconds.
+_SEARCHED_BLOCKS_MAX: Final = 4
 
 
 def needs_id_file(segment: Segment) -> bool:
     """Return True if a segment whose other files are written must or should have an ``ids`` file."""
     if segment.entry.format == OLDEST_SEGMENT_FORMAT or segment.key_search is None:
         return True
-    # Generated ids, whose recipe is empty, always move on.
-    return bool(segment.key_search.recipe) and _are_scattered(segment.blocks, segment.key_search.recipe)
+    if not (search := segment.key_search).recipe:
+        return False  # Generated ids always move on, and rows are seldom read by them.
+    run = max(segment.runs, key=lambda run: len(run.blocks) if run.sorted_by else 0)
+    is_long = bool(run.sorted_by) and len(run.blocks) > _SEARCHED_BLOCKS_MAX
+    is_spread = is_long and search.count_searched_blocks(run) > _SEARCHED_BLOCKS_MAX
+    return is_spread or _are_scattered(segment.blocks, search.recipe)
 
 
 def hash_stored_ids(segment: Segment) -> np.ndarray:

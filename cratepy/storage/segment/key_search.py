@@ -102,6 +102,10 @@ class _BlockKeys:
             for source, data_type, is_ordered in self._parts
         ]
 
+    def key_at(self, position: int) -> Key:
+        """Return the primary key of a row."""
+        return tuple(read(position) for read in self._readers())
+
     def find(self, key: Key, key_hash: int) -> int:
         """Return the position of the row with this key, or -1."""
         if self._is_sorted and self._bisections < _BISECTIONS_MAX and not self._cache.peek(self._entry):
@@ -286,6 +290,11 @@ class _BoxGroup:
             yield self.holders[bit], self.boxes[bit]
 
 
+def _contains(box: _Box, key: Key) -> bool:
+    pairs = zip(box, key, strict=True)
+    return all((low is None or low <= value) and (high is None or value <= high) for (low, high), value in pairs)
+
+
 def _sort_bounds(bounds: Sequence[Any], *, is_descending: bool) -> tuple[list[Any], list[int]]:
     """Sort the known bounds. Also return, for each n, the set of the first n boxes and those with unknown bounds."""
     known = sorted(((bound, 1 << bit) for bit, bound in enumerate(bounds) if bound is not None), reverse=is_descending)
@@ -317,16 +326,28 @@ class KeySearch:
         ]
         self._parts = [at for _, _, at in sorted(ranked)] if recipe else [1, 0]
         holders: list[_Rows] = []
-        sources = {part.source for part in recipe}
         for run in runs:
             own = self.blocks[run.blocks.start : run.blocks.stop]
-            is_mixed = len(own) > 1 and len(recipe) > 1 and run.sorted_by and run.sorted_by[0] not in sources
-            holders += [_RunKeys(own, cache.indexes, owner)] if is_mixed else own
+            holders += [_RunKeys(own, cache.indexes, owner)] if self._is_mixed(run) else own
         entries = [(holder, box) for holder in holders for box in holder.boxes()]
         self._groups = [
             _BoxGroup(entries[first : first + _GROUP_BOXES], self._parts)
             for first in range(0, len(entries), _GROUP_BOXES)
         ]
+
+    def _is_mixed(self, run: Run) -> bool:
+        """Return True if the run is searched through an index of its series."""
+        is_long = len(run.blocks) > 1 and len(self.recipe) > 1
+        return is_long and bool(run.sorted_by) and all(part.source != run.sorted_by[0] for part in self.recipe)
+
+    def count_searched_blocks(self, run: Run) -> int:
+        """Return how many blocks of a run may have to be searched for a primary key from its middle."""
+        blocks = self.blocks[run.blocks.start : run.blocks.stop]
+        middle = blocks[len(blocks) // 2]
+        if self._is_mixed(run):
+            return len(blocks) if build_series_index([middle.columns()]) is None else 1
+        key = middle.key_at(0)
+        return sum(_contains(box, key) for block in blocks for box in block.boxes())
 
     def find(self, key: Key) -> int:
         """Return the row with this key, or -1."""

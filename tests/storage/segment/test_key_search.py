@@ -264,3 +264,26 @@ def test_a_run_that_is_sorted_by_metric_finds_its_rows_and_reads_no_block_for_a_
         assert not shard.write(
             batch_of([(one, time, 0, metrics[one]) for one in sorted(late)[:count]], METRICS)
         ).failures
+
+
+@pytest.mark.parametrize(
+    ("key", "sort_key", "has_file"),
+    [
+        (("id",), ("device", "time"), True),
+        (("id", "time"), ("device", "time"), True),
+        (("id", "time", "day"), ("day", "device", "time"), True),
+        (("id",), ("id",), False),
+        (("id", "time", "day", "device"), ("device", "time"), False),
+    ],
+)
+def test_keys_that_sorting_spreads_over_many_blocks_get_an_id_file(
+    key: tuple[str, ...], sort_key: tuple[str, ...], has_file: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 500)
+    columns = (("id", BIGINT), ("time", TIMESTAMP), ("day", BIGINT), ("device", BIGINT))
+    definition = table(columns, primary_key=key, sort_key=sort_key)
+    shard, rows = open_shard(tmp_path, definition=definition), [(n, 10 * n, 0, n % 100) for n in range(4_000)]
+    shard.write(batch_of(rows, definition))
+    shard.optimize(max_num_segments=1)
+    assert has_id_file(shard) is has_file
+    assert shard.get([id_of(row, definition) for row in rows[::7]], ["c1", "c2", "c3", "c4"]) == rows[::7]
