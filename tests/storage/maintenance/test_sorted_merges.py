@@ -12,14 +12,17 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import pyarrow as pa
 import pytest
 
 from cratepy import limits
 from cratepy.model.catalog.mirrors import ChangeCursor, HashRange
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT, TableDefinition
+from cratepy.model.cluster.routing import composite_ids
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.replica import written_order
 from cratepy.storage.segment import gathered_rows
+from cratepy.storage.segment.encoding import Encoding
 from cratepy.storage.segment.runs import Run
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.shard import Shard
@@ -306,3 +309,14 @@ def test_small_pages_decode_a_long_run_only_a_few_times(tmp_path: Path, monkeypa
     assert len(pages) == 64
     assert 32 < calls.count("c4") <= 4 * 32
     assert shard.changes.oldest_ids(until=2) == ["k0", "k1", "k2"]
+
+
+def test_a_feed_derives_the_ids_of_a_long_run(tmp_path: Path) -> None:
+    shard = open_shard(tmp_path, definition=table(COLUMNS, primary_key=("host", "ts"), is_published=True, shards=1))
+    values = scrapes(32, 8)
+    ids = composite_ids([pa.array([str(row[index]) for row in values]) for index in (0, 1)], None).to_pylist()
+    write(shard, {row_id: (*row, 0.5, 0) for row_id, row in zip(ids, values, strict=True)})
+    shard.optimize()
+    [(_, blocks)] = list_runs(shard)
+    assert [block.chunk_metadata("_id").encoding for block in blocks] == [Encoding.PRIMARY_KEY] * 4
+    assert shard.changes.read(None, ALL).rows.column("_id").to_pylist() == ids
