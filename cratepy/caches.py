@@ -10,8 +10,8 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum, auto
-from itertools import compress, islice
-from operator import not_
+from itertools import compress, islice, repeat
+from operator import mod, not_
 from typing import Final, Generic, TypeVar
 from zlib import crc32
 
@@ -23,6 +23,8 @@ _V = TypeVar("_V")
 _T = TypeVar("_T")
 #: The memory of an entry of a `BulkCache` apart from its bytes: two objects, and a slot of a dictionary with gaps.
 _BULK_ENTRY_BYTES: Final = 160
+#: The entries of one function in a `BulkCache`.
+_Parts = list[dict[bytes, bytes]]
 
 
 class CacheName(StrEnum):
@@ -171,15 +173,18 @@ class BulkCache:
     A hit costs one dictionary lookup and marks nothing. Its callers go through their keys in cycles, and a cache that
     admits every miss has no hit at all once a cycle is larger than it is. A full cache therefore admits only one in
     ``BULK_CACHE_ADMISSION_STEP`` misses, and evicts its oldest entries for them. The share of hits then approaches the
-    share of the cycle that fits, and keys that are no longer used still leave. Any thread may use the cache.
+    share of the cycle that fits, and keys that are no longer used still leave.
+
+    A dictionary holds the interpreter while it rebuilds itself, so the entries are spread over many by their hashes.
+    Any thread may use the cache, and none waits for another: results that arrive during an admission are not kept.
     """
 
-    __slots__ = ("_counters", "_entries", "_has_filled", "_lock", "_misses", "size", "size_limit")
+    __slots__ = ("_counters", "_entries", "_has_filled", "_lock", "_misses", "_turn", "size", "size_limit")
 
     def __init__(self, name: CacheName, size_limit: int) -> None:
         self.size, self.size_limit = 0, size_limit
-        self._entries: dict[Callable[[bytes], bytes | None], dict[bytes, bytes]] = {}
-        self._has_filled, self._misses = False, 0
+        self._entries: dict[Callable[[bytes], bytes | None], _Parts] = {}
+        self._has_filled, self._misses, self._turn = False, 0, 0
         self._lock = threading.Lock()
         self._counters = COUNTERS[name]
         self._counters.size_limit += size_limit
@@ -193,18 +198,26 @@ class BulkCache:
 
         The function itself is part of the key, so it has to be the same object in every call.
         """
-        values = list(map(self._entries.get(function, {}).get, keys))
+        values: list[bytes | None] = [None] * len(keys)
+        if parts := self._entries.get(function):
+            values = list(map(dict.get, map(parts.__getitem__, map(mod, map(hash, keys), repeat(len(parts)))), keys))
         if all(values):
             self._counters.hits += len(keys)
             return values
         built = {key: function(key) for key in dict.fromkeys(compress(keys, map(not_, values)))}
         self._counters.hits += len(keys) - len(built)
         self._counters.misses += len(built)
-        with self._lock:
-            self._admit(self._entries.setdefault(function, {}), built)
+        if self._lock.acquire(blocking=False):
+            try:
+                self._admit(parts or self._add_function(function), built)
+            finally:
+                self._lock.release()
         return list(map(built.get, keys, values))
 
-    def _admit(self, entries: dict[bytes, bytes], built: dict[bytes, bytes | None]) -> None:
+    def _add_function(self, function: Callable[[bytes], bytes | None]) -> _Parts:
+        return self._entries.setdefault(function, [{} for _ in range(limits.BULK_CACHE_PARTS)])
+
+    def _admit(self, parts: _Parts, built: dict[bytes, bytes | None]) -> None:
         """Store the new results, or a sample of them if the cache has been full."""
         offered: Iterable[tuple[bytes, bytes | None]] = built.items()
         if self._has_filled:
@@ -213,6 +226,7 @@ class BulkCache:
             step = limits.BULK_CACHE_ADMISSION_STEP
             offered = islice(offered, crc32(self._misses.to_bytes(8, "little")) % step, None, step)
         for key, value in offered:
+            entries = parts[hash(key) % len(parts)]
             if not value or key in entries:
                 continue
             size = _BULK_ENTRY_BYTES + len(key) + len(value)
@@ -224,10 +238,13 @@ class BulkCache:
             self._grow(size)
 
     def _evict(self) -> None:
-        """Remove the oldest entries of each function. A dictionary is slow at giving up its first keys one by one."""
-        self._has_filled = True
-        for entries in self._entries.values():
-            oldest = list(islice(entries, len(entries) // limits.BULK_CACHE_EVICTED_FRACTION + 1))
+        """Remove the oldest entries of the next part. A dictionary is slow at giving up its first keys one by one."""
+        self._has_filled, fraction = True, limits.BULK_CACHE_EVICTED_FRACTION
+        self._turn += 1
+        for parts in self._entries.values():
+            entries = parts[self._turn % len(parts)]
+            # The rounding varies, so that a function with few entries loses the same share as the others.
+            oldest = list(islice(entries, (len(entries) + self._turn % fraction) // fraction))
             self._grow(-sum(_BULK_ENTRY_BYTES + len(key) + len(entries.pop(key)) for key in oldest))
             self._counters.evictions += len(oldest)
 

@@ -71,6 +71,8 @@ CACHE_SECOND_CHANCES_MAX: Final = 256
 #: A full BulkCache admits one in this many new entries, and makes room by evicting its entries divided by this.
 BULK_CACHE_ADMISSION_STEP: Final = 8
 BULK_CACHE_EVICTED_FRACTION: Final = 128
+#: The dictionaries for each function in a BulkCache. It has no factor in common with the fraction above.
+BULK_CACHE_PARTS: Final = 61
 #: The versions of the catalog whose lookup tables are cached. Nearly all statements use the newest.
 CATALOGS_CACHED_MAX: Final = 2
 #: Statements in a node's plan cache.

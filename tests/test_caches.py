@@ -151,3 +151,25 @@ def test_a_bulk_cache_keeps_the_results_of_functions_apart_and_builds_a_repeated
         assert cache.map(reverse, [b"ab", b"", b"ab"]) == [b"ba", None, b"ba"]
         assert cache.map(bytes.upper, [b"ab"]) == [b"AB"]
     assert REVERSED == [b"ab", b"", b""]
+
+
+def test_a_bulk_cache_has_no_large_dictionary_to_rebuild() -> None:
+    cache = BulkCache(NAME, 2**30)
+    count_misses(cache, 0, 10_000)
+    assert count_misses(cache, 0, 10_000) == 0
+    assert max(map(len, cache._entries[reverse])) < 300
+
+
+def test_a_bulk_cache_answers_while_another_thread_admits_entries() -> None:
+    cache = BulkCache(NAME, 100_000)
+    with ThreadPoolExecutor(1) as pool, cache._lock:
+        assert pool.submit(cache.map, reverse, [b"ab"]).result(timeout=60) == [b"ba"]
+
+
+def test_a_full_bulk_cache_evicts_the_same_share_of_a_function_with_few_entries() -> None:
+    cache, few = BulkCache(NAME, 20_000 * 240), [b"%d" % number for number in range(200)]
+    cache.map(reverse, few)
+    cache.map(bytes.upper, [b"%040d" % number for number in range(21_000)])
+    REVERSED.clear()
+    cache.map(reverse, few)
+    assert len(REVERSED) < 50
