@@ -230,6 +230,21 @@ def test_version_2_writes_the_same_series_and_counts_what_it_wrote(cluster):
     node.sql("DROP TABLE prom_two.samples, prom_two.histograms, prom_two.exemplars, prom_two.metadata")
 
 
+@pytest.mark.parametrize(("extra", "versions"), [("", [1, 1, 2, 1]), (", seen TIMESTAMPTZ AS now()", [1, 2, 3, 1])])
+def test_metadata_is_written_only_if_it_changes_its_row(cluster, extra, versions):
+    node, found = cluster.nodes[0], []
+    node.sql(f"CREATE TABLE prom_meta.metadata (metric TEXT PRIMARY KEY, type TEXT, help TEXT, unit TEXT{extra})")
+    for step, text in enumerate(["Old.", "Old.", "New.", "New."]):
+        if step == 3:
+            node.sql("DELETE FROM prom_meta.metadata WHERE metric = 'up'")
+        write(node, "prom_meta", encode_fields((3, encode_fields((1, 2), (2, b"up"), (4, text.encode())))))
+        ((stored, version),) = node.sql("SELECT help, _version FROM prom_meta.metadata WHERE metric = 'up'")["rows"]
+        assert stored == text
+        found.append(version)
+    assert found == versions
+    node.sql("DROP TABLE prom_meta.metadata")
+
+
 def test_the_statements_of_a_remote_read_are_linear_in_its_matchers(matched):
     matchers = [("job", "!~", f"x{number}") for number in range(100)] + [("job", "=~", "api.*")]
     matchers += [(f"linear{number}", "=~", ".*") for number in range(15)]

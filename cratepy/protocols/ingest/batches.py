@@ -81,6 +81,8 @@ class TableBatch:
     #: Rearranges the columns for a table that may not follow the template. It may run on a worker thread.
     adapt: Callable[[pa.RecordBatch, TableDefinition], list[AdaptedRows]] | None = None
     flat: FlatRows | None = None
+    #: Whether senders repeat these rows, which have no NULLs, so that a merge usually finds them unchanged.
+    is_repeated: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -78,6 +78,8 @@ class FixedTable:
     #: The columns that repeat what other columns say, so that a user's own table may lack them.
     derived: frozenset[str] = frozenset()
     on_duplicate: OnDuplicate = OnDuplicate.SKIP
+    #: See `TableBatch`.
+    is_repeated: bool = False
 
     def find_key(self, keys: TableKeys) -> list[str]:
         """Return the primary key that the table has or will have, without the partition column."""
@@ -205,6 +207,7 @@ class RecordCollector:
                     positions=positions,
                     derived=table.derived,
                     flat=own.flat,
+                    is_repeated=table.is_repeated,
                 )
             )
         return batches

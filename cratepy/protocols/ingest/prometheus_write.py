@@ -97,6 +97,7 @@ METADATA: Final = FixedTable(
     columns={"metric": TEXT, "type": TEXT, "help": TEXT, "unit": TEXT},
     key=("metric",),
     on_duplicate=OnDuplicate.MERGE,
+    is_repeated=True,
 )
 
 _METADATA_DESCRIPTOR: Final = WriteRequest.DESCRIPTOR.fields_by_name["metadata"].message_type

@@ -4,7 +4,8 @@ The tables of a request are written concurrently, and the batches of one table i
 accept is counted as refused, and the others are written. Any other error fails the request, so that it is sent again.
 
 A merge takes two steps. All rows are inserted with ``ON CONFLICT DO NOTHING``, which also adds new columns. The rows
-that were skipped, usually none, are then sent with ``DO UPDATE``.
+that were skipped, usually none, are then sent with ``DO UPDATE``. Rows that senders repeat take only the second
+step, which then writes only those that differ.
 """
 
 from __future__ import annotations
@@ -133,6 +134,9 @@ async def _write_blocks(
         _refuse(outcome, _positions(batch), error)
         return
     for block in blocks:
+        if batch.is_repeated and _may_merge_at_once(block.batch, table):
+            await _merge(session, target, block, outcome, skips_unchanged=True)
+            continue
         skipped = await _insert(session, target, table, block, batch.on_duplicate, outcome)
         if len(skipped) and batch.on_duplicate is OnDuplicate.MERGE:
             await _merge(session, target, await trio.to_thread.run_sync(block.take, skipped), outcome)
@@ -259,7 +263,20 @@ async def _insert(
     return skipped
 
 
-async def _merge(session: Session, target: TargetTable, rows: _Rows, outcome: Outcome) -> None:
+def _may_merge_at_once(rows: pa.RecordBatch, table: TableDefinition) -> bool:
+    """Return True if the rows need no new column, and writing their values again would change nothing.
+
+    A generated column may note the time of each write.
+    """
+    if not table.primary_key or any(column.generated_sql for column in table.columns):
+        return False
+    names = rows.schema.names
+    return not _fixed_columns(table).issuperset(names) and all(_has_only_texts(rows, table, name) for name in names)
+
+
+async def _merge(
+    session: Session, target: TargetTable, rows: _Rows, outcome: Outcome, *, skips_unchanged: bool = False
+) -> None:
     """Set the values of the rows in the stored rows that have their keys.
 
     For a user who may only insert, the stored values stay, and only NULLs are filled.
@@ -281,6 +298,9 @@ async def _merge(session: Session, target: TargetTable, rows: _Rows, outcome: Ou
         f"{_insert_statement(name, names, ())} ON CONFLICT ({', '.join(map(_quote_path, table.primary_key))})"
         f" DO UPDATE SET {', '.join(items)}"
     )
+    if skips_unchanged:
+        change = "{0} IS DISTINCT FROM excluded.{0}" if overwrites else "{0} IS NULL"
+        text += f" WHERE {' OR '.join(change.format(quoted_name(one)) for one in assigned)}"
     pending, retries_left = [rows], limits.INGEST_MERGE_RETRIES_MAX
     while pending:
         rows = pending.pop()
