@@ -19,6 +19,8 @@ All fixtures were made by killing the nodes.
 - ``nodes_13``: a disabled snapshot policy, and its repository with one verified snapshot.
 - ``nodes_14``: a default that ADD COLUMN gave to old rows, a widened numeric, rounded timestamps, a bound view, rollups
   with a join, summaries, expired and imported buckets and an added aggregate; and a snapshot of them in format 5.
+- ``nodes_15``: segments of format 3 with sorted runs, packed chunks, derived and stored ids, repeated and split objects
+  and deleted rows; a declared sort key; and a snapshot of them in format 6.
 """
 
 from __future__ import annotations
@@ -347,5 +349,52 @@ def test_added_defaults_and_the_history_of_rollups_survive_an_upgrade(tmp_path: 
         node.sql("DROP VIEW bound")
         for table in ("filled", "rounded", "readings", "devices"):
             node.sql(f"DROP TABLE {table} CASCADE")
+        node.sql("RESTORE SNAPSHOT store.everything ALL WITH (wait_for_completion = true)")
+        check()
+
+
+def make_series_rows() -> list[list]:
+    """Return the rows that ``nodes_15`` has in each table: device, time, labels, readings, value, note and token."""
+    rows = []
+    for step in range(120):
+        for device in range(25):
+            number = step * 25 + device
+            readings = {"level": (step * 7 + device) / 8, "count": step * step, "state": f"s\n{number % 3}"}
+            value = None if number % 41 == 0 else number / 7 if device == 3 else (number * 37 % 1000) * 10**device / 100
+            labels, time = {"rack": f"r{device // 5}", "name": f"gerät {device}"}, 1_700_000_000_000 + step * 15_000
+            token = hashlib.sha256(b"%d" % number).hexdigest()[:8]
+            rows.append([f"d{device}", time + number % 5, labels, readings, value, f"word{number % 10} seen", token])
+    return rows
+
+
+def test_sorted_and_compressed_segments_survive_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_15.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    node.settings = (*node.settings, f"path.repo={tmp_path / 'node-1/repos'}")
+    assert {path.read_bytes()[8] for path in tmp_path.glob("node-1/nodes/0/indices/*/*/*/seg-*/meta")} == {3}
+    rows = sorted((row for row in make_series_rows() if row[0] != "d9"), key=lambda row: row[-1])
+    first_ids = {"keyed": "AgNkMTQNMTcwMDAwMDYxNTAwNA==", "keyless": "L-dR0cjLNCq3AABOfZZJ", "scattered": rows[0][-1]}
+    columns = "device, ts, labels, readings, value, note, token"
+
+    def check() -> None:
+        wait_until_green(node)
+        for table, first_id in first_ids.items():
+            found = node.sql(f"SELECT _id, {columns} FROM {table} ORDER BY token")["rows"]
+            assert [row[1:] for row in found] == rows
+            assert found[0][0] == first_id
+            for row in found[::500]:
+                assert node.sql(f"SELECT _id, {columns} FROM {table} WHERE _id = ?", row[:1])["rows"] == [row]
+            total = node.sql(f"SELECT sum(readings['count']) FROM {table} WHERE labels['rack'] = 'r0'")["rows"]
+            assert total == [[5 * sum(step * step for step in range(120))]]
+        assert node.sql("SELECT count(*) FROM keyless WHERE MATCH(note, 'word3')")["rows"] == [[300]]
+        repeated = "INSERT INTO keyed (device, ts) VALUES (?, ?) ON CONFLICT DO NOTHING"
+        assert node.sql(repeated, rows[0][:2])["rowcount"] == 0
+        assert "sort_key = 'labels[''name''], ts'" in node.sql("SHOW CREATE TABLE keyless")["rows"][0][0]
+
+    with cluster:
+        check()
+        for table in first_ids:
+            node.sql(f"DROP TABLE {table}")
         node.sql("RESTORE SNAPSHOT store.everything ALL WITH (wait_for_completion = true)")
         check()
