@@ -89,14 +89,14 @@ def find_row(state: ShardState, id: str) -> RowLocation | None:
         if segment.id_file is not None:
             if id_hash < 0:
                 id_hash = hash_id(id) >> DROPPED_BITS
-            for row in segment.id_file.find(id_hash):
-                if not live.is_dead(row) and segment.has_id(row, id):
-                    return live, row
+            for found in segment.id_file.find(id_hash):
+                if not live.is_dead(found) and segment.has_id(found, id):
+                    return live, found
         elif (search := segment.key_search) is not None:
             if search.shape != shape:
                 shape, key = search.shape, parse_key(id, search.shape)
-            if key is not None and (row := search.find(key)) >= 0 and not live.is_dead(row):
-                return live, row
+            if key is not None and (found := search.find(key)) >= 0 and not live.is_dead(found):
+                return live, found
     return None
 
 

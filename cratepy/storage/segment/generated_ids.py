@@ -149,12 +149,13 @@ def _decode_counters(block: SourceBlock) -> Counters:
     listed = parts.array(rows, np.uint8) if len(prefixes) > 1 else np.zeros(rows, np.uint8)
     words: np.ndarray = np.zeros((rows, 8), np.uint8)
     words[:, : chunk.width] = parts.array(rows * chunk.width, np.uint8).reshape(chunk.width, rows).T
-    zigzag = words.view(np.uint64).ravel()
+    zigzag: np.ndarray = words.view(np.uint64).ravel()
     residuals = (zigzag >> np.uint64(1)).view(np.int64) ^ -(zigzag.view(np.int64) & 1)
     numbers = view_numbers(block.values(SEQ_NO, None))
     written = np.argsort(numbers, kind="stable")
     order = written[np.argsort(listed, kind="stable")]
-    codes, counters = np.empty(rows, np.uint8), np.empty(rows, np.int64)
+    codes: np.ndarray = np.empty(rows, np.uint8)
+    counters: np.ndarray = np.empty(rows, np.int64)
     codes[written] = listed
     counters[order] = np.cumsum(residuals + chunk.step * _gaps(numbers[order]))
     counters += np.array(lows, np.int64)[codes]

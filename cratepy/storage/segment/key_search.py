@@ -43,7 +43,7 @@ _GROUP_BOXES: Final = 1_024
 _ENTRY_BYTES: Final = 512
 #: Indexing a row takes about as long as unpacking this many bytes.
 _ROW_COST_BYTES: Final = 32
-_NOTHING: Final = np.empty(0, np.int64)
+_NOTHING: Final[np.ndarray] = np.empty(0, np.int64)
 
 #: The lower and the upper bound of each value of a key. Either is None if it is unknown.
 _Box: TypeAlias = Sequence[tuple[Any, Any]]

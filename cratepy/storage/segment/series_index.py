@@ -46,7 +46,7 @@ class SeriesIndex:
         first = self._hashes.searchsorted(wanted)
         counts = self._hashes.searchsorted(wanted, side="right") - first
         # Pair each key with each stretch of its hash. There are several if its series continues in the next block.
-        of = np.repeat(np.arange(len(chosen)), counts)
+        of: np.ndarray = np.repeat(np.arange(len(chosen)), counts)
         at = np.arange(len(of)) + (first - np.cumsum(counts) + counts)[of]
         is_inside = (self._lows[at] <= numbers[of]) & (numbers[of] <= self._highs[at])
         if is_inside.any():
@@ -69,7 +69,7 @@ def build_series_index(blocks: Iterable[Sequence[KeyValues]]) -> SeriesIndex | N
             weight = hash_weight(part, len(columns))
         numbers = columns[part]
         hashes = hash_keys(columns) - numbers.view(np.uint64) * np.uint64(weight)
-        starts = np.append(0, np.flatnonzero(hashes[1:] != hashes[:-1]) + 1)
+        starts: np.ndarray = np.append(0, np.flatnonzero(hashes[1:] != hashes[:-1]) + 1)
         rows, stretches = rows + len(numbers), stretches + len(starts)
         if stretches * _STRETCH_ROWS_MIN > rows:
             return None

@@ -52,7 +52,7 @@ def key_values(part: KeyPart, column: pa.Array) -> KeyValues:
     """Return the values that a stored key column without NULLs contributes to keys."""
     if not part.is_number:
         return column if part.kind == TypeKind.TEXT else part_texts(part, column)
-    numbers = view_numbers(column).astype(np.int64, copy=False)
+    numbers: np.ndarray = view_numbers(column).astype(np.int64, copy=False)
     return numbers * TICKS_PER_DAY if part.kind == TypeKind.DATE else numbers
 
 
@@ -180,7 +180,7 @@ class KeyBatch:
     def _rank_texts(self, part: int) -> tuple[list[str], np.ndarray]:
         """Return the sorted strings of a column, and the place of each key's string among them."""
         if part not in self._ranks:
-            order = view_numbers(pc.sort_indices(self.columns[part])).view(np.int64)
+            order: np.ndarray = view_numbers(pc.sort_indices(self.columns[part])).view(np.int64)
             ranks: np.ndarray = np.empty(self.count, np.int64)
             ranks[order] = np.arange(self.count)
             self._ranks[part] = self._arrays[part].take(order).tolist(), ranks
