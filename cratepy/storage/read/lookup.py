@@ -36,6 +36,7 @@ from cratepy.storage.segment.blocks import (
 )
 from cratepy.storage.segment.key_recipes import KeyRecipe
 from cratepy.storage.segment.numeric_take import BlockPositions
+from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX
 from cratepy.storage.segment.segment import TAKE_ROWS_MIN, LiveSegment, Segment
 from cratepy.storage.segment.shredding import subcolumn_reader
 from cratepy.storage.segment.stored_blocks import StoredBlock
@@ -354,11 +355,14 @@ def _row_values(location: RowLocation | None, sources: Sequence[str], layout: La
 def _reader(block: Block | TupleBlock | StoredBlock, source: str, layout: Layout) -> CellReader:
     """Return a cell reader for a column or sub-column.
 
-    A sub-column is read from its object, even if it is also stored separately.
+    A sub-column is read from its object, unless that would have to be put together from all its sub-columns.
     """
     leaf = layout.subcolumns.get(source)
     if leaf is None:
         return column_reader(block, source, layout)
+    is_split = isinstance(block, StoredBlock) and block.has(source) and block.has(leaf.base + SHAPES_SUFFIX)
+    if is_split and block.schema.field(source).type == stored_type(leaf.type):
+        return block.reader(source, leaf.type)
     return subcolumn_reader(leaf, column_reader(block, leaf.base, layout))
 
 

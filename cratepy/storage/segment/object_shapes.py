@@ -11,13 +11,14 @@ construction. Anything else stays in the shape. Shapes are JSON themselves, and 
 from __future__ import annotations
 
 import functools
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 import numpy as np
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.model.catalog.subcolumns import Subcolumn, split_path
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.derivation import Derivation, DerivedChunk, SourceBlock
@@ -61,6 +62,8 @@ _CUT_TYPES: Final[Mapping[pa.DataType, DataType]] = {
 }
 #: Arrow casts the plain JSON text of these types.
 _CAST_TYPES: Final = frozenset({BOOLEAN, BYTE, SMALLINT, INTEGER, BIGINT, REAL, DOUBLE})
+#: The memory of a cell reader, in addition to the unpacked chunk that it holds.
+_READER_BYTES: Final = 2_048
 _ZERO: Final = pa.scalar(0, pa.int32())
 _WRAPPER: Final = tuple(pa.scalar(text, pa.string()) for text in ('{"v":', "}", ""))
 
@@ -224,18 +227,31 @@ def _rebuild_rows(block: SourceBlock, source: str, positions: np.ndarray | None)
 def _make_reader(block: SourceBlock, source: str, _data_type: DataType) -> CellReader:
     """Return a cell reader that decodes an object's shape and fills in its values, without making its text."""
     read_shape, decode = block.lasting_reader(source + SHAPES_SUFFIX, TEXT), msgspec.json.decode
+    names = stored_subcolumns(block, source)
+    # A block keeps few readers, and finding each of the others in the cache takes ten times as long as using it.
+    kept = _arrange_readers(block, names, block.lasting_reader) if len(names) <= limits.BLOCK_READERS_MAX else None
+
+    def make_all() -> tuple[_Readers, int]:
+        size = sum(chunk.raw_size + _READER_BYTES for chunk in map(block.chunk_metadata, names) if chunk)
+        return _arrange_readers(block, names, block.reader), size
+
+    def read(row: int) -> Any:
+        if (shape := read_shape(row)) is None:
+            return None
+        return _fill_in(decode(shape), kept or block.cached((source, "readers"), make_all), row)
+
+    return read
+
+
+def _arrange_readers(block: SourceBlock, names: Sequence[str], make: Callable[[str, DataType], CellReader]) -> _Readers:
+    """Make the cell readers of those sub-columns whose values are cut out, and arrange them by their paths."""
     root: _Readers = ({}, {})
-    for name in stored_subcolumns(block, source):
+    for name in names:
         if (kind := _CUT_TYPES.get(block.schema.field(name).type)) is not None:
             *parents, key = split_path(name)[1]
             readers = functools.reduce(lambda above, parent: above[1].setdefault(parent, ({}, {})), parents, root)
-            readers[0][key] = block.lasting_reader(name, kind)
-
-    def read(row: int) -> Any:
-        shape = read_shape(row)
-        return None if shape is None else _fill_in(decode(shape), root, row)
-
-    return read
+            readers[0][key] = make(name, kind)
+    return root
 
 
 def _fill_in(shape: dict[str, Any], readers: _Readers, row: int) -> dict[str, Any]:

@@ -331,6 +331,8 @@ class StoredBlock:
         if column_index is None:
             self.readers[source] = read_null
             return read_null
+        if len(self.readers) >= limits.BLOCK_READERS_MAX and (found := self._find_cached_reader(source, column_index)):
+            return found
         chunk, storage_type = self._verified_chunk(column_index), self.schema.field(column_index).type
         if (derivation := DERIVATIONS.get(chunk.encoding)) is not None:
             if len(self.readers) >= limits.BLOCK_READERS_MAX:
@@ -365,8 +367,14 @@ class StoredBlock:
             array = self._decode_column(column_index)
             return cell_reader(array, data_type), array.get_total_buffer_size() + _ENTRY_BYTES
 
-        cached: CellReader = self._columns.cache.get((self._columns.key, source, self.index, "cells"), make)
-        return cached
+        # An object needs the integers of a widened sub-column as they are stored.
+        return self.cached((source, "cells" if storage_type == stored_type(data_type) else "converted cells"), make)
+
+    def _find_cached_reader(self, source: str, column_index: int) -> CellReader | None:
+        """Return a reader that had no room in ``readers``. A row of a wide table needs hundreds of these."""
+        chunk, columns = self.chunks[column_index], self._columns
+        found = columns.unpacked.find_reader(chunk) if chunk.raw_size else None
+        return found or columns.cache.find((columns.key, source, self.index, "cells"))
 
     def lasting_reader(self, source: str, data_type: DataType) -> CellReader:
         """Return a cell reader like :meth:`reader`, which holds no memory that the cache should be able to evict."""

@@ -88,6 +88,11 @@ class UnpackedChunks:
         entry.sharers.add(cache_key)
         return 0
 
+    def find_reader(self, chunk: ColumnChunk) -> CellReader | None:
+        """Return the cell reader of a chunk if both are cached."""
+        entry: _Unpacked | None = self._cache.find((self._key, chunk.offset))
+        return None if entry is None else entry.reader
+
     def reader(
         self,
         chunk: ColumnChunk,

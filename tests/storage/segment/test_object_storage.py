@@ -24,11 +24,12 @@ from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.storage.maintenance import merged_columns
 from cratepy.storage.operations import ColumnRange, WriteBatch
 from cratepy.storage.segment import object_shapes, object_storage
-from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.blocks import Layout, column_reader
 from cratepy.storage.segment.encoding import Encoding
 from cratepy.storage.segment.json_members import format_json
 from cratepy.storage.segment.object_shapes import rebuild_objects, split_objects
 from cratepy.storage.segment.shredding import shred
+from cratepy.storage.segment.unpacked_chunks import UnpackedChunks
 from cratepy.storage.shard import Shard
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import (
@@ -143,6 +144,9 @@ def check(shard: Shard, texts: dict[str, str | None], leaves: list[Subcolumn]) -
             if leaf.type in (BIGINT, TEXT):
                 assert all(chunk.minimum <= value <= chunk.maximum for value in values if value is not None)
     assert sorted(seen) == sorted(texts)
+    for leaf in leaves:
+        found = [row and row[0] for row in shard.get(list(texts), [leaf.source])]
+        assert repr(found) == repr([expected_value(text, leaf) for text in texts.values()]), leaf.source
     by_key = [row and row[0] for row in shard.get(list(texts), ["c1"])]
     assert repr(by_key) == repr([text and json.loads(text) for text in texts.values()])
 
@@ -304,6 +308,35 @@ def test_varying_objects_are_stored_once_and_merged_as_columns(tmp_path: Path, m
     assert (chunks["c1"].encoding, chunks["c1"].size, chunks["c1.shape"].count) == (Encoding.OBJECT, 0, 1)
     assert [name for name in chunks if name.startswith("c1[")] == ["c1['n']", "c1['in']['d']"]
     check(shard, texts, list(Layout(shard.definition).subcolumns.values()))
+
+
+def test_a_read_by_key_unpacks_only_its_subcolumn_and_makes_each_reader_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "BLOCK_READERS_MAX", 2)
+    shard = open_shard(tmp_path / "s", definition=define(object_of(tuple(Field(key, BIGINT) for key in RARE))))
+    objects = [{key: row**2 % (50 + at) for at, key in enumerate(RARE)} for row in range(600)]
+    write(shard, {str(row): msgspec.json.encode(one).decode() for row, one in enumerate(objects)})
+    shard.optimize(max_num_segments=1)
+    with monkeypatch.context() as patch:
+        forbid(patch, "_fill_in")
+        assert shard.get(["7"], ["c1['k30']"]) == [(49,)]
+    assert shard.get(["8"], ["c1"]) == [(objects[8],)]
+    monkeypatch.delattr(UnpackedChunks, "reader")
+    assert shard.get(["9"], [f"c1['{key}']" for key in RARE]) == [tuple(objects[9].values())]
+    forbid(monkeypatch, "_arrange_readers")
+    assert shard.get(["9"], ["c1"]) == [(objects[9],)]
+
+
+def test_a_wide_object_keeps_its_integers_after_a_widened_key_was_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "BLOCK_READERS_MAX", 0)
+    shard = open_shard(tmp_path / "s", definition=define(object_type()))
+    write(shard, {str(row): f'{{"w":{2**53 + row}}}' for row in range(600)})
+    widened = Layout(define(object_type(is_widened=True)))
+    assert column_reader(shard.segments()[0].blocks[0], "c1['w']", widened)(1) == 2.0**53
+    assert shard.get(["1"], ["c1"]) == [({"w": 2**53 + 1},)]
 
 
 def test_a_few_objects_are_rebuilt_alone_until_that_has_cost_as_much_as_all(
