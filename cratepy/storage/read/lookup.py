@@ -36,6 +36,7 @@ from cratepy.storage.segment.blocks import (
 )
 from cratepy.storage.segment.key_recipes import KeyRecipe
 from cratepy.storage.segment.numeric_take import BlockPositions
+from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX
 from cratepy.storage.segment.segment import TAKE_ROWS_MIN, LiveSegment, Segment
 from cratepy.storage.segment.shredding import subcolumn_reader
 from cratepy.storage.segment.stored_blocks import StoredBlock
@@ -89,14 +90,14 @@ def find_row(state: ShardState, id: str) -> RowLocation | None:
         if segment.id_file is not None:
             if id_hash < 0:
                 id_hash = hash_id(id) >> DROPPED_BITS
-            for row in segment.id_file.find(id_hash):
-                if not live.is_dead(row) and segment.has_id(row, id):
-                    return live, row
+            for found in segment.id_file.find(id_hash):
+                if not live.is_dead(found) and segment.has_id(found, id):
+                    return live, found
         elif (search := segment.key_search) is not None:
             if search.shape != shape:
                 shape, key = search.shape, parse_key(id, search.shape)
-            if key is not None and (row := search.find(key)) >= 0 and not live.is_dead(row):
-                return live, row
+            if key is not None and (found := search.find(key)) >= 0 and not live.is_dead(found):
+                return live, found
     return None
 
 
@@ -354,11 +355,14 @@ def _row_values(location: RowLocation | None, sources: Sequence[str], layout: La
 def _reader(block: Block | TupleBlock | StoredBlock, source: str, layout: Layout) -> CellReader:
     """Return a cell reader for a column or sub-column.
 
-    A sub-column is read from its object, even if it is also stored separately.
+    A sub-column is read from its object, unless that would have to be put together from all its sub-columns.
     """
     leaf = layout.subcolumns.get(source)
     if leaf is None:
         return column_reader(block, source, layout)
+    is_split = isinstance(block, StoredBlock) and block.has(source) and block.has(leaf.base + SHAPES_SUFFIX)
+    if is_split and block.schema.field(source).type == stored_type(leaf.type):
+        return block.reader(source, leaf.type)
     return subcolumn_reader(leaf, column_reader(block, leaf.base, layout))
 
 
