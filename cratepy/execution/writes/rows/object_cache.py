@@ -9,6 +9,7 @@ cache without repeating goes without it for a while. See decision 0048.
 from __future__ import annotations
 
 import threading
+from collections.abc import Sequence
 from dataclasses import field
 from itertools import filterfalse
 from typing import Any, Final
@@ -79,9 +80,7 @@ class ObjectCache:
             entries.uncached_rows -= len(objects)
             if (encoded := _convert(objects.texts, objects, known)) is None:
                 return None
-            found = EncodedObjects(
-                [None if text == _NULL else text for text in encoded] if _NULL in encoded else encoded
-            )
+            found = EncodedObjects(_mark_nulls(encoded))
         else:
             stored = entries.stored
             entries.rows += len(objects)
@@ -89,7 +88,7 @@ class ObjectCache:
                 if (encoded := _convert(new, objects, known)) is None:
                     return None
                 is_same = encoded == new
-                stored.update(zip(new, new if is_same else encoded, strict=True))
+                stored.update(zip(new, new if is_same else _mark_nulls(encoded), strict=True))
                 size_bytes = sum(map(len, new)) + (0 if is_same else sum(map(len, encoded)))
                 self._add_size(entries, size_bytes + len(new) * _ENTRY_BYTES)
             found = EncodedObjects(map(stored.__getitem__, objects.texts))
@@ -105,6 +104,11 @@ class ObjectCache:
                 known, largest = max(columns.items(), key=lambda item: item[1].size_bytes)
                 has_paid = largest.rows >= 2 * len(largest.stored)
                 columns[known] = _ColumnEntries(uncached_rows=0 if has_paid else largest.rows * _PAUSE_FACTOR)
+
+
+def _mark_nulls(texts: list[bytes]) -> Sequence[bytes | None]:
+    """Return the stored texts with None for each JSON null, which a client may have sent with white space."""
+    return [None if text == _NULL else text for text in texts] if _NULL in texts else texts
 
 
 def _convert(texts: list[bytes], objects: ObjectTexts, known: KnownObjects) -> list[bytes] | None:

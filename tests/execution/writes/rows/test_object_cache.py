@@ -62,6 +62,12 @@ def test_a_text_is_decoded_once_for_each_version_of_a_column() -> None:
         assert _encode(cache, integers, text, b'{"b": 1}') == (None, 1)
 
 
+def test_a_null_with_white_space_is_null() -> None:
+    cache, known = ObjectCache(), _known(BIGINT)
+    for _ in range(2):
+        assert _encode(cache, known, b" null", b"{}", b"null\n")[0] == [None, b"{}", None]
+
+
 def test_objects_that_never_repeat_do_not_evict_those_that_do(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "OBJECT_CACHE_BYTES_MAX", 2_000)
     cache, repeated, unique = ObjectCache(), _known(BIGINT), _known(BIGINT)
