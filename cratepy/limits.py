@@ -71,6 +71,8 @@ CACHE_SECOND_CHANCES_MAX: Final = 256
 #: A full BulkCache admits one in this many new entries, and makes room by evicting its entries divided by this.
 BULK_CACHE_ADMISSION_STEP: Final = 8
 BULK_CACHE_EVICTED_FRACTION: Final = 128
+#: The dictionaries for each function in a BulkCache. It has no factor in common with the fraction above.
+BULK_CACHE_PARTS: Final = 61
 #: The versions of the catalog whose lookup tables are cached. Nearly all statements use the newest.
 CATALOGS_CACHED_MAX: Final = 2
 #: Statements in a node's plan cache.
@@ -112,6 +114,8 @@ OPTIMIZER_PASSES_MAX: Final = 10
 PRIMARY_KEY_GETS_MAX: Final = 10_000
 #: Keys that are read on the event loop, at some 5 µs each; more are read on a worker thread.
 GET_INLINE_KEYS: Final = 128
+#: The bytes that a lookup may unpack or index on the event loop, in about a millisecond; more on a worker thread.
+COLD_INLINE_BYTES: Final = 512 * KIB
 
 #: Pairs of edges that may cross in one comparison of shapes: about a second, and far more than two countries need.
 SHAPE_CHECKS_MAX: Final = 300_000

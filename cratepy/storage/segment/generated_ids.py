@@ -19,6 +19,7 @@ from cratepy.decoders import make_json_decoder
 from cratepy.records import dataclass
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.blocks import ID, SEQ_NO
+from cratepy.storage.segment.cold_reads import spend_bytes
 from cratepy.storage.segment.derivation import Derivation, DerivedChunk, SourceBlock
 from cratepy.storage.segment.encoding import (
     ALPHABET,
@@ -34,6 +35,8 @@ from cratepy.types.fixed_width import view_numbers
 
 _PREFIX_CHARS: Final = KEY_CHARS - TAIL_CHARS
 _COUNTER_BYTES: Final = 6
+#: Decoding a counter takes about as long as unpacking this many bytes.
+_ROW_COST_BYTES: Final = 32
 _TO_STANDARD: Final = bytes.maketrans(b"-_", b"+/")
 _TO_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
 
@@ -140,17 +143,19 @@ def read_counters(block: SourceBlock) -> Counters:
 def _decode_counters(block: SourceBlock) -> Counters:
     chunk, rows = block.chunk_metadata(ID), block.row_count
     assert chunk is not None
+    spend_bytes(_ROW_COST_BYTES * rows)
     prefixes, lows, _ = zip(*read_counter_ranges(chunk), strict=True)
     parts = SectionReader(block.chunk_bytes(ID))
     listed = parts.array(rows, np.uint8) if len(prefixes) > 1 else np.zeros(rows, np.uint8)
     words: np.ndarray = np.zeros((rows, 8), np.uint8)
     words[:, : chunk.width] = parts.array(rows * chunk.width, np.uint8).reshape(chunk.width, rows).T
-    zigzag = words.view(np.uint64).ravel()
+    zigzag: np.ndarray = words.view(np.uint64).ravel()
     residuals = (zigzag >> np.uint64(1)).view(np.int64) ^ -(zigzag.view(np.int64) & 1)
     numbers = view_numbers(block.values(SEQ_NO, None))
     written = np.argsort(numbers, kind="stable")
     order = written[np.argsort(listed, kind="stable")]
-    codes, counters = np.empty(rows, np.uint8), np.empty(rows, np.int64)
+    codes: np.ndarray = np.empty(rows, np.uint8)
+    counters: np.ndarray = np.empty(rows, np.int64)
     codes[written] = listed
     counters[order] = np.cumsum(residuals + chunk.step * _gaps(numbers[order]))
     counters += np.array(lows, np.int64)[codes]

@@ -19,6 +19,7 @@ import numpy as np
 from cratepy.model.cluster.routing import key_text
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.blocks import ID
+from cratepy.storage.segment.cold_reads import spend_bytes
 from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.derived_ids import read_recipe
 from cratepy.storage.segment.encoding import Encoding
@@ -40,7 +41,9 @@ _KEYS_PER_BLOCK_MIN: Final = 8
 #: The masks of a group of boxes take memory in proportion to the square of this number.
 _GROUP_BOXES: Final = 1_024
 _ENTRY_BYTES: Final = 512
-_NOTHING: Final = np.empty(0, np.int64)
+#: Indexing a row takes about as long as unpacking this many bytes.
+_ROW_COST_BYTES: Final = 32
+_NOTHING: Final[np.ndarray] = np.empty(0, np.int64)
 
 #: The lower and the upper bound of each value of a key. Either is None if it is unknown.
 _Box: TypeAlias = Sequence[tuple[Any, Any]]
@@ -83,7 +86,8 @@ class _BlockKeys:
         return [[(None, None) if chunk is None else (chunk.minimum, chunk.maximum) for chunk in chunks]]
 
     def columns(self) -> list[KeyValues]:
-        """Decode the keys of all rows."""
+        """Decode the keys of all rows, in order to index them."""
+        spend_bytes(_ROW_COST_BYTES * self._block.row_count)
         if not self._recipe:
             split = read_counters(self._block)
             return [split.prefix_array, split.counters]
@@ -97,6 +101,10 @@ class _BlockKeys:
             block.reader(source, data_type) if is_ordered else _as_text(block.reader(source, data_type), data_type)
             for source, data_type, is_ordered in self._parts
         ]
+
+    def key_at(self, position: int) -> Key:
+        """Return the primary key of a row."""
+        return tuple(read(position) for read in self._readers())
 
     def find(self, key: Key, key_hash: int) -> int:
         """Return the position of the row with this key, or -1."""
@@ -151,8 +159,8 @@ class _BlockKeys:
     def _build_index(self) -> tuple[memoryview, int]:
         """Return the sorted entries of the hash index, and its size. Takes 20 to 50 ns for each row."""
         assert self._block.row_count <= _POSITION
-        self._bisections = 0
         entries = hash_keys(self.columns()) & ~np.uint64(_POSITION)
+        self._bisections = 0
         entries |= np.arange(len(entries), dtype=np.uint64)
         entries.sort()
         return entries.data, entries.nbytes + _ENTRY_BYTES
@@ -282,6 +290,11 @@ class _BoxGroup:
             yield self.holders[bit], self.boxes[bit]
 
 
+def _contains(box: _Box, key: Key) -> bool:
+    pairs = zip(box, key, strict=True)
+    return all((low is None or low <= value) and (high is None or value <= high) for (low, high), value in pairs)
+
+
 def _sort_bounds(bounds: Sequence[Any], *, is_descending: bool) -> tuple[list[Any], list[int]]:
     """Sort the known bounds. Also return, for each n, the set of the first n boxes and those with unknown bounds."""
     known = sorted(((bound, 1 << bit) for bit, bound in enumerate(bounds) if bound is not None), reverse=is_descending)
@@ -313,16 +326,28 @@ class KeySearch:
         ]
         self._parts = [at for _, _, at in sorted(ranked)] if recipe else [1, 0]
         holders: list[_Rows] = []
-        sources = {part.source for part in recipe}
         for run in runs:
             own = self.blocks[run.blocks.start : run.blocks.stop]
-            is_mixed = len(own) > 1 and len(recipe) > 1 and run.sorted_by and run.sorted_by[0] not in sources
-            holders += [_RunKeys(own, cache.indexes, owner)] if is_mixed else own
+            holders += [_RunKeys(own, cache.indexes, owner)] if self._is_mixed(run) else own
         entries = [(holder, box) for holder in holders for box in holder.boxes()]
         self._groups = [
             _BoxGroup(entries[first : first + _GROUP_BOXES], self._parts)
             for first in range(0, len(entries), _GROUP_BOXES)
         ]
+
+    def _is_mixed(self, run: Run) -> bool:
+        """Return True if the run is searched through an index of its series."""
+        is_long = len(run.blocks) > 1 and len(self.recipe) > 1
+        return is_long and bool(run.sorted_by) and all(part.source != run.sorted_by[0] for part in self.recipe)
+
+    def count_searched_blocks(self, run: Run) -> int:
+        """Return how many blocks of a run may have to be searched for a primary key from its middle."""
+        blocks = self.blocks[run.blocks.start : run.blocks.stop]
+        middle = blocks[len(blocks) // 2]
+        if self._is_mixed(run):
+            return len(blocks) if build_series_index([middle.columns()]) is None else 1
+        key = middle.key_at(0)
+        return sum(_contains(box, key) for block in blocks for box in block.boxes())
 
     def find(self, key: Key) -> int:
         """Return the row with this key, or -1."""
