@@ -119,6 +119,7 @@ class RunPlanner:
         times = [one for one in self._key if _is_time(schema.field(one).type)]
         #: The time of a series, if the key has one. A first column that other times follow is rather a day or a month.
         self._times = times[1:2] if len(times) > 1 and times[0] == self._key[0] else times[:1]
+        self._other_times = [one.name for one in schema if _is_time(one.type) and one.name not in partitioning]
         self._hashes: dict[int, np.ndarray] = {}
         #: Longer runs were found to gain nothing before this part, and whether more rows could change that.
         self._gainless_end, self._is_gainless_for_good = 0, False
@@ -129,6 +130,8 @@ class RunPlanner:
             return RunChoice(parts=1, is_full=True)
         end, rows = self._fill_block(first)
         hashes = _unite([self._hash_series(index) for index in range(first, end)])
+        if self._scatters_time:
+            return self._describe(first, end, rows, hashes, is_cut=True)
         shortest = self._describe(first, end, rows, hashes, is_cut=False)
         if rows >= _count(hashes) * limits.RUN_ROWS_PER_SERIES and not self._has_short_rest(end, hashes):
             return shortest
@@ -138,6 +141,16 @@ class RunPlanner:
                 return longest
             self._gainless_end, self._is_gainless_for_good = first + longest.parts, longest.is_full
         return self._describe(first, end, rows, hashes, is_cut=self._is_gainless_for_good)
+
+    @cached_property
+    def _scatters_time(self) -> bool:
+        """Return True for a default key without a time, if another column of times follows the order of writing.
+
+        A query for the latest rows would have to read all of a long run, because only the key's time has slices.
+        """
+        if self._is_declared or self._times:
+            return False
+        return any(_has_moved(self._parts[0], self._parts[-1], source, 0) for source in self._other_times)
 
     def _is_finished(self, part: RunPart) -> bool:
         """Return True if the part is a full run in the current order, and still has most of its rows."""
@@ -220,14 +233,19 @@ class RunPlanner:
         about the same bounds in all parts, and so never ends a run.
         """
         for source in self._times or [field.name for field in self._schema if _is_time(field.type)]:
-            one, other = _find_bounds(first, source), _find_bounds(last, source)
-            if one and other:
-                kind = self._schema.field(source).type
-                ticks_per_ms = 1_000 if pa.types.is_timestamp(kind) and kind.unit == "us" else 1
-                shift = min(abs(one[0] - other[0]), abs(one[1] - other[1]))
-                if shift > max(limits.RUN_SPAN_MS * ticks_per_ms, (one[1] - one[0]) // 2):
-                    return True
+            kind = self._schema.field(source).type
+            ticks_per_ms = 1_000 if pa.types.is_timestamp(kind) and kind.unit == "us" else 1
+            if _has_moved(first, last, source, limits.RUN_SPAN_MS * ticks_per_ms):
+                return True
         return False
+
+
+def _has_moved(first: RunPart, last: RunPart, source: str, ticks: int) -> bool:
+    """Return True if both bounds of a column differ between two parts by more than ``ticks`` and half their span."""
+    one, other = _find_bounds(first, source), _find_bounds(last, source)
+    if not one or not other:
+        return False
+    return min(abs(one[0] - other[0]), abs(one[1] - other[1])) > max(ticks, (one[1] - one[0]) // 2)
 
 
 def _is_time(kind: pa.DataType) -> bool:

@@ -254,6 +254,15 @@ def test_a_primary_key_with_series_or_in_nearly_the_order_of_writing_is_sorted(t
     assert [run.sorted_by for run, _ in list_runs(shard)] == [("c2",)] * 2
 
 
+def test_a_default_key_without_a_time_keeps_the_bounds_of_another_time_sharp(tmp_path: Path) -> None:
+    definition, chance = table(COLUMNS, primary_key=("host", "n")), random.Random(0)
+    assert run_lengths(optimized(tmp_path / "a", scrapes(128, 8), definition)) == [BLOCK_ROWS] * 16
+    unrelated = [(host, chance.randrange(DAY_MS)) for host, _ in scrapes(128, 8)]
+    assert run_lengths(optimized(tmp_path / "b", unrelated, definition)) == [1024]
+    declared = msgspec.structs.replace(definition, sort_key=("host", "n"))
+    assert run_lengths(optimized(tmp_path / "c", scrapes(128, 8), declared)) == [1024]
+
+
 def test_full_runs_are_copied_without_reading_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     shard = optimized(tmp_path, scrapes(32, 16))
     load(shard, scrapes(32, 8, first=16))
