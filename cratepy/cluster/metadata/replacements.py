@@ -22,6 +22,7 @@ from cratepy.cluster.metadata.resizes import describe_switch_wait
 from cratepy.cluster.metadata.table_commands import drop_tables, list_partitions, with_definitions
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource
 from cratepy.model.catalog.schema import Partition, TableDefinition
+from cratepy.model.catalog.sort_keys import carry_sort_key
 from cratepy.model.cluster.partitions import PartitionValues, partitions_of, tables_with_shards
 from cratepy.model.cluster.state import ClusterState, TableState
 
@@ -120,6 +121,7 @@ def _switch_table(state: ClusterState, table: TableDefinition) -> ClusterState:
         oid=table.oid,
         is_published=table.is_published,
         expiry=table.expiry,
+        sort_key=carry_sort_key(table, staging.definition),
         rewritten_from=(*table.rewritten_from, *table.uuids)[-limits.FORMER_IDENTITIES_KEPT :],
     )
     partitions = [_reveal(staged, _find_replaced(state, table, staged)) for staged in list_partitions(state, staging)]

@@ -45,6 +45,7 @@ from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.model.catalog.names import check_relation_name
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import FULL_DISK_BLOCK, OLDEST_SEGMENT_FORMAT, Partition, TableDefinition
+from cratepy.model.catalog.sort_keys import carry_sort_key
 from cratepy.model.cluster.commands import (
     CreateSubscription,
     DropSubscription,
@@ -281,6 +282,7 @@ def _adopt_schema(known: TableDefinition, remote: TableDefinition, subscription:
         routing_shards=known.routing_shards,
         replicas=known.replicas,
         settings=known.settings,
+        sort_key=carry_sort_key(known, remote),
         is_published=known.is_published,
         rewritten_from=known.rewritten_from,
         is_staging=known.is_staging,
@@ -403,6 +405,7 @@ def _stage(new: TableDefinition, old: TableDefinition) -> TableDefinition:
         routing_shards=old.routing_shards,
         replicas=old.replicas,
         settings=settings,
+        sort_key=carry_sort_key(old, new),
     )
 
 

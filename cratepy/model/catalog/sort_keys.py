@@ -98,6 +98,15 @@ def change_sort_key(
     return tuple(dict.fromkeys(change(table.sort_key))) or None
 
 
+def carry_sort_key(old: TableDefinition, new: TableDefinition) -> tuple[str, ...] | None:
+    """Return the declared sort key of ``old`` for ``new``, a later definition in which columns may have other names."""
+    names = {column.oid: column.name for column in new.columns}
+    renamed = {column.name: names.get(column.oid, column.name) for column in old.columns}
+    return change_sort_key(
+        old, lambda paths: (subcolumn_path(renamed.get(name, name), *keys) for name, keys in map(split_path, paths))
+    )
+
+
 def find_sort_sources(definition: TableDefinition) -> tuple[str, ...]:
     """Return the storage names of the columns and sub-columns of the sort key, which defaults to the primary key."""
     sources = []

@@ -168,3 +168,19 @@ def test_a_rewritten_table_keeps_its_rows_while_some_nodes_are_not_upgraded() ->
     assert state.tables == first.tables
     assert "once all nodes here are upgraded" in state.subscriptions["s"].problem
     assert list_staged(sync(state, rewritten(PLAIN)))
+
+
+def test_a_subscriber_keeps_its_own_sort_key_when_the_publisher_changes_the_table() -> None:
+    a, b = (replace(column, oid=oid) for oid, column in enumerate(PLAIN.columns, 1))
+    published = replace(PLAIN, columns=(a, b), sort_key=("a",))
+    state = subscribe(published)
+    assert table_of(state).sort_key == ("a",)
+    state = apply(state, AlterTableSettings(name=T, settings={"sort_key": "b, a"}))
+    renamed = replace(published, columns=(a, replace(b, name="c")), version=2)
+    state = sync(state, renamed)
+    assert table_of(state).sort_key == ("c", "a")
+    state = sync(state, replace(rewritten(renamed), primary_key=("a",)))
+    assert [state.tables[uuid].definition.sort_key for uuid in list_staged(state)] == [("c", "a")]
+    state = apply(state, AlterTableSettings(name=T, settings={"sort_key": "c"}))
+    state = report(state, *list_staged(state))
+    assert (table_of(state).primary_key, table_of(state).sort_key) == (("a",), ("c",))
