@@ -179,8 +179,9 @@ def test_a_subscriber_keeps_its_own_sort_key_when_the_publisher_changes_the_tabl
     renamed = replace(published, columns=(a, replace(b, name="c")), version=2)
     state = sync(state, renamed)
     assert table_of(state).sort_key == ("c", "a")
-    state = sync(state, replace(rewritten(renamed), primary_key=("a",)))
+    keyed = replace(rewritten(renamed), primary_key=("a",))
+    state = sync(state, keyed)
     assert [state.tables[uuid].definition.sort_key for uuid in list_staged(state)] == [("c", "a")]
     state = apply(state, AlterTableSettings(name=T, settings={"sort_key": "c"}))
-    state = report(state, *list_staged(state))
+    state = sync(report(state, *list_staged(state)), keyed)
     assert (table_of(state).primary_key, table_of(state).sort_key) == (("a",), ("c",))
