@@ -64,6 +64,7 @@ class PlainReader:
         )
         self._tags, self._ends = fields.tags[is_part], fields.ends[is_part]
         self._starts = wire.find_contents(fields.starts[is_part])
+        self._run_bytes = min(limits.INGEST_PLAIN_RUN_BYTES, allowance.bytes_max // _RUN_MEMORY_FRACTION // _RUN_FACTOR)
         self._symbol_starts, self._symbol_ends = fields.starts[is_symbol], fields.ends[is_symbol]
         self._symbol_fields = wire.slice(self._symbol_starts, self._symbol_ends) if version == 2 else None
         self._descriptors = {
@@ -77,8 +78,7 @@ class PlainReader:
 
     def read(self, cache: BulkCache, count_expanded: Callable[[int], None]) -> Iterator[PlainSeries]:
         """Yield all parts in runs. ``count_expanded`` is told the bytes of the labels that symbols stand for."""
-        run_bytes = min(limits.INGEST_PLAIN_RUN_BYTES, self._allowance.bytes_max // _RUN_MEMORY_FRACTION // _RUN_FACTOR)
-        first = 0
+        first, run_bytes = 0, self._run_bytes
         while first < len(self._starts):
             last = max(int(np.searchsorted(self._ends, self._starts[first] + run_bytes, side="right")), first + 1)
             starts, ends, tags = self._starts[first:last], self._ends[first:last], self._tags[first:last]
@@ -159,13 +159,25 @@ class PlainReader:
         is_plain[fields.owners[own[~is_kept]]] = False
         if not is_kept.any():
             return []
-        ends = np.cumsum(key_bytes[is_kept])
-        count_expanded(int(ends[-1]))
-        with self._allowance.borrow(_KEY_FACTOR * int(ends[-1])):
-            symbols = pc.take(self._symbol_fields, pa.array(references[np.repeat(is_kept, counts)]))
-            buffers = [None, pa.py_buffer(np.append(0, ends)), symbols.buffers()[2]]
-            keys = _to_list(pa.Array.from_buffers(pa.large_binary(), len(ends), buffers))
-            return cache.map(identify_symbols, keys)
+        count_expanded(int(key_bytes[is_kept].sum()))
+        return self._identify_keys(references[np.repeat(is_kept, counts)], counts[is_kept], key_bytes[is_kept], cache)
+
+    def _identify_keys(
+        self, references: np.ndarray, counts: np.ndarray, key_bytes: np.ndarray, cache: BulkCache
+    ) -> list[bytes | None]:
+        """Return the identities of series with these numbers of references. Their keys can be far larger than a run."""
+        offsets, starts = np.append(0, np.cumsum(key_bytes)), np.append(0, np.cumsum(counts))
+        found, found_bytes = list[bytes | None](), 0
+        while (first := len(found)) < len(counts):
+            last = max(int(np.searchsorted(offsets, offsets[first] + self._run_bytes, side="right")) - 1, first + 1)
+            own = offsets[first : last + 1] - offsets[first]
+            with self._allowance.borrow(found_bytes + _KEY_FACTOR * int(own[-1])):
+                symbols = pc.take(self._symbol_fields, pa.array(references[starts[first] : starts[last]]))
+                buffers = [None, pa.py_buffer(own), symbols.buffers()[2]]
+                keys = _to_list(pa.Array.from_buffers(pa.large_binary(), last - first, buffers))
+                found += cache.map(identify_symbols, keys)
+            found_bytes += sum(map(len, filter(None, found[first:])))
+        return found
 
     def _read_metadata(self, fields: Fields, metadata: np.ndarray, is_plain: np.ndarray) -> np.ndarray:
         """Fill in the metadata of the series, and clear those where it is unusual. Return a mask of its fields."""

@@ -176,6 +176,15 @@ def test_only_a_repeated_sample_with_another_value_is_refused() -> None:
     assert (tables["samples"][0], [position for position, _ in errors]) == ([1, 2, 4, 5, 7, 8], [3, 6, 9])
 
 
+def test_series_that_share_a_long_label_take_little_more_memory_than_their_labels() -> None:
+    series = (encode_references(1, 2, 3, 4 + number) + encode_fields((2, b"\x10\1")) for number in range(500))
+    body = encode_version_2(["", "query", "x" * 4000, "number", *map(str, range(500))], *series)
+    (batch,), _ = decode_write_request(body, schema="s", version=2, allowance=Allowance(MemoryPool(12 * limits.MIB)))
+    labels = batch.rows["labels"]
+    found = map(json.loads, labels.dictionary.storage.take(labels.indices).to_pylist())
+    assert list(found) == [{"number": str(number), "query": "x" * 4000} for number in range(500)]
+
+
 SMALL_BODIES = {
     "series": (1, lambda: encode_fields((1, b"")) * 400_000),
     "samples": (1, lambda: encode_series({"a": "b"}, more=encode_fields((2, b"")) * 1000) * 200),
