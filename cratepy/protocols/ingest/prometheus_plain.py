@@ -166,7 +166,8 @@ class PlainReader:
         self, references: np.ndarray, counts: np.ndarray, key_bytes: np.ndarray, cache: BulkCache
     ) -> list[bytes | None]:
         """Return the identities of series with these numbers of references. Their keys can be far larger than a run."""
-        offsets, starts = np.append(0, np.cumsum(key_bytes)), np.append(0, np.cumsum(counts))
+        offsets: np.ndarray = np.append(0, np.cumsum(key_bytes))
+        starts: np.ndarray = np.append(0, np.cumsum(counts))
         found, found_bytes = list[bytes | None](), 0
         while (first := len(found)) < len(counts):
             last = max(int(np.searchsorted(offsets, offsets[first] + self._run_bytes, side="right")) - 1, first + 1)
