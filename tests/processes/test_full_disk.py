@@ -187,7 +187,7 @@ def test_a_resize_without_disk_space_is_aborted_and_the_table_keeps_its_rows(
     small: Cluster, change: str, kept: str
 ) -> None:
     (node,) = small.nodes
-    node.sql("CREATE TABLE filled (id INT PRIMARY KEY, t TEXT) CLUSTERED INTO 1 SHARDS")
+    node.sql("CREATE TABLE filled (id INT PRIMARY KEY, t TEXT) CLUSTERED INTO 1 SHARDS WITH (codec = 'uncompressed')")
     for part in range(6):
         rows = [[100 * part + number, os.urandom(15_000).hex()] for number in range(100)]
         node.sql("INSERT INTO filled VALUES (?, ?)", bulk_args=rows)
