@@ -37,6 +37,8 @@ def test_a_sort_key_follows_renamed_and_dropped_columns(cluster):
     node.sql("CREATE TABLE resorted_copy (LIKE resorted INCLUDING ALL)")
     node.sql("CREATE TABLE resorted_plain (LIKE resorted)")
     assert (shown_key(node, "resorted_copy"), shown_key(node, "resorted_plain")) == ("n", None)
+    with pytest.raises(SqlError, match="cannot be NULL"):
+        node.sql("ALTER TABLE resorted SET (sort_key = NULL)")
     with pytest.raises(SqlError, match="does not have"):
         node.sql("ALTER TABLE resorted SET (sort_key = 'device')")
     with pytest.raises(SqlError, match="applies to a whole table"):

@@ -63,6 +63,10 @@ def table_setting(name: str, value: Any) -> SettingValue:
     if known is None:
         return text_value(value)
     match known.type:
+        case "text" if value is None and name == SORT_KEY:
+            raise SQLParseError(
+                f"The {SORT_KEY} cannot be NULL: RESET it, or set it to '' to keep the order of writing"
+            )
         case "text":
             return text_value(value)
         case "replicas":
