@@ -127,7 +127,7 @@ class ShardStats:
     last_error: str | None = None
 
 
-#: A scalar value in the form that min/max statistics use; see :mod:`cratepy.storage.segment.statistics`.
+#: A scalar value in the form that min/max statistics use; see :mod:`cratepy.storage.chunks.statistics`.
 Scalar = int | float | str | bool | None
 
 

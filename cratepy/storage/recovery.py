@@ -19,10 +19,10 @@ import msgspec
 from cratepy.errors import ShardFailed
 from cratepy.storage import manifest as manifests
 from cratepy.storage import tombstones
+from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.segment import segment as segments
-from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.translog import translog_file as translogs
 from cratepy.storage.translog.records import (

@@ -31,6 +31,9 @@ from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.buffer.buffered_segment import BufferedSegment, SearchableSegment
+from cratepy.storage.chunks.cold_reads import run_if_warm
+from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.chunks.statistics import combine_bounds
 from cratepy.storage.core.change_tracking import Snapshot, cover_added_rows, cover_bounds, newer_than
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
@@ -55,10 +58,7 @@ from cratepy.storage.replica.follower import PrimaryHistory
 from cratepy.storage.replica.replication import ShardReplication
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.segment.blocks import Layout
-from cratepy.storage.segment.cold_reads import run_if_warm
-from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.segment import LiveSegment, Segment, verify_segment
-from cratepy.storage.segment.statistics import combine_bounds
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.shard_stats import measure_segments, shard_metrics, shard_stats
 from cratepy.storage.text.matches import Matches

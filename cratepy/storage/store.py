@@ -20,12 +20,12 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import CrateError, StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.recovery import read_last_seq_no
 from cratepy.storage.replica.follower import PrimaryHistory
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
-from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.shard import Shard
 from cratepy.storage.translog.committer import Committer
 

@@ -55,7 +55,7 @@ from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.service import ShardServices
 from cratepy.shards.snapshots.locations import NO_LOCATIONS
-from cratepy.storage.segment.column_cache import ColumnCache
+from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.store import ShardStore
 from cratepy.types.data_types import BIGINT
 from cratepy.types.fixed_width import to_numpy

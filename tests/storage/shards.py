@@ -13,12 +13,12 @@ import pyarrow as pa
 
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT, ColumnDefinition, TableDefinition
+from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.chunks.packing import BALANCED
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.replica.follower import PrimaryHistory
 from cratepy.storage.rows.tuple_rows import TupleRow
-from cratepy.storage.segment.column_cache import ColumnCache
-from cratepy.storage.segment.packing import BALANCED
 from cratepy.storage.shard import Shard
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import BIGINT, TEXT, DataType

@@ -17,8 +17,8 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import CLIENT_ERRORS, DiskFull, OutcomeUnknown, ShardFailed
+from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem, SyncFailed, is_disk_full
-from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.shard import Shard
 from cratepy.storage.write import writer
 from tests import effort

@@ -16,8 +16,8 @@ import pyarrow as pa
 import xxhash
 
 from cratepy.records import dataclass
+from cratepy.storage.chunks import column_cache
 from cratepy.storage.io.hashing import splitmix64
-from cratepy.storage.segment import column_cache
 from cratepy.types.fixed_width import to_numpy
 
 _NULL_HASH: Final = np.uint64(0x9E3779B97F4A7C15)

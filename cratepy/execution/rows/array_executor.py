@@ -54,8 +54,8 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import expressions_of, operators
 from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, run_path
-from cratepy.storage.segment.column_cache import take_rows
-from cratepy.storage.segment.dictionary_codes import Codes
+from cratepy.storage.chunks.column_cache import take_rows
+from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import BIGINT, DOUBLE, TypeKind

@@ -22,7 +22,7 @@ from cratepy.functions.time_buckets import TimeBucket
 from cratepy.model.plan.expressions import Aggregate, Expression
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.records import dataclass
-from cratepy.storage.segment.dictionary_codes import Codes
+from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import INTEGER_KINDS, DataType, TypeKind
 from cratepy.types.fixed_width import from_numpy, to_numpy, view_numbers

@@ -41,8 +41,8 @@ from cratepy.model.plan.expressions import Aggregate, Column, Expression
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, Filter, Item, Relation, output_columns
 from cratepy.model.plan.walk import expression_key, substitute
 from cratepy.model.settings.access_paths import Declined, pays
-from cratepy.storage.segment.column_cache import take_rows
-from cratepy.storage.segment.dictionary_codes import Codes
+from cratepy.storage.chunks.column_cache import take_rows
+from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import BIGINT, DataType, TypeKind
 

@@ -14,11 +14,11 @@ from cratepy.execution.batches import batch_of
 from cratepy.model.catalog.inferred_types import find_widened
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, ScanColumn, output_columns
 from cratepy.records import dataclass
+from cratepy.storage.chunks.column_cache import VIEW_BYTES
+from cratepy.storage.chunks.dictionary_codes import Codes
+from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
-from cratepy.storage.segment.column_cache import VIEW_BYTES
-from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.runs import find_run
 from cratepy.storage.shard import Shard
 from cratepy.storage.text.matches import Matches

@@ -24,10 +24,10 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, NEAREST, Item, Scan, ScanColumn, TextMatch
 from cratepy.model.plan.walk import column_ids, conjunction
 from cratepy.model.settings.access_paths import AccessPath, take_path
+from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.read.vectors import find_nearest
-from cratepy.storage.segment.column_cache import take_rows
 from cratepy.storage.shard import Shard
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TEXT

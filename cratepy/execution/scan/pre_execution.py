@@ -42,7 +42,7 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import largest_id, operators, subexpressions
 from cratepy.model.settings.access_paths import pays
 from cratepy.shards.lifecycle.workers import Workers
-from cratepy.storage.segment.column_cache import take_rows
+from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import INTEGER
 

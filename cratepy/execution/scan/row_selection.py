@@ -32,10 +32,10 @@ from cratepy.model.plan.relations import Limit, Scan
 from cratepy.model.plan.walk import conjunction
 from cratepy.model.settings.access_paths import Declined, is_forced, pays
 from cratepy.records import dataclass
+from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.column_index import IndexSearch, find_in_postings
 from cratepy.storage.read.scanning import LiveBlock
-from cratepy.storage.segment.encoding import Encoding
 from cratepy.types import lazy_compute as pc
 
 #: Comparing a dictionary code is this many times as fast as comparing a number.

@@ -17,11 +17,11 @@ from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.model.plan.statistics import ColumnStatistics
 from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegment
+from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
+from cratepy.storage.chunks.sketches import distinct_count
 from cratepy.storage.segment.blocks import Layout
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.object_keys import key_metadata
 from cratepy.storage.segment.segment import Segment
-from cratepy.storage.segment.sketches import distinct_count
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import DATE

@@ -10,7 +10,7 @@ import logging
 import trio
 
 from cratepy.errors import ShardFailed
-from cratepy.storage.segment.column_cache import ColumnCache
+from cratepy.storage.chunks.column_cache import ColumnCache
 
 logger = logging.getLogger(__name__)
 

@@ -19,9 +19,9 @@ from cratepy.future import OnDone
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.shards.primary.durability import Durability
+from cratepy.storage.chunks.cold_reads import run_if_warm
 from cratepy.storage.operations import WriteBatch, WriteResult
 from cratepy.storage.rows.tuple_rows import TupleRow
-from cratepy.storage.segment.cold_reads import run_if_warm
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 

@@ -42,9 +42,9 @@ from cratepy.shards.replication.replica_messages import (
     StartFileTransfer,
     StartRecovery,
 )
+from cratepy.storage.chunks.cold_reads import run_if_warm
 from cratepy.storage.replica.follower import Diverged, OutOfOrder, PrimaryHistory
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
-from cratepy.storage.segment.cold_reads import run_if_warm
 from cratepy.storage.translog.log_batches import LogBatch
 from cratepy.storage.translog.records import uncompressed_record_size
 

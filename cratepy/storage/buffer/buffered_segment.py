@@ -20,19 +20,19 @@ from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.records import dataclass
 from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.chunks.dictionary_arrays import concatenate
+from cratepy.storage.chunks.dictionary_codes import Codes
+from cratepy.storage.chunks.encoding import ColumnChunk
+from cratepy.storage.chunks.statistics import BlockStatistics, combine_bounds, may_match
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.rows.cells import CellReader, read_null
 from cratepy.storage.segment.blocks import Layout
-from cratepy.storage.segment.column_cache import ColumnCache
-from cratepy.storage.segment.dictionary_arrays import concatenate
-from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.encoding import ColumnChunk
 from cratepy.storage.segment.memory_blocks import encode_in_memory
 from cratepy.storage.segment.object_keys import KeyStatistics
 from cratepy.storage.segment.runs import locate_runs
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.shredding import shred
-from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType

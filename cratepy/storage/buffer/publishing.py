@@ -15,8 +15,8 @@ from pyroaring import BitMap
 from cratepy import limits
 from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegment, ColumnReads, LiveRange
 from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.segment.blocks import Layout
-from cratepy.storage.segment.column_cache import ColumnCache
 
 #: A range stays as it is if it has more than this many times the rows that follow it.
 _OUTWEIGHS: Final = 3

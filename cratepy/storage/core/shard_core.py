@@ -25,6 +25,7 @@ from cratepy.records import dataclass
 from cratepy.storage import recovery
 from cratepy.storage.buffer.publishing import BufferPublisher
 from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.core.change_tracking import ChangeTracker
 from cratepy.storage.core.deduplication import RequestDeduplicator
 from cratepy.storage.core.health import ShardHealth
@@ -37,7 +38,6 @@ from cratepy.storage.io.filesystem import FileSystem, is_disk_full
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.segment.blocks import Layout
-from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.shard_text import ShardText

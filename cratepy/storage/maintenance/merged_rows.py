@@ -2,7 +2,7 @@
 
 :mod:`cratepy.storage.maintenance.run_planning` decides which rows form a run. Where rows keep their order, full blocks
 are copied as they are stored. Dictionaries are not expanded on the way
-(:mod:`cratepy.storage.segment.dictionary_arrays`).
+(:mod:`cratepy.storage.chunks.dictionary_arrays`).
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.records import dataclass
+from cratepy.storage.chunks.column_cache import live_rows
+from cratepy.storage.chunks.dictionary_arrays import concatenate, expand, expanded_bytes
 from cratepy.storage.maintenance.merged_columns import carried_schema, read_columns
 from cratepy.storage.maintenance.run_planning import (
     RunChoice,
@@ -28,9 +30,7 @@ from cratepy.storage.maintenance.run_planning import (
     has_current_order,
 )
 from cratepy.storage.segment.blocks import ID, SEQ_NO, Layout
-from cratepy.storage.segment.column_cache import live_rows
 from cratepy.storage.segment.derived_ids import can_derive_ids
-from cratepy.storage.segment.dictionary_arrays import concatenate, expand, expanded_bytes
 from cratepy.storage.segment.gathered_rows import GatheredRows
 from cratepy.storage.segment.row_order import find_order
 from cratepy.storage.segment.runs import RunMeta

@@ -20,9 +20,9 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.records import dataclass
+from cratepy.storage.chunks.dictionary_arrays import is_dictionary
 from cratepy.storage.io.hashing import hash_array, splitmix64
 from cratepy.storage.segment.blocks import Layout
-from cratepy.storage.segment.dictionary_arrays import is_dictionary
 from cratepy.storage.segment.row_order import is_sortable
 from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.segment import Segment

@@ -16,6 +16,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy.storage.buffer.write_buffer import WriteBuffer
+from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import stored_hashes
 from cratepy.storage.maintenance.merged_rows import (
@@ -28,7 +29,6 @@ from cratepy.storage.maintenance.merged_rows import (
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry, write_manifest
 from cratepy.storage.recovery import deletes_generation
 from cratepy.storage.segment.blocks import Layout
-from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.segment import LiveSegment, Segment, open_segment, segment_name
 from cratepy.storage.segment.segment_writing import sync_segment, write_deletes, write_segment
 from cratepy.storage.segment.shredding import shred_batches, with_subcolumn_fields

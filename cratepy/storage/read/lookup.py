@@ -18,6 +18,7 @@ import pyarrow as pa
 from cratepy.records import dataclass
 from cratepy.storage.buffer.buffered_segment import LiveRange, SearchableSegment
 from cratepy.storage.buffer.write_buffer import UNKNOWN, WriteBuffer
+from cratepy.storage.chunks.numeric_take import BlockPositions
 from cratepy.storage.io.hashing import DROPPED_BITS, hash_id, hash_ids
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.rows.ids import IdArray
@@ -35,7 +36,6 @@ from cratepy.storage.segment.blocks import (
     to_raw_json,
 )
 from cratepy.storage.segment.key_recipes import KeyRecipe
-from cratepy.storage.segment.numeric_take import BlockPositions
 from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX
 from cratepy.storage.segment.segment import TAKE_ROWS_MIN, LiveSegment, Segment
 from cratepy.storage.segment.shredding import subcolumn_reader

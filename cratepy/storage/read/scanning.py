@@ -21,13 +21,13 @@ import pyarrow as pa
 from cratepy.errors import ShardFailed
 from cratepy.functions.exact_values import has_large_integer, holds_large_integers
 from cratepy.storage.buffer.buffered_segment import BufferedBlock, SearchableSegment
+from cratepy.storage.chunks.column_cache import ColumnCache, live_rows, take_rows
+from cratepy.storage.chunks.dictionary_codes import Codes
+from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.rows.missing_values import repeat_value
 from cratepy.storage.segment.blocks import ID, Layout, make_batch
-from cratepy.storage.segment.column_cache import ColumnCache, live_rows, take_rows
-from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.object_keys import key_codes, key_column, key_metadata
 from cratepy.storage.segment.runs import Run, find_run
 from cratepy.storage.segment.shredding import shred

@@ -22,12 +22,12 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy.records import dataclass
+from cratepy.storage.chunks.statistics import BlockStatistics, combine_bounds, may_match
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.memory_blocks import encode_in_memory
 from cratepy.storage.segment.row_order import find_order
 from cratepy.storage.segment.runs import Run
-from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.segment.time_slice import TimeSlice
 from cratepy.types.arrow import stored_type

@@ -24,13 +24,13 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.routing import routing_hashes
 from cratepy.records import dataclass
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
+from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.replica.written_order import list_rows_after
 from cratepy.storage.row_routing import routing_texts
 from cratepy.storage.rows.missing_values import stored_field
 from cratepy.storage.segment.blocks import ID, VERSION, Layout, conform_to_schema
-from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.translog.log_batches import HistoryTrimmed
 from cratepy.types.arrow import stored_type

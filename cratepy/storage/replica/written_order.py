@@ -19,15 +19,15 @@ from pyroaring import BitMap
 from cratepy import limits
 from cratepy.records import dataclass
 from cratepy.storage.buffer.buffered_segment import BufferedBlock, SearchableSegment
+from cratepy.storage.chunks.column_cache import ColumnCache, live_rows
+from cratepy.storage.chunks.dictionary_arrays import expand, expanded_bytes
+from cratepy.storage.chunks.statistics import may_match
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.blocks import SEQ_NO
-from cratepy.storage.segment.column_cache import ColumnCache, live_rows
 from cratepy.storage.segment.derived_chunks import DERIVATIONS
-from cratepy.storage.segment.dictionary_arrays import expand, expanded_bytes
 from cratepy.storage.segment.gathered_rows import GatheredRows
 from cratepy.storage.segment.runs import Run
 from cratepy.storage.segment.segment import LiveSegment, Segment
-from cratepy.storage.segment.statistics import may_match
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.fixed_width import view_numbers
 

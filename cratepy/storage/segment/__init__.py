@@ -1,5 +1,5 @@
-"""The immutable, columnar segment format.
+"""The immutable, columnar segment format. Its column chunks are encoded by :mod:`cratepy.storage.chunks`.
 
-Start with `segment.py` for reading and `segment_writing.py` for writing. `encoding.py` describes how one column of one
-block (a column chunk) is stored.
+Start with `segment.py` for reading and `segment_writing.py` for writing. `derived_ids.py` makes ids from key columns,
+`key_search.py` finds rows by their keys, and `object_storage.py` chooses how objects are stored.
 """

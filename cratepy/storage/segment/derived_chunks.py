@@ -7,10 +7,10 @@ from typing import Final
 
 import pyarrow as pa
 
+from cratepy.storage.chunks.derivation import Derivation, DerivedChunk
+from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.segment.blocks import Layout
-from cratepy.storage.segment.derivation import Derivation, DerivedChunk
 from cratepy.storage.segment.derived_ids import IDS_FROM_KEY, derive_ids
-from cratepy.storage.segment.encoding import Encoding
 from cratepy.storage.segment.generated_ids import IDS_FROM_COUNTERS
 from cratepy.storage.segment.object_shapes import SPLIT_OBJECTS, derive_objects
 

@@ -13,12 +13,12 @@ import pyarrow as pa
 
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT
 from cratepy.model.cluster.routing import composite_id, key_text
+from cratepy.storage.chunks.derivation import Derivation, DerivedChunk, SourceBlock
+from cratepy.storage.chunks.dictionary_arrays import expand, is_dictionary
+from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.io.integer_strings import parse_canonical_integers
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.blocks import ID, SEQ_NO, Layout
-from cratepy.storage.segment.derivation import Derivation, DerivedChunk, SourceBlock
-from cratepy.storage.segment.dictionary_arrays import expand, is_dictionary
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.generated_ids import encode_counters
 from cratepy.storage.segment.key_recipes import (
     KeyPart,

@@ -13,8 +13,8 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.storage.chunks.dictionary_arrays import concatenate, is_dictionary, listed_values
 from cratepy.storage.segment.blocks import ID, SEQ_NO
-from cratepy.storage.segment.dictionary_arrays import concatenate, is_dictionary, listed_values
 from cratepy.types.fixed_width import from_numpy, is_fixed_width
 
 #: The dictionaries are extended whenever this much has been added. Each time, their values are hashed again.

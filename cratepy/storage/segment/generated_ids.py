@@ -17,11 +17,9 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.decoders import make_json_decoder
 from cratepy.records import dataclass
-from cratepy.storage.rows.cells import CellReader
-from cratepy.storage.segment.blocks import ID, SEQ_NO
-from cratepy.storage.segment.cold_reads import spend_bytes
-from cratepy.storage.segment.derivation import Derivation, DerivedChunk, SourceBlock
-from cratepy.storage.segment.encoding import (
+from cratepy.storage.chunks.cold_reads import spend_bytes
+from cratepy.storage.chunks.derivation import Derivation, DerivedChunk, SourceBlock
+from cratepy.storage.chunks.encoding import (
     ALPHABET,
     KEY_CHARS,
     TAIL_CHARS,
@@ -30,6 +28,8 @@ from cratepy.storage.segment.encoding import (
     SectionReader,
     SectionWriter,
 )
+from cratepy.storage.rows.cells import CellReader
+from cratepy.storage.segment.blocks import ID, SEQ_NO
 from cratepy.types.data_types import DataType
 from cratepy.types.fixed_width import view_numbers
 

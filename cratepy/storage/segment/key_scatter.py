@@ -15,11 +15,11 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT
+from cratepy.storage.chunks.statistics import TEXT_BOUND_CHARS
 from cratepy.storage.io.hashing import hash_array, stored_hashes
 from cratepy.storage.segment.blocks import ID, SEQ_NO
 from cratepy.storage.segment.key_recipes import KeyPart, KeyRecipe
 from cratepy.storage.segment.segment import Segment
-from cratepy.storage.segment.statistics import TEXT_BOUND_CHARS
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import view_numbers

@@ -17,12 +17,12 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 
 from cratepy.model.cluster.routing import key_text
+from cratepy.storage.chunks.cold_reads import spend_bytes
+from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.blocks import ID
-from cratepy.storage.segment.cold_reads import spend_bytes
-from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.derived_ids import read_recipe
-from cratepy.storage.segment.encoding import Encoding
 from cratepy.storage.segment.generated_ids import read_counter_ranges, read_counters
 from cratepy.storage.segment.key_recipes import KeyRecipe
 from cratepy.storage.segment.runs import Run

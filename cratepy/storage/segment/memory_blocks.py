@@ -5,13 +5,13 @@ from __future__ import annotations
 import msgspec
 import pyarrow as pa
 
+from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.chunks.dictionary_arrays import listed_values
+from cratepy.storage.chunks.encoding import encode
+from cratepy.storage.chunks.sketches import build_sketch
+from cratepy.storage.chunks.statistics import value_bounds
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.segment.blocks import ID, SYSTEM_TYPES
-from cratepy.storage.segment.column_cache import ColumnCache
-from cratepy.storage.segment.dictionary_arrays import listed_values
-from cratepy.storage.segment.encoding import encode
-from cratepy.storage.segment.sketches import build_sketch
-from cratepy.storage.segment.statistics import value_bounds
 from cratepy.storage.segment.stored_blocks import StoredBlock, StoredColumns
 
 

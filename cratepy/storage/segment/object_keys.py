@@ -16,12 +16,12 @@ from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.plan.compile_budget import leave_event_loop
 from cratepy.records import dataclass
-from cratepy.storage.segment.column_cache import take_rows
-from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding
+from cratepy.storage.chunks.column_cache import take_rows
+from cratepy.storage.chunks.dictionary_codes import Codes
+from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
+from cratepy.storage.chunks.statistics import BlockStatistics, value_bounds
 from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX
 from cratepy.storage.segment.shredding import shred
-from cratepy.storage.segment.statistics import BlockStatistics, value_bounds
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type

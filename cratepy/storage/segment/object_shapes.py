@@ -20,10 +20,10 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.model.catalog.subcolumns import Subcolumn, split_path
+from cratepy.storage.chunks.derivation import Derivation, DerivedChunk, SourceBlock
+from cratepy.storage.chunks.dictionary_arrays import expanded_bytes, is_dictionary
+from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.rows.cells import CellReader
-from cratepy.storage.segment.derivation import Derivation, DerivedChunk, SourceBlock
-from cratepy.storage.segment.dictionary_arrays import expanded_bytes, is_dictionary
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.storage.segment.json_members import (
     NULL,
     Members,

@@ -15,8 +15,8 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source
+from cratepy.storage.chunks.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.segment.blocks import Layout
-from cratepy.storage.segment.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.segment.json_members import find_members
 from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX, member_path, rebuild_objects, split_objects
 from cratepy.types import lazy_compute as pc

@@ -15,7 +15,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.storage.segment.dictionary_arrays import is_dictionary
+from cratepy.storage.chunks.dictionary_arrays import is_dictionary
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 

@@ -35,20 +35,20 @@ from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import ShardFailed
 from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT, OLDEST_SEGMENT_FORMAT
 from cratepy.records import dataclass
+from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.chunks.encoding import ColumnChunk
+from cratepy.storage.chunks.numeric_take import BlockPositions, NumberColumn
+from cratepy.storage.chunks.packed_numbers import decompress
+from cratepy.storage.chunks.statistics import BlockStatistics, combine_bounds, may_match, value_bounds
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.segment.blocks import ID, Layout
-from cratepy.storage.segment.column_cache import ColumnCache
-from cratepy.storage.segment.encoding import ColumnChunk
 from cratepy.storage.segment.id_file import IdFile, is_id_file
 from cratepy.storage.segment.key_search import KeySearch, find_common_recipe
-from cratepy.storage.segment.numeric_take import BlockPositions, NumberColumn
 from cratepy.storage.segment.object_keys import KeyStatistics
-from cratepy.storage.segment.packed_numbers import decompress
 from cratepy.storage.segment.runs import RunMeta, locate_runs
-from cratepy.storage.segment.statistics import BlockStatistics, combine_bounds, may_match, value_bounds
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock, StoredColumns
 from cratepy.storage.segment.wanted_keys import WantedIds
 from cratepy.types.data_types import TEXT

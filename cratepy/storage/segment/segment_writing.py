@@ -17,19 +17,21 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT
+from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.chunks.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
+from cratepy.storage.chunks.encoding import ColumnChunk, encode
+from cratepy.storage.chunks.packed_numbers import compress
+from cratepy.storage.chunks.packing import BALANCED, SMALLEST, compress_whole, find_series, is_packed, pack_chunk
+from cratepy.storage.chunks.sketches import build_sketch
+from cratepy.storage.chunks.statistics import value_bounds
 from cratepy.storage.io.filesystem import AppendFile, FileSystem
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.manifest import FileEntry, SegmentEntry
 from cratepy.storage.segment.blocks import BEST_COMPRESSION, DEFAULT_CODEC, ID, SYSTEM_TYPES, Layout
-from cratepy.storage.segment.column_cache import ColumnCache
 from cratepy.storage.segment.derived_chunks import find_derived_chunks
-from cratepy.storage.segment.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
-from cratepy.storage.segment.encoding import ColumnChunk, encode
 from cratepy.storage.segment.id_file import encode_id_file
 from cratepy.storage.segment.key_scatter import hash_stored_ids, needs_id_file
 from cratepy.storage.segment.object_storage import arrange_objects
-from cratepy.storage.segment.packed_numbers import compress
-from cratepy.storage.segment.packing import BALANCED, SMALLEST, compress_whole, find_series, is_packed, pack_chunk
 from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.segment import (
     COLUMNS,
@@ -44,8 +46,6 @@ from cratepy.storage.segment.segment import (
     SegmentMeta,
     segment_name,
 )
-from cratepy.storage.segment.sketches import build_sketch
-from cratepy.storage.segment.statistics import value_bounds
 from cratepy.storage.segment.stored_blocks import EncodedBlock
 
 _CHUNK_ALIGNMENT: Final = 64

@@ -20,7 +20,7 @@ import pyarrow as pa
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
 from cratepy.functions.stored_keys import find_stored_value, read_stored_value
 from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source
-from cratepy.storage.segment.dictionary_arrays import drop_unused_values, is_dictionary
+from cratepy.storage.chunks.dictionary_arrays import drop_unused_values, is_dictionary
 from cratepy.storage.segment.json_members import find_flat_strings, scatter
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type, to_arrow

@@ -17,15 +17,15 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.records import dataclass
+from cratepy.storage.chunks.column_cache import VIEW_BYTES, ColumnCache, take_rows, take_string_views
+from cratepy.storage.chunks.decoding import chunk_reader, decode, decode_views, read_dictionary_array
+from cratepy.storage.chunks.dictionary_arrays import expand, is_dictionary
+from cratepy.storage.chunks.dictionary_codes import Codes, has_codes, read_codes
+from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
+from cratepy.storage.chunks.unpacked_chunks import UnpackedChunks
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
-from cratepy.storage.segment.column_cache import VIEW_BYTES, ColumnCache, take_rows, take_string_views
-from cratepy.storage.segment.decoding import chunk_reader, decode, decode_views, read_dictionary_array
 from cratepy.storage.segment.derived_chunks import DERIVATIONS
-from cratepy.storage.segment.dictionary_arrays import expand, is_dictionary
-from cratepy.storage.segment.dictionary_codes import Codes, has_codes, read_codes
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding
-from cratepy.storage.segment.unpacked_chunks import UnpackedChunks
 from cratepy.types.arrow import arrow_type, stored_type
 from cratepy.types.data_types import DataType
 from cratepy.types.utf8 import escape_invalid_utf8, holds_text, is_utf8

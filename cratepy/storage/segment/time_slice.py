@@ -8,11 +8,11 @@ from typing import TypeVar
 import numpy as np
 import pyarrow as pa
 
+from cratepy.storage.chunks.dictionary_codes import Codes
+from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
+from cratepy.storage.chunks.statistics import BlockStatistics, may_match
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.rows.cells import CellReader
-from cratepy.storage.segment.dictionary_codes import Codes
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding
-from cratepy.storage.segment.statistics import BlockStatistics, may_match
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.data_types import DataType
 

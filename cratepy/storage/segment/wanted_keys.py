@@ -16,10 +16,10 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.model.cluster.routing import composite_ids, vint
+from cratepy.storage.chunks.dictionary_arrays import expand, is_dictionary
 from cratepy.storage.io.hashing import hash_array, hash_id, stored_hashes
 from cratepy.storage.io.integer_strings import parse_canonical_integers
 from cratepy.storage.rows.ids import IdArray
-from cratepy.storage.segment.dictionary_arrays import expand, is_dictionary
 from cratepy.storage.segment.generated_ids import split_id, split_ids
 from cratepy.storage.segment.key_recipes import KeyPart, KeyRecipe, has_key_columns, part_texts
 from cratepy.types import lazy_compute as pc

@@ -24,7 +24,7 @@ from cratepy.execution.scan.sources import leaves
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.model.plan.relations import OutputColumn, Relation, output_columns
 from cratepy.sql.plan.optimizer import optimize
-from cratepy.storage.segment.column_cache import take_rows
+from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.arrow import to_arrow
 from cratepy.types.data_types import DataType, TypeKind, array_of
 from cratepy.types.registry import DEFINITIONS

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from cratepy import limits
+from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.operations import WriteBatch
-from cratepy.storage.segment.encoding import Encoding
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import DOUBLE, REAL, TEXT
 from tests import effort

@@ -19,10 +19,10 @@ from cratepy import limits
 from cratepy.model.catalog.mirrors import ChangeCursor, HashRange
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT, TableDefinition
 from cratepy.model.cluster.routing import composite_ids
+from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.replica import written_order
 from cratepy.storage.segment import gathered_rows
-from cratepy.storage.segment.encoding import Encoding
 from cratepy.storage.segment.runs import Run
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.shard import Shard

@@ -11,8 +11,8 @@ import pyarrow as pa
 
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.routing import document_id
+from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.operations import WriteBatch
-from cratepy.storage.segment.encoding import Encoding
 from cratepy.storage.shard import Shard
 from cratepy.types.arrow import to_arrow
 from cratepy.types.data_types import (

@@ -12,8 +12,8 @@ import pytest
 from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.model.cluster.routing import IdGenerator, composite_id, routing_hash
+from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.segment import derived_ids
-from cratepy.storage.segment.encoding import Encoding
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMP, DataType, Field, TypeKind, object_of
 from tests import effort
 from tests.fake_clock import FakeClock

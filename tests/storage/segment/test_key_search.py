@@ -15,8 +15,8 @@ from cratepy import limits
 from cratepy.caches import COUNTERS, CacheName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.routing import IdGenerator, composite_id
+from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.segment import key_search, wanted_keys
-from cratepy.storage.segment.encoding import Encoding
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMP

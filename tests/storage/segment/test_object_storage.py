@@ -21,15 +21,15 @@ from cratepy import limits
 from cratepy.functions.stored_keys import find_stored_value, read_stored_value
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT, TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn
+from cratepy.storage.chunks.encoding import Encoding
+from cratepy.storage.chunks.unpacked_chunks import UnpackedChunks
 from cratepy.storage.maintenance import merged_columns
 from cratepy.storage.operations import ColumnRange, WriteBatch
 from cratepy.storage.segment import object_shapes, object_storage
 from cratepy.storage.segment.blocks import Layout, column_reader
-from cratepy.storage.segment.encoding import Encoding
 from cratepy.storage.segment.json_members import format_json
 from cratepy.storage.segment.object_shapes import rebuild_objects, split_objects
 from cratepy.storage.segment.shredding import shred
-from cratepy.storage.segment.unpacked_chunks import UnpackedChunks
 from cratepy.storage.shard import Shard
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import (

@@ -12,8 +12,8 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from cratepy.storage.chunks.dictionary_arrays import expand
 from cratepy.storage.segment import gathered_rows
-from cratepy.storage.segment.dictionary_arrays import expand
 from cratepy.storage.segment.gathered_rows import GatheredRows
 from cratepy.storage.segment.row_order import find_order, is_sortable
 from tests import effort

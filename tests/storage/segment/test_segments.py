@@ -14,9 +14,9 @@ import pytest
 from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.storage.chunks.encoding import Encoding
+from cratepy.storage.chunks.statistics import BlockStatistics, may_match
 from cratepy.storage.operations import ColumnRange, Scalar, WriteBatch
-from cratepy.storage.segment.encoding import Encoding
-from cratepy.storage.segment.statistics import BlockStatistics, may_match
 from cratepy.storage.shard import Shard
 from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.data_types import (

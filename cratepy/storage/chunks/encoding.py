@@ -27,8 +27,8 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from cratepy.storage.chunks.dictionary_arrays import expand, expanded_bytes, is_dictionary
 from cratepy.storage.operations import Scalar
-from cratepy.storage.segment.dictionary_arrays import expand, expanded_bytes, is_dictionary
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import is_fixed_width, view_numbers
 
@@ -74,7 +74,7 @@ class ColumnChunk(msgspec.Struct, frozen=True, array_like=True):
 
     encoding: Encoding
     null_count: int
-    #: The min/max statistics; see :mod:`cratepy.storage.segment.statistics`.
+    #: The min/max statistics; see :mod:`cratepy.storage.chunks.statistics`.
     minimum: Scalar
     maximum: Scalar
     base: int = 0
@@ -89,9 +89,9 @@ class ColumnChunk(msgspec.Struct, frozen=True, array_like=True):
     offset: int = 0
     size: int = 0
     checksum: int = 0
-    #: The size after unpacking, or 0 if the bytes are not packed; see :mod:`cratepy.storage.segment.packing`.
+    #: The size after unpacking, or 0 if the bytes are not packed; see :mod:`cratepy.storage.chunks.packing`.
     raw_size: int = 0
-    #: The distinct-count sketch; see :mod:`cratepy.storage.segment.sketches`. Earlier versions do not write it and
+    #: The distinct-count sketch; see :mod:`cratepy.storage.chunks.sketches`. Earlier versions do not write it and
     #: ignore it.
     sketch: bytes = b""
 

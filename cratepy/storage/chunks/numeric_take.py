@@ -3,7 +3,7 @@
 A thousand keys of a large table hit only a few rows in each block, where even creating an array per block costs more
 than reading the rows one by one. Packed column chunks do not lie in one buffer, so they need a take for each block.
 The blocks must verify their checksums before anything is read here. See
-:mod:`cratepy.storage.segment.encoding` for the encodings.
+:mod:`cratepy.storage.chunks.encoding` for the encodings.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.records import dataclass
-from cratepy.storage.segment.encoding import GROUP_ROWS, ColumnChunk, Encoding
+from cratepy.storage.chunks.encoding import GROUP_ROWS, ColumnChunk, Encoding
 from cratepy.types.fixed_width import is_fixed_width
 
 #: The methods of computing a row's value. Each is paired with the byte width of a number or a dictionary index.

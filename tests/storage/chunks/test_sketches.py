@@ -5,8 +5,8 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy.storage.segment.encoding import ColumnChunk, encode
-from cratepy.storage.segment.sketches import build_sketch, distinct_count
+from cratepy.storage.chunks.encoding import ColumnChunk, encode
+from cratepy.storage.chunks.sketches import build_sketch, distinct_count
 
 KINDS = {
     "dense": lambda n: pa.array(n + 1000),

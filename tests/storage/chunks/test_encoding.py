@@ -12,10 +12,10 @@ import pyarrow as pa
 import pytest
 
 from cratepy.model.cluster.routing import IdGenerator
+from cratepy.storage.chunks.decoding import chunk_reader, decode, decode_views
+from cratepy.storage.chunks.encoding import ColumnChunk, Encoding, encode
+from cratepy.storage.chunks.statistics import value_bounds
 from cratepy.storage.rows.cells import cell_reader
-from cratepy.storage.segment.decoding import chunk_reader, decode, decode_views
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding, encode
-from cratepy.storage.segment.statistics import value_bounds
 from cratepy.types.arrow import from_arrow, stored_type, to_arrow
 from cratepy.types.data_types import (
     BIGINT,

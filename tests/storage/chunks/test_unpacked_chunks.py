@@ -11,8 +11,8 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import ShardFailed
+from cratepy.storage.chunks.packing import is_packed
 from cratepy.storage.operations import WriteBatch
-from cratepy.storage.segment.packing import is_packed
 from cratepy.storage.shard import Shard
 from cratepy.types.arrow import to_arrow
 from cratepy.types.data_types import BIGINT, BOOLEAN, DATE, DOUBLE, REAL, TEXT, array_of

@@ -2,7 +2,7 @@
 
 Packing is a layer below the encodings. Unpacking gives the sections of an ordinary chunk, so dictionary codes, cell
 readers and everything else that reads an encoding work on packed chunks too. Sections of numbers are packed by
-:mod:`cratepy.storage.segment.packed_numbers`, and other bytes as zstd pages, so that one string costs one page.
+:mod:`cratepy.storage.chunks.packed_numbers`, and other bytes as zstd pages, so that one string costs one page.
 docs/architecture/storage.md specifies the format.
 """
 
@@ -18,10 +18,10 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.decoders import make_msgpack_decoder
 from cratepy.records import dataclass
-from cratepy.storage.segment.decoding import decode, read_indices_and_values
-from cratepy.storage.segment.dictionary_arrays import is_dictionary
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding, SectionReader, string_sections, width_of
-from cratepy.storage.segment.packed_numbers import (
+from cratepy.storage.chunks.decoding import decode, read_indices_and_values
+from cratepy.storage.chunks.dictionary_arrays import is_dictionary
+from cratepy.storage.chunks.encoding import ColumnChunk, Encoding, SectionReader, string_sections, width_of
+from cratepy.storage.chunks.packed_numbers import (
     PackedNumbers,
     compress,
     decompress,

@@ -1,4 +1,4 @@
-"""Decodes column chunks into Arrow arrays and single cells; the inverse of :mod:`cratepy.storage.segment.encoding`.
+"""Decodes column chunks into Arrow arrays and single cells; the inverse of :mod:`cratepy.storage.chunks.encoding`.
 
 The input bytes are already verified and decompressed. :func:`decode` returns an array in storage representation,
 :func:`decode_views` returns strings as views, and :func:`chunk_reader` returns a function that decodes one row. PLAIN
@@ -15,8 +15,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.storage.rows.cells import CellReader, bit_reader, cell_reader, read_null
-from cratepy.storage.segment.encoding import (
+from cratepy.storage.chunks.encoding import (
     ALPHABET,
     GROUP_ROWS,
     KEY_CHARS,
@@ -25,6 +24,7 @@ from cratepy.storage.segment.encoding import (
     Encoding,
     SectionReader,
 )
+from cratepy.storage.rows.cells import CellReader, bit_reader, cell_reader, read_null
 from cratepy.types.arrow import JSON_KINDS, stored_type
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.fixed_width import is_fixed_width

@@ -16,12 +16,12 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.storage.chunks.cold_reads import spend_bytes
+from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.chunks.decoding import chunk_reader, is_read_in_place
+from cratepy.storage.chunks.encoding import ColumnChunk, Encoding, SectionReader
+from cratepy.storage.chunks.packing import Pages, read_sections, unpack_chunk, unpack_sections
 from cratepy.storage.rows.cells import CellReader, bit_reader
-from cratepy.storage.segment.cold_reads import spend_bytes
-from cratepy.storage.segment.column_cache import ColumnCache
-from cratepy.storage.segment.decoding import chunk_reader, is_read_in_place
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding, SectionReader
-from cratepy.storage.segment.packing import Pages, read_sections, unpack_chunk, unpack_sections
 from cratepy.types.arrow import JSON_KINDS
 from cratepy.types.data_types import DataType
 

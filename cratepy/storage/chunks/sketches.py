@@ -14,11 +14,11 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from cratepy.storage.chunks.decoding import read_dictionary
+from cratepy.storage.chunks.dictionary_arrays import is_dictionary, listed_values
+from cratepy.storage.chunks.dictionary_codes import has_codes, read_codes
+from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.io.hashing import splitmix64
-from cratepy.storage.segment.decoding import read_dictionary
-from cratepy.storage.segment.dictionary_arrays import is_dictionary, listed_values
-from cratepy.storage.segment.dictionary_codes import has_codes, read_codes
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding
 from cratepy.types.fixed_width import is_fixed_width, view_numbers
 
 #: Smaller blocks get no sketch: they are merged soon, and a sketch would be a large share of their size.

@@ -12,11 +12,11 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy.storage.segment.decoding import decode
-from cratepy.storage.segment.dictionary_codes import has_codes, read_codes
-from cratepy.storage.segment.encoding import ColumnChunk, Encoding, encode
-from cratepy.storage.segment.packing import BALANCED, SMALLEST, Effort, find_series, pack_chunk, unpack_chunk
-from cratepy.storage.segment.statistics import value_bounds
+from cratepy.storage.chunks.decoding import decode
+from cratepy.storage.chunks.dictionary_codes import has_codes, read_codes
+from cratepy.storage.chunks.encoding import ColumnChunk, Encoding, encode
+from cratepy.storage.chunks.packing import BALANCED, SMALLEST, Effort, find_series, pack_chunk, unpack_chunk
+from cratepy.storage.chunks.statistics import value_bounds
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 from tests import effort
 from tests.storage.shards import ALWAYS_PACK

@@ -12,8 +12,8 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.records import dataclass
+from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.rows.cells import CellReader
-from cratepy.storage.segment.encoding import ColumnChunk
 from cratepy.types.data_types import DataType
 
 _T = TypeVar("_T")
