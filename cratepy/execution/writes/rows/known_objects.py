@@ -51,7 +51,6 @@ _CAST_VALUES: Final[Mapping[TypeKind, tuple[type, ...]]] = {
     TypeKind.IP: (str,),
     TypeKind.UUID: (str,),
     TypeKind.REAL: (int, float),
-    TypeKind.NUMERIC: (str, float),
     TypeKind.GEO_POINT: (str,),
 }
 
@@ -308,7 +307,7 @@ def _make_cast(data_type: DataType) -> ValueConverter:
     if data_type.is_timestamp and data_type.precision is None and not data_type.has_micros:
         parse = functools.partial(parse_iso_timestamp, keeps_zone=kind == TypeKind.TIMESTAMPTZ)
         return lambda value: (type(value) is str and parse(value)) or cast(value)
-    return cast if kind in _CAST_VALUES and (kind != TypeKind.NUMERIC or data_type.scale is not None) else _refuse
+    return cast if kind in _CAST_VALUES else _refuse
 
 
 def _convert_point(value: list[Any]) -> list[float]:
