@@ -305,6 +305,8 @@ class Session:
         self.cursors: dict[str, Cursor] = {}
         #: The job id of the running statement, for cancel requests.
         self.running_job_id: str | None = None
+        #: The text and the job id of the latest slow compilation, until the next job begins.
+        self._compile_job: tuple[str, str] | None = None
         self._aborts_transactions = aborts_transactions
         self.transaction_block = TransactionBlock()
         #: The statements created by SQL PREPARE, by name.
@@ -467,9 +469,16 @@ class Session:
         outer_job_id, self.running_job_id = self.running_job_id, context.job_id
         try:
             with self.services.execution.compile_job(context, timeout_s=self.settings.statement_timeout_s):
-                return await compiler.run_on_thread(work)
+                result = await compiler.run_on_thread(work)
+            self._compile_job = text, context.job_id
+            return result
         finally:
             self.running_job_id = outer_job_id
+
+    def _take_job_id(self, text: str) -> str:
+        """Return the id that sys.jobs showed while this statement was compiled, so that KILL finds it, or a new id."""
+        earlier, self._compile_job = self._compile_job, None
+        return earlier[1] if earlier is not None and text in earlier[0] else self.services.clock.new_id()
 
     def _begin_temporary_schema(self) -> bool:
         """Give the session a temporary schema. Return False if it already has one or cannot have one."""
@@ -522,7 +531,7 @@ class Session:
         shown, secrets = split_secrets(text[: limits.STATEMENT_CHARS_MAX])
         ceilings = self._get_limits()
         return StatementContext(
-            job_id=services.clock.new_id(),
+            job_id=self._take_job_id(text),
             session_id=self.id,
             handler_id=services.cluster.node_id,
             user=self.user,
@@ -713,7 +722,7 @@ class Session:
             self._check_token(self.token, compiled.plan)
         self._update_view()
         services, ceilings = self.services, self._get_limits()
-        job_id = services.clock.new_id()
+        job_id = services.clock.new_id() if self._compile_job is None else self._take_job_id(compiled.text)
         self.running_job_id = self.last_job_id = job_id
         # Statements that read files or define objects are never cacheable.
         has_secrets = (
