@@ -14,7 +14,7 @@ from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import UnsupportedFeature
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.cluster.commands import CreateTable
-from cratepy.protocols.node.capabilities import Capability
+from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
 from cratepy.sql.analyze.query.rollups import analyze_rollup, complete_columns
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import INTERVAL, TIMESTAMP, TIMESTAMP_MICROS, DataType, Field, array_of, object_of
@@ -34,7 +34,7 @@ def test_new_types_wait_for_older_nodes_and_then_keep_them_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     upgraded: set[str] = set()
-    monkeypatch.setattr(Transport, "message_version", lambda _, node: OLDER + (node in upgraded))
+    monkeypatch.setattr(Transport, "message_version", lambda _, node: PROTOCOL_LEVEL if node in upgraded else OLDER)
 
     async def main() -> None:
         async with running_cluster(tmp_path) as cluster:

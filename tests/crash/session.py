@@ -102,8 +102,10 @@ class Setup:
 
     def _sort_key(self) -> tuple[str, ...] | None:
         if not self.is_sorted:
-            return None
-        return ("o['b']", "n") if self.has_object else ("w",) if self.has_text_index else ("t",)
+            return ()
+        if self.has_object:
+            return ("o['b']", "n")
+        return ("w",) if self.has_text_index else None if self.key_columns else ("t",)
 
     def schema(self) -> pa.Schema:
         columns = enumerate(self.columns + self.key_columns, 1)

@@ -106,7 +106,9 @@ def _check_long_queries(node: Node, *others: Node) -> None:
 def _check_damaged_copies(node: Node) -> None:
     """Check that a table with damaged local shard copies is read from other nodes and gets new copies."""
     node.sql("CREATE TABLE damaged (n INTEGER) CLUSTERED INTO 2 SHARDS WITH (number_of_replicas = 2)")
-    node.sql("INSERT INTO damaged SELECT * FROM generate_series(1, 1000)")
+    # Scattered numbers, because a sequence would take no bytes.
+    node.sql("INSERT INTO damaged SELECT n * n % 10007 FROM generate_series(1, 10000) AS g(n)")
+    total = sum(number * number % 10007 for number in range(1, 10001))
     node.sql("OPTIMIZE TABLE damaged")
     wait_until_green(node)
     uuid = node.sql("SELECT path FROM sys.shards WHERE table_name = 'damaged'")["rows"][0][0].split("/indices/")[1][:36]
@@ -117,6 +119,6 @@ def _check_damaged_copies(node: Node) -> None:
     for file in segments:
         with file.open("r+b") as opened:
             opened.write(bytes(file.stat().st_size))
-    assert node.sql("SELECT sum(n) FROM damaged")["rows"] == [[500500]]
+    assert node.sql("SELECT sum(n) FROM damaged")["rows"] == [[total]]
     wait_until_green(node)
-    assert node.sql("SELECT sum(n) FROM damaged")["rows"] == [[500500]]
+    assert node.sql("SELECT sum(n) FROM damaged")["rows"] == [[total]]

@@ -226,6 +226,7 @@ def test_a_file_that_any_node_found_damaged_is_uploaded_again(finder: str) -> No
     async def script(world: World, _: _Faults) -> None:
         first, second, _third = world.living
         await first.sql("CREATE REPOSITORY alias TYPE fs WITH (location = 'r', readonly = true)")
+        await first.sql("OPTIMIZE TABLE t")  # A later merge would replace the file.
         await first.sql(f"CREATE SNAPSHOT r.s ALL {WAIT}")
         path = _stored(world, "data")[0]
         data = world.shared_disk.read(path)
