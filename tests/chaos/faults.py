@@ -302,10 +302,9 @@ def _fill(filler: Path) -> None:
 @contextlib.contextmanager
 def moved(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
     """Relocate a shard copy to a process that has no copy of that shard, perhaps on the same machine."""
-    node = first_ready(cluster)
+    node, copies = _list_copies(cluster)
     homes: dict[tuple[str, int], list[str]] = {}
-    query = "SELECT table_name, id, node['name'] FROM sys.shards WHERE schema_name = 'doc' ORDER BY 1, 2, 3"
-    for table, shard, name in node.sql(query)["rows"]:
+    for table, shard, name in copies:
         homes.setdefault((table, shard), []).append(name)
     first, second, third = fault.order[:3]
     (table, shard), names = [*homes.items()][(first * len(fault.order) + second) % len(homes)]
@@ -314,9 +313,24 @@ def moved(cluster: Cluster | Network, fault: Fault) -> Iterator[None]:
     targets = (format_process_name(machine.name, second % machine.processes) for machine in machines)
     target = next((name for name in targets if name not in names), source)
     # It is correct for the cluster to refuse a move that is not possible now.
-    with contextlib.suppress(SqlError):
+    with contextlib.suppress(SqlError, OSError):
         node.sql(f"ALTER TABLE {table} REROUTE MOVE SHARD {shard} FROM '{source}' TO '{target}'")
     yield
+
+
+def _list_copies(cluster: Cluster | Network) -> tuple[Node, list[list]]:
+    """Return a node that answers, and the table, shard and process of each copy.
+
+    The nodes are tried in turn, because another fault may have frozen one of a ready machine's processes.
+    """
+    query = "SELECT table_name, id, node['name'] FROM sys.shards WHERE schema_name = 'doc' ORDER BY 1, 2, 3"
+    nodes = itertools.cycle(cluster.nodes)
+    for _ in polls(RECOVERY_TIMEOUT_S, interval_s=0.2):
+        node = next(nodes)
+        with contextlib.suppress(SqlError, OSError):
+            if copies := node.sql(query, timeout_s=5)["rows"]:
+                return node, copies
+    raise AssertionError("no node lists the shards")
 
 
 @contextlib.contextmanager
