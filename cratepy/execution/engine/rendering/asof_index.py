@@ -61,7 +61,8 @@ def render_asof_join(
     collected = [(render(right_time, ctx), arrow_type(right_time.type)), *map(_render_collected_value, values)]
     add = add_kernel(index.add_groups, [pa.list_(kind) for _, kind in collected], pa.int64())
     lists = ", ".join(f"array_agg({value})" for value, _ in collected)
-    grouping = f" GROUP BY {', '.join(keys)}" if keys else ""
+    # The limit keeps the engine from pushing a false condition below an aggregation that returns a row in any case.
+    grouping = f" GROUP BY {', '.join(keys)}" if keys else " LIMIT 1"
     groups = f"SELECT {', '.join([*keys, f'{add}({lists}) AS number'])} FROM {right}{grouping}"
     # The window needs all groups, so the index is complete before any number reaches the join.
     complete = "CASE WHEN count(number) OVER () > 0 THEN number END AS number"
