@@ -78,14 +78,13 @@ class _Entry(Generic[_V]):
     is_used: bool = False
 
 
-class Cache(Generic[_K, _V]):
-    """A cache whose entries' sizes add up to at most ``size_limit``, in the unit of its name. Any thread may use it."""
+class _CountedCache:
+    """The size, limit and lock of a cache. Its size and limit count toward the totals of its name while it exists."""
 
-    __slots__ = ("_counters", "_entries", "_lock", "size", "size_limit")
+    __slots__ = ("_counters", "_lock", "size", "size_limit")
 
     def __init__(self, name: CacheName, size_limit: int) -> None:
         self.size, self.size_limit = 0, size_limit
-        self._entries: OrderedDict[_K, _Entry[_V]] = OrderedDict()
         self._lock = threading.Lock()
         self._counters = COUNTERS[name]
         self._counters.size_limit += size_limit
@@ -93,6 +92,16 @@ class Cache(Generic[_K, _V]):
     def __del__(self) -> None:
         self._counters.size -= self.size
         self._counters.size_limit -= self.size_limit
+
+
+class Cache(_CountedCache, Generic[_K, _V]):
+    """A cache whose entries' sizes add up to at most ``size_limit``, in the unit of its name. Any thread may use it."""
+
+    __slots__ = ("_entries",)
+
+    def __init__(self, name: CacheName, size_limit: int) -> None:
+        super().__init__(name, size_limit)
+        self._entries: OrderedDict[_K, _Entry[_V]] = OrderedDict()
 
     def get(self, key: _K, version: object = None) -> _V | None:
         """Return the value of a key, or None if there is none or it was stored with another version."""
@@ -167,7 +176,7 @@ class Cache(Generic[_K, _V]):
         self._counters.size += size
 
 
-class BulkCache:
+class BulkCache(_CountedCache):
     """Remembers the results of pure functions from bytes to bytes, for callers that look up thousands of keys at once.
 
     A hit costs one dictionary lookup and marks nothing. Its callers go through their keys in cycles, and a cache that
@@ -179,19 +188,12 @@ class BulkCache:
     Any thread may use the cache, and none waits for another: results that arrive during an admission are not kept.
     """
 
-    __slots__ = ("_counters", "_entries", "_has_filled", "_lock", "_misses", "_turn", "size", "size_limit")
+    __slots__ = ("_entries", "_has_filled", "_misses", "_turn")
 
     def __init__(self, name: CacheName, size_limit: int) -> None:
-        self.size, self.size_limit = 0, size_limit
+        super().__init__(name, size_limit)
         self._entries: dict[Callable[[bytes], bytes | None], _Parts] = {}
         self._has_filled, self._misses, self._turn = False, 0, 0
-        self._lock = threading.Lock()
-        self._counters = COUNTERS[name]
-        self._counters.size_limit += size_limit
-
-    def __del__(self) -> None:
-        self._counters.size -= self.size
-        self._counters.size_limit -= self.size_limit
 
     def map(self, function: Callable[[bytes], bytes | None], keys: Sequence[bytes]) -> list[bytes | None]:
         """Return the function's result for each key. A result that is None or empty is not kept.

@@ -55,7 +55,10 @@ class SampleCollector:
         return unpack_series(self._identities)
 
     def build(self, key: Sequence[str]) -> ColumnRows | None:
-        """Return the samples in the order of their positions, or None if there are none. ``key`` is their table's."""
+        """Return the collected samples as columns, in the order of the request, or None if there are none.
+
+        ``key`` names the primary key columns of the table that they go to.
+        """
         samples = np.hstack([*self._arrays, np.frombuffer(self._singles, np.int64).reshape(-1, 5).T])
         if not samples.shape[1]:
             return None
