@@ -38,12 +38,14 @@ from benchmarks import (
 )
 from benchmarks.common import Claim, print_claims
 from benchmarks.machine_data import report as machine_data
+from benchmarks.requests import report as requests
 from benchmarks.scale import report as scale
 from benchmarks.series import report as series
 
 BENCHMARKS = {
     "machine_data": machine_data.run,
     "series": series.run,
+    "requests": requests.run,
     "agents": agents.run,
     "point_read": point_read.run,
     "single_insert": single_insert.run,

@@ -29,6 +29,11 @@ _PAGE_ROWS: Final = 100_000
 _SAMPLE_BYTES: Final = 18
 _BY_DAY: Final = "day TIMESTAMPTZ GENERATED ALWAYS AS date_trunc('day', ts)"
 _LAYOUT: Final = "CLUSTERED INTO 4 SHARDS PARTITIONED BY (day)"
+#: The statements that create the tables of devices and of log lines. They have a ``{}`` for the name.
+READINGS: Final = f"""CREATE TABLE {{}} (device TEXT, ts TIMESTAMPTZ, site TEXT, payload OBJECT(DYNAMIC), {_BY_DAY},
+    PRIMARY KEY (device, ts, day)) {_LAYOUT}"""
+LOGS: Final = f"""CREATE TABLE {{}} (ts TIMESTAMPTZ NOT NULL, host TEXT, level TEXT, message TEXT INDEX USING FULLTEXT,
+    {_BY_DAY}) {_LAYOUT}"""
 
 
 @dataclass(frozen=True)
@@ -186,7 +191,7 @@ def lines(steps: int, *, hosts: int = 1_000) -> Workload:
 
     texts = (starts[host] + form.format(*fields, time_ms) for time_ms, host, fields in list_points())
     warm_up = "".join(itertools.islice(texts, hosts)).encode()
-    bodies = ["".join(batch).encode() for batch in _batches(texts, AGENT_ROWS)]
+    bodies = ["".join(batch).encode() for batch in batches(texts, AGENT_ROWS)]
     queries = _page(f"SELECT time, tags, {', '.join(FIELDS)} FROM doc.cpu", "time", times_ms.repeat(hosts))
     labels = [{"__name__": f"cpu_{name}", "db": "doc", **own} for own in tags for name in FIELDS]
     return Workload(
@@ -219,12 +224,11 @@ def _walk(chance: np.random.Generator, shape: tuple[int, ...], *, low: float, hi
 
 def devices(steps: int, *, count: int = 5_000) -> Workload:
     """Return a report of each device about once a minute, with its readings in a nested object. Some are lost."""
-    create = f"""CREATE TABLE doc.readings (device TEXT, ts TIMESTAMPTZ, site TEXT, payload OBJECT(DYNAMIC), {_BY_DAY},
-        PRIMARY KEY (device, ts, day)) {_LAYOUT}"""
-    return _bulk("doc.readings", create, ("ts", "device", "site", "payload"), _device_rows(steps, count))
+    create = READINGS.format("doc.readings")
+    return _bulk("doc.readings", create, ("ts", "device", "site", "payload"), device_rows(steps, count))
 
 
-def _device_rows(steps: int, count: int) -> Iterator[list[Any]]:
+def device_rows(steps: int, count: int) -> Iterator[list[Any]]:
     chance, shape = np.random.default_rng(0), (steps, count)
     names = [f"sensor-{number:08x}" for number in chance.choice(2**32, count, replace=False)]
     offsets_ms = np.sort(chance.integers(60_000, size=count))
@@ -277,12 +281,10 @@ def keyed_metrics(steps: int) -> Workload:
 
 def logs(count: int) -> Workload:
     """Return short log lines of several kinds, for a table with a full-text index and without a key."""
-    create = f"""CREATE TABLE doc.logs (ts TIMESTAMPTZ NOT NULL, host TEXT, level TEXT,
-        message TEXT INDEX USING FULLTEXT, {_BY_DAY}) {_LAYOUT}"""
-    return _bulk("doc.logs", create, ("ts", "host", "level", "message"), _log_rows(count))
+    return _bulk("doc.logs", LOGS.format("doc.logs"), ("ts", "host", "level", "message"), log_rows(count))
 
 
-def _log_rows(count: int) -> Iterator[list[Any]]:
+def log_rows(count: int) -> Iterator[list[Any]]:
     chance, time_ms = random.Random(0), START_MS
     for _ in range(count):
         time_ms += int(chance.expovariate(1 / 20))
@@ -306,7 +308,7 @@ def _bulk(table: str, create: str, columns: Sequence[str], rows: Iterable[list[A
     """Insert the rows with bulk requests over HTTP. The first column is ``ts``."""
     insert = f"INSERT INTO {table} ({', '.join(columns)}) VALUES ({', '.join('?' * len(columns))})"
     bodies, times_ms, digest = [], [], 0
-    for batch in _batches(iter(rows), BULK_ROWS):
+    for batch in batches(iter(rows), BULK_ROWS):
         bodies.append(orjson.dumps({"stmt": insert, "bulk_args": batch}))
         times_ms += (row[0] for row in batch)
         digest += digest_rows(batch)
@@ -329,5 +331,5 @@ def _page(select: str, column: str, times_ms: np.ndarray) -> list[str]:
     return [f"{select} WHERE {column} >= {start} AND {column} < {end}" for start, end in itertools.pairwise(bounds)]
 
 
-def _batches(items: Iterator[Any], size: int) -> Iterator[list[Any]]:
+def batches(items: Iterator[Any], size: int) -> Iterator[list[Any]]:
     return iter(lambda: list(itertools.islice(items, size)), [])
