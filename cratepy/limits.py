@@ -173,8 +173,11 @@ DESCRIPTORS_KEPT: Final = 64
 CONNECTION_LINGER_S: Final = 1.0
 #: How long closing a connection may take to cancel the client's running work.
 CONNECTION_CLOSE_TIMEOUT_S: Final = 5.0
-#: Rows of one batch that are encoded on the event loop; more go to a worker thread, in slices of ENCODE_SLICE_ROWS.
-ENCODE_INLINE_ROWS: Final = 256
+#: The values and bytes of a batch that is encoded on the event loop, in about 2 ms. A value that Python has to format
+#: counts ENCODE_BY_VALUE_COST times more. Larger batches go to a worker thread, in slices of ENCODE_SLICE_ROWS.
+ENCODE_INLINE_VALUES: Final = 12_288
+ENCODE_INLINE_BYTES: Final = 512 * KIB
+ENCODE_BY_VALUE_COST: Final = 16
 ENCODE_SLICE_ROWS: Final = 8_192
 #: The slices of a result that is sent as Arrow. Encoding fewer rows would cost less than the change of threads.
 ENCODE_ARROW_ROWS: Final = 32_768

@@ -18,6 +18,7 @@ import pyarrow as pa
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DATETIME_KINDS, DOUBLE, FLOAT_KINDS, TEXT, DataType, TypeKind, decimal_digits
 from cratepy.types.fixed_width import from_numpy, view_numbers
+from cratepy.types.float_format import float_texts
 from cratepy.types.scalar_casts import round_to_precision
 from cratepy.types.temporal import MICROS, MILLIS, unit_of_arrow
 from cratepy.types.time_formatting import iso_timestamp_texts
@@ -85,7 +86,7 @@ def find_text_cast(source: DataType, target: DataType) -> Kernel | None:
         return None
     if source.kind in DATETIME_KINDS:
         return lambda times: iso_timestamp_texts(times) or pa.nulls(len(times), pa.string())
-    return format_floats if source == DOUBLE else _as_strings if source.is_integer else None
+    return float_texts if source == DOUBLE else _as_strings if source.is_integer else None
 
 
 def _chain(*kernels: Kernel) -> Kernel:
@@ -175,14 +176,6 @@ def _round_to_decimals(doubles: pa.Array, kind: pa.DataType) -> pa.Array:
         whole = np.rint(scaled)
         is_sure = (np.abs(whole) < 10.0 ** min(_SCALED_DIGITS_MAX, kind.precision)) & (np.abs(scaled - whole) < 0.499)
         return _build(whole.astype(np.int64), pa.int64(), doubles, is_sure).cast(pa.decimal128(38, 0)).view(kind)
-
-
-def format_floats(floats: pa.Array) -> pa.Array:
-    """Format the floats that need no exponent. Arrow has the same shortest digits, but omits ``.0``."""
-    sizes, digits = np.abs(view_numbers(floats)), floats.cast(pa.string())
-    if (has_point := pc.match_substring(digits, ".")).false_count:
-        digits = pc.if_else(has_point, digits, pc.binary_join_element_wise(digits, "0", "."))
-    return _keep(digits, pa.array(((sizes >= 1e-3) & (sizes < 1e7)) | (sizes == 0)))
 
 
 # --- times -----------------------------------------------------------------------------------------------------------

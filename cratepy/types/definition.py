@@ -114,6 +114,8 @@ class TypeDefinition(msgspec.Struct, frozen=True, kw_only=True):
     in_parquet: ExportForm | None = None
     #: Prepares a value for orjson, for an HTTP reply. None if the value needs no change.
     to_json: Callable[[Any], Any] | None = None
+    #: The array form of ``to_json``, which returns a list. None if the values are converted one by one.
+    column_to_json: Callable[[pa.Array], list[Any]] | None = None
 
     #: Returns a key that Python compares as SQL compares the value. None if the value is such a key.
     sort_key: Callable[[Any], Any] | None = None

@@ -81,7 +81,7 @@ from cratepy.types.definition import (
     PostgresType,
     TypeDefinition,
 )
-from cratepy.types.float_format import double_text, real_text
+from cratepy.types.float_format import double_text, float_texts, real_text
 from cratepy.types.ip_addresses import address_sort_key
 from cratepy.types.pg_types import procedure_text
 from cratepy.types.temporal import MICROS, MILLIS, TICKS_PER_DAY, TimeUnit
@@ -125,7 +125,7 @@ def _arithmetic_codec(data_type: DataType, code: str, to_text: Callable[[float],
     codec = _number_codec(code, b"%d".__mod__ if to_text is None else _as_bytes(to_text))
     return codec._replace(
         parse=lambda text: cast(wire.without_underscores(text), TEXT, data_type),
-        format_array=_as_strings if to_text is None else array_casts.format_floats,
+        format_array=_as_strings if to_text is None else float_texts,
     )
 
 
@@ -254,6 +254,7 @@ _DOUBLE: Final = TypeDefinition(
     codec=_arithmetic_codec(DOUBLE, ">d", double_text),
     number=NumberForm(">f8"),
     to_json=wire.double_to_json,
+    column_to_json=wire_columns.floats_to_json,
     sort_key=float_sort_key,
     cast=scalar_casts.to_float,
     find_array_cast=array_casts.find_float_cast,
@@ -529,6 +530,7 @@ _OBJECT: Final = TypeDefinition(
     codec=_DOCUMENT_CODEC._replace(is_verbatim=True),
     in_results=_AS_JSON,
     to_json=wire.document_to_json,
+    column_to_json=wire_columns.documents_to_json,
     sort_key=json_sort_key,
     cast=None,
     cast_from_text=_IMPLICIT,
@@ -795,6 +797,7 @@ MICROSECOND_DEFINITIONS: Final[dict[TypeKind, TypeDefinition]] = {
         number=_timestamp_number(MICROS),
         in_results=one.in_results and ExportForm(MICROS.arrow_utc),
         to_json=wire.micros_to_json,
+        column_to_json=wire_columns.micros_to_json,
         to_document=wire.micros_to_document,
         to_text=partial(time_formatting.iso_timestamp_text, unit=MICROS),
     )

@@ -19,6 +19,7 @@ import pyarrow as pa
 from cratepy.types import intervals
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.fixed_width import from_numpy, to_numpy
 from cratepy.types.temporal import (
     MICROS,
     MILLIS,
@@ -63,9 +64,11 @@ def timestamptz_text(timestamp: int, unit: TimeUnit = MILLIS, zone: TimeZone | N
 
 def append_offsets(texts: Any, offsets_s: Any) -> Any:
     """Append offsets such as ``+02`` to an Arrow array of strings, given as a NumPy array or as one number for all."""
-    distinct, places = np.unique(offsets_s, return_inverse=True)
-    offsets = pa.array(map(offset_text, distinct.tolist()), texts.type)
-    ends = offsets[0] if len(offsets) == 1 else offsets.take(places)
+    if np.ndim(offsets_s):
+        distinct, places = np.unique(offsets_s, return_inverse=True)
+        ends = pa.array(map(offset_text, distinct.tolist()), texts.type).take(from_numpy(places, pa.int64()))
+    else:
+        ends = pa.scalar(offset_text(int(offsets_s)), texts.type)
     return pc.binary_join_element_wise(texts, ends, pa.scalar("", texts.type))
 
 
@@ -114,13 +117,14 @@ def iso_timestamp_texts(array: Any, *, is_trimmed: bool = True) -> Any:
     Without ``is_trimmed``, fractions keep their trailing zeros.
     """
     unit = unit_of_arrow(array.type)
-    ends = pc.min_max(array.cast(unit.arrow).cast(pa.int64())).as_py()
-    if ends["min"] is not None and not unit.year_1 <= ends["min"] <= ends["max"] < unit.year_10000:
+    ticks, is_valid = to_numpy(array.cast(unit.arrow) if pa.types.is_date(array.type) else array)
+    ticks = ticks if is_valid is None else ticks[is_valid]
+    if len(ticks) and not unit.year_1 <= ticks.min() <= ticks.max() < unit.year_10000:
         return None
     texts = array.cast(pa.string())
     if pa.types.is_date(array.type) or not is_trimmed:
         return texts
-    return pc.utf8_rtrim(pc.utf8_rtrim(texts, characters="0"), characters=".")
+    return pc.ascii_rtrim(pc.ascii_rtrim(texts, "0"), ".")
 
 
 def timestamp_texts(array: Any, data_type: DataType, zone: TimeZone | None = None, *, is_trimmed: bool = False) -> Any:
@@ -130,9 +134,10 @@ def timestamp_texts(array: Any, data_type: DataType, zone: TimeZone | None = Non
     """
     offsets_s, has_zone = 0, data_type.kind == TypeKind.TIMESTAMPTZ
     if has_zone and zone is not None and len(array):
-        moments = array.cast(pa.int64()).fill_null(0).to_numpy()
+        moments, is_valid = to_numpy(array)
+        moments = moments if is_valid is None else np.where(is_valid, moments, 0)
         offsets_s = zone.offset_s(moments, data_type.unit)
-        array = pc.add(array, pa.array(0 * moments + offsets_s, pa.duration("s")))
+        array = from_numpy(moments + np.int64(data_type.unit.per_second) * offsets_s, array.type, is_valid)
     texts = iso_timestamp_texts(array, is_trimmed=is_trimmed or data_type.has_micros)
     return append_offsets(texts, offsets_s) if has_zone and texts is not None else texts
 

@@ -297,12 +297,6 @@ def double_to_json(value: float) -> Any:
     return text if text[-1] in "Ny" else orjson.Fragment(text)
 
 
-def are_plain_doubles(values: Any) -> bool:
-    """Return True if :func:`double_to_json` would return each value of a NumPy array unchanged."""
-    magnitudes = abs(values)
-    return bool((((magnitudes >= _PLAIN_DOUBLE_MIN) | (magnitudes == 0)) & (magnitudes < _PLAIN_DOUBLE_END)).all())
-
-
 def real_to_json(value: float) -> Any:
     """Prepare a real for orjson so that it is written in Java's style, with NaN and infinities as strings."""
     text = real_text(value)

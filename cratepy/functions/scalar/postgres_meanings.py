@@ -23,7 +23,7 @@ from cratepy.types import intervals
 from cratepy.types import lazy_compute as pc
 from cratepy.types.canonical_strings import time_micros, time_text
 from cratepy.types.data_types import DataType, TypeKind
-from cratepy.types.float_format import postgres_float_text, postgres_float_texts
+from cratepy.types.float_format import float_texts, postgres_float_text
 from cratepy.types.temporal import MICROS, civil_from_days, days_of_month
 from cratepy.types.time_formatting import postgres_interval_text
 from cratepy.types.values import EXACT_CONTEXT, decimal_of, numeric_text
@@ -174,7 +174,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures(*(f"{kind} -> text" for kind in ("boolean", "real", "double", "interval"))),
         row_of=_text_row,
         sql=_text_sql,
-        arrow=lambda arguments, _result: postgres_float_texts if arguments[0].is_numeric else None,
+        arrow=lambda arguments, _result: partial(float_texts, is_postgres=True) if arguments[0].is_numeric else None,
         can_raise=False,
     ),
 )

@@ -15,6 +15,7 @@ from typing import Any, Final
 import orjson
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.functions.stored_keys import read_stored_value
 from cratepy.model.plan.relations import OutputColumn
@@ -25,10 +26,12 @@ from cratepy.types.float_format import double_text
 from cratepy.types.registry import definition_of, http_type_id
 from cratepy.types.time_formatting import iso_8601_text
 from cratepy.types.time_zones import TimeZone
-from cratepy.types.wire_formats import are_plain_doubles, document_to_json, double_to_json
+from cratepy.types.wire_formats import document_to_json
 
 Convert = Callable[[Any], Any]
 
+#: Up to this many rows, a Python loop converts a column faster than its array form.
+_FEW_ROWS: Final = 48
 _ASTRAL: Final = re.compile(rb"[\xf0-\xf4][\x80-\xbf]{3}")
 JSON_CONTENT_TYPE: Final = "application/json; charset=UTF-8"
 _REASONS: Final = {status.value: status.phrase for status in http.HTTPStatus} | {413: "Request Entity Too Large"}
@@ -182,6 +185,16 @@ class JsonRows:
         self._converts = [_converter(column.type, iso_zone=iso_zone) for column in columns]
         self._is_plain = not any(self._converts)
 
+    def inline_rows(self) -> int:
+        """Return how many rows of the result may be encoded at a time on the event loop."""
+        cost = 0
+        for column, convert in zip(self._columns, self._converts, strict=True):
+            definition = definition_of(column.type)
+            has_array_form = convert is definition.to_json and definition.column_to_json is not None
+            is_cheap = has_array_form or (convert is None and column.type.element is None)
+            cost += 1 if is_cheap else limits.ENCODE_BY_VALUE_COST
+        return max(1, limits.ENCODE_INLINE_VALUES // max(1, cost))
+
     def encode(self, rows: Sequence[Sequence[Any]]) -> bytes:
         """Encode rows of SQL values as comma-separated JSON arrays."""
         if self._is_plain:
@@ -257,11 +270,12 @@ class JsonLines:
 
 def _json_column(array: pa.Array, data_type: DataType, convert: Convert | None) -> list[Any]:
     """Convert an Arrow column to a list of values that orjson serializes correctly."""
-    if convert is document_to_json:
-        # Already JSON text, which orjson copies.
-        return [None if text is None else orjson.Fragment(text) for text in array.cast(pa.string()).to_pylist()]
+    definition = definition_of(data_type)
+    is_long = len(array) > _FEW_ROWS or convert is document_to_json
+    if is_long and convert is definition.to_json and definition.column_to_json is not None:
+        return definition.column_to_json(array)
     values = from_arrow(array, data_type)
-    if convert is None or (convert is double_to_json and are_plain_doubles(array.to_numpy(zero_copy_only=False))):
+    if convert is None:
         return values
     return [None if value is None else convert(value) for value in values]
 

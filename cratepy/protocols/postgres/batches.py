@@ -1,9 +1,9 @@
-"""Encodes Arrow batches as DataRow messages column by column. Large results take this path.
+"""Encodes Arrow batches as DataRow messages.
 
-Each column becomes an array of wire bytes and an array of big-endian lengths (-1 for NULL). Joining these element-wise
-after a header array gives the rows, and the joined array's data buffer goes to the socket. This is four times as fast
-as a loop over rows. If all columns are binary, fixed-width and without NULLs, the rows are one packed NumPy record
-array, which is faster still.
+Columns of one type and format are encoded together, into one array of wire bytes. One ``take`` then puts these values,
+their big-endian lengths (-1 for NULL) and the message headers in the order of the rows, and its data buffer goes to the
+socket. If all columns are binary, fixed-width and without NULLs, the rows are one packed NumPy record array, which is
+faster still. A few values are encoded row by row, because each Arrow kernel has a fixed cost.
 
 A batch has its fields ``c<id>`` in the order of the result's columns. Types without a vectorized encoding (intervals,
 arrays, records) are encoded value by value.
@@ -12,11 +12,12 @@ arrays, records) are encoded value by value.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.model.catalog.dump_escapes import DUMP_ESCAPES
 from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.rows import RowEncoder
@@ -26,9 +27,14 @@ from cratepy.protocols.postgres.transcoding import convert_column
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, is_text
 from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
-from cratepy.types.float_format import postgres_float_texts
+from cratepy.types.float_format import float_texts
 from cratepy.types.registry import definition_of
+from cratepy.types.string_arrays import string_offsets, take_strings
 from cratepy.types.time_formatting import timestamp_texts
+
+#: Up to this many values, a Python loop is faster than the Arrow kernels that encode a batch.
+_FEW_VALUES: Final = 128
+_HEADER: Final = np.dtype([("kind", "S1"), ("length", ">i4"), ("columns", ">u2")])
 
 
 def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"D") -> bytes | memoryview:
@@ -41,34 +47,71 @@ def encode_batch(encoder: RowEncoder, batch: pa.RecordBatch, *, kind: bytes = b"
         return b""
     if not encoder.columns:
         return (kind + b"\0\0\0\x06\0\0") * count
+    is_few = count * len(encoder.columns) <= _FEW_VALUES and batch.get_total_buffer_size() <= limits.ENCODE_INLINE_BYTES
+    if is_few and kind == b"D":
+        by_row = encoder.for_object_texts
+        values = [from_arrow(array, column.type) for array, column in zip(batch.columns, by_row.columns, strict=False)]
+        return by_row.encode(zip(*values, strict=True))
     packed = _pack_rows(encoder, batch, kind)
-    if packed is not None:
-        return packed
-    width = len(encoder.columns)
-    lengths = np.empty((width, count), dtype=np.int32)
-    data: list[pa.Array] = []
+    return _gather_rows(encoder, batch, kind) if packed is None else packed
+
+
+def inline_rows(encoder: RowEncoder) -> int:
+    """Return how many rows of the result may be encoded at a time on the event loop."""
+    styles = encoder.styles
+    is_styled = styles is not None and (styles.date != "ISO" or styles.encoding is not None)
+    by_value = sum(is_styled or not _has_array_form(column.type) for column in encoder.columns)
+    return max(1, limits.ENCODE_INLINE_VALUES // max(1, len(encoder.columns) + by_value * limits.ENCODE_BY_VALUE_COST))
+
+
+def _has_array_form(data_type: DataType) -> bool:
+    codec = definition_of(data_type).codec
+    return codec is not None and (codec.is_verbatim or codec.format_array is not None)
+
+
+def _gather_rows(encoder: RowEncoder, batch: pa.RecordBatch, kind: bytes) -> memoryview:
+    """Encode the columns, and interleave their values and lengths into messages."""
+    count, width, arrays = batch.num_rows, len(encoder.columns), batch.columns
+    groups: dict[tuple[DataType, pa.DataType, int], list[int]] = {}
     for position, column in enumerate(encoder.columns):
-        array = wire_column(
-            batch.column(position), column.type, is_binary=bool(encoder.formats[position]), styles=encoder.styles
-        )
-        if encoder.styles is not None and encoder.styles.is_dump and not encoder.formats[position]:
-            for text, sequence in DUMP_ESCAPES:
-                array = pc.replace_substring(array, text, sequence)
-        if encoder.styles is not None and (encoding := encoder.styles.encoding) is not None:
-            array = convert_column(array, column.type, encoding, is_binary=bool(encoder.formats[position]))
-        sizes = pc.fill_null(pc.binary_length(array), -1)
-        lengths[position] = sizes.to_numpy(zero_copy_only=False)
-        data.append(array)
-    header = np.empty(count, dtype=[("kind", "S1"), ("length", ">i4"), ("columns", ">u2"), ("first", ">i4")])
-    header["kind"] = kind
-    header["length"] = np.maximum(lengths, 0).sum(axis=0) + (6 + 4 * width)
-    header["columns"] = width
-    header["first"] = lengths[0]
-    parts: list[Any] = [fixed_array(header.tobytes(), count, 11), data[0]]
-    for position in range(1, width):
-        parts.append(fixed_array(lengths[position].astype(">i4").tobytes(), count, 4))
-        parts.append(data[position])
-    return concat_rows(parts)
+        groups.setdefault((column.type, arrays[position].type, encoder.formats[position]), []).append(position)
+    encoded = [
+        _encode_column(encoder, pa.concat_arrays([arrays[position] for position in group]), data_type, bool(code))
+        for (data_type, _, code), group in groups.items()
+    ]
+    lengths = np.concatenate(list(map(_wire_lengths, encoded)))
+    headers = np.empty(count, _HEADER)
+    headers["kind"], headers["columns"] = kind, width
+    headers["length"] = np.maximum(lengths, 0).reshape(width, count).sum(axis=0) + (6 + 4 * width)
+    prefixes = fixed_array(lengths.astype(">i4").tobytes(), len(lengths), 4)
+    pieces = pa.concat_arrays([*encoded, prefixes, fixed_array(headers.tobytes(), count, _HEADER.itemsize)])
+    del encoded  # Long values are held only twice.
+    firsts = [2 * len(lengths)] * (1 + 2 * width)
+    for place, position in enumerate(position for group in groups.values() for position in group):
+        firsts[1 + 2 * position : 3 + 2 * position] = len(lengths) + place * count, place * count
+    order = np.add.outer(np.arange(count, dtype=np.int32), np.array(firsts, np.int32))
+    return _view_data(take_strings(pieces, order.ravel()))
+
+
+def _wire_lengths(values: pa.Array) -> np.ndarray:
+    """Return the length of each value of a binary array, and -1 for NULL."""
+    offsets = string_offsets(values)
+    lengths: np.ndarray = offsets[1:] - offsets[:-1]
+    if values.null_count:
+        lengths[values.is_null().to_numpy(zero_copy_only=False)] = -1
+    return lengths
+
+
+def _encode_column(encoder: RowEncoder, array: pa.Array, data_type: DataType, is_binary: bool) -> pa.Array:
+    """Encode values like :func:`wire_column`, and in the client's encoding."""
+    styles = encoder.styles
+    array = wire_column(array, data_type, is_binary=is_binary, styles=styles)
+    if styles is not None and styles.is_dump and not is_binary:
+        for text, sequence in DUMP_ESCAPES:
+            array = pc.replace_substring(array, text, sequence)
+    if styles is not None and styles.encoding is not None:
+        array = convert_column(array, data_type, styles.encoding, is_binary=is_binary)
+    return array
 
 
 def concat_rows(parts: Sequence[Any]) -> memoryview:
@@ -76,10 +119,13 @@ def concat_rows(parts: Sequence[Any]) -> memoryview:
     joined = pc.binary_join_element_wise(
         *parts, pa.scalar(b"", pa.binary()), null_handling="replace", null_replacement=b""
     )
-    count = len(joined)
-    _validity, offset_buffer, values = joined.buffers()
-    offsets: Any = np.frombuffer(offset_buffer, dtype=np.int32)
-    return memoryview(values)[int(offsets[joined.offset]) : int(offsets[joined.offset + count])]
+    return _view_data(joined)
+
+
+def _view_data(pieces: pa.Array) -> memoryview:
+    """Return the bytes of all values of a non-empty binary array."""
+    offsets = string_offsets(pieces)
+    return memoryview(pieces.buffers()[2])[int(offsets[0]) : int(offsets[-1])]
 
 
 def _pack_rows(encoder: RowEncoder, batch: pa.RecordBatch, kind: bytes) -> bytes | None:
@@ -114,7 +160,7 @@ def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool, styles
     """Encode a column as an Arrow binary array of its wire bytes. NULLs stay NULL."""
     definition = definition_of(data_type)
     if definition.codec is not None and definition.codec.is_verbatim:
-        return array.cast(pa.string()).cast(pa.binary())
+        return array.cast(pa.binary())
     if is_binary:
         if (form := definition.number) is not None:
             fixed = form.encode(array).astype(form.dtype)
@@ -124,13 +170,13 @@ def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool, styles
     if styles is None or styles.writer(data_type) is None:
         text = _text_column(array, data_type)
     elif data_type.kind in FLOAT_KINDS:
-        text = postgres_float_texts(array)
+        text = float_texts(array, is_postgres=True)
     else:
         is_iso = styles.date == "ISO" and data_type.is_timestamp
         text = timestamp_texts(array, data_type, styles.zone, is_trimmed=styles.is_postgres) if is_iso else None
     if text is None:
         return _encode_each_value(array, data_type, text_encoder(data_type, styles))
-    return text.cast(pa.binary())
+    return text.view(pa.binary()) if text.type == pa.string() else text.cast(pa.binary())
 
 
 def _encode_each_value(array: pa.Array, data_type: DataType, encode: Callable[[Any], bytes]) -> pa.Array:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
 from typing import Any
 
 from cratepy.model.catalog.dump_escapes import escape_for_dump
@@ -17,6 +18,9 @@ from cratepy.protocols.postgres.encoder import column_formats
 from cratepy.protocols.postgres.styles import Styles
 from cratepy.protocols.postgres.text import text_encoder
 from cratepy.protocols.postgres.transcoding import value_converter
+from cratepy.types.arrow import JSON_KINDS
+from cratepy.types.data_types import TEXT, DataType
+from cratepy.types.registry import codec_of
 from cratepy.types.wire_formats import NULL_LENGTH, pack_int4
 
 _HEAD = struct.Struct(">ciH").pack
@@ -36,6 +40,11 @@ def _make_encoder(column: OutputColumn, styles: Styles | None, *, is_binary: boo
     return encode if convert is None else lambda value: convert(encode(value))
 
 
+def _is_json_text(data_type: DataType) -> bool:
+    """Return True if both formats of the type's values are the JSON text that a batch holds."""
+    return data_type.kind in JSON_KINDS and codec_of(data_type).is_verbatim
+
+
 class RowEncoder:
     """Encodes the rows of one result. ``formats`` are the result format codes of the Bind."""
 
@@ -49,6 +58,12 @@ class RowEncoder:
             _make_encoder(column, styles, is_binary=bool(code))
             for column, code in zip(columns, self.formats, strict=True)
         ]
+
+    @cached_property
+    def for_object_texts(self) -> RowEncoder:
+        """An encoder that takes objects as strings of JSON, which is how a batch holds them, and sends the same."""
+        columns = [OutputColumn(one.id, one.name, TEXT) if _is_json_text(one.type) else one for one in self.columns]
+        return self if tuple(columns) == self.columns else RowEncoder(columns, self.formats, self.styles)
 
     def encode(self, rows: Iterable[Sequence[Any]]) -> bytes:
         """Encode rows as consecutive DataRow messages."""

@@ -20,6 +20,7 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.arrow_results import convert_column, result_field
 from cratepy.protocols.postgres.copy_output import LineOutput
+from cratepy.server.net.slices import inline_rows_by_value
 from cratepy.types.time_zones import TimeZone
 
 JSON: Final = "application/json"
@@ -61,6 +62,8 @@ class ResultEncoder(Protocol):
     """Encodes one result. The body is the head, the batches in order, and then either the tail or the failure."""
 
     content_type: str
+    #: How many rows may be encoded at a time on the event loop.
+    inline_rows: int
 
     def encode_head(self) -> bytes: ...
 
@@ -78,6 +81,7 @@ class JsonEncoder:
 
     def __init__(self, head: bytes, rows: replies.JsonRows) -> None:
         self._head, self._rows, self._separator = head, rows, b""
+        self.inline_rows = rows.inline_rows()
 
     def encode_head(self) -> bytes:
         return self._head
@@ -106,6 +110,7 @@ class ArrowEncoder:
     def __init__(self, columns: Sequence[OutputColumn]) -> None:
         self._types = [column.type for column in columns]
         self._schema = pa.schema(list(map(result_field, _make_names_unique(columns), self._types)))
+        self.inline_rows = inline_rows_by_value(len(columns))
 
     def encode_head(self) -> bytes:
         return b"".join((self._schema.serialize(), _MARKER))
@@ -138,6 +143,7 @@ class JsonLinesEncoder:
 
     def __init__(self, columns: Sequence[OutputColumn], rows: replies.JsonRows) -> None:
         self._names, self._rows = _make_names_unique(columns), rows
+        self.inline_rows = inline_rows_by_value(len(columns))
 
     def encode_head(self) -> bytes:
         return b""
@@ -160,6 +166,7 @@ class CsvEncoder:
 
     def __init__(self, columns: Sequence[OutputColumn], zone: TimeZone | None) -> None:
         self._width, self._output = len(columns), LineOutput(_CSV_FORMAT, columns, zone)
+        self.inline_rows = inline_rows_by_value(len(columns))
 
     def encode_head(self) -> bytes:
         return self._output.file_header()

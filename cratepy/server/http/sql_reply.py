@@ -31,7 +31,7 @@ from cratepy.server.http.arguments import (
     get_target_types,
 )
 from cratepy.server.http.result_formats import ArrowEncoder, CsvEncoder, JsonEncoder, JsonLinesEncoder, ResultEncoder
-from cratepy.server.net.slices import rows_per_slice
+from cratepy.server.net.slices import is_quick, rows_per_slice
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.session.session import BULK_PLANS, Session, SessionServices
 from cratepy.types.time_zones import UTC
@@ -235,7 +235,7 @@ def _collect_warnings(result: Result) -> tuple[str, ...]:
 
 async def _encode(encoder: ResultEncoder, batch: pa.RecordBatch) -> bytes:
     """Encode a batch, on a worker thread if it is large."""
-    if batch.num_rows <= limits.ENCODE_INLINE_ROWS and batch.nbytes <= limits.RESULT_CHUNK_BYTES:
+    if is_quick(batch, encoder.inline_rows):
         return encoder.encode_batch(batch)
     return await trio.to_thread.run_sync(encoder.encode_batch, batch)
 

@@ -25,3 +25,13 @@ def rows_per_slice(batch: pa.RecordBatch, size_bytes: int, *, rows_max: int = li
             f"a row of the result has {row_bytes} bytes, more than the limit of {row_bytes_max()} bytes"
         )
     return max(1, min(rows_max, min(size_bytes, row_bytes_max() // limits.RESULT_COPIES) // row_bytes))
+
+
+def is_quick(batch: pa.RecordBatch, inline_rows: int) -> bool:
+    """Return True if a batch may be encoded on the event loop, by an encoder that allows ``inline_rows`` rows."""
+    return batch.num_rows <= inline_rows and batch_bytes(batch) <= limits.ENCODE_INLINE_BYTES
+
+
+def inline_rows_by_value(width: int) -> int:
+    """Return how many rows of ``width`` columns may be encoded on the event loop if Python formats every value."""
+    return max(1, limits.ENCODE_INLINE_VALUES // (limits.ENCODE_BY_VALUE_COST * max(1, width)))

@@ -22,6 +22,7 @@ from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.copy_input import Row, copy_input
 from cratepy.protocols.postgres.copy_output import BinaryOutput, LineOutput, copy_output
 from cratepy.protocols.postgres.messages import CopyMessage, Flush, FrontendMessage, Sync, UnreadableText
+from cratepy.server.net.slices import inline_rows_by_value, is_quick
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
 from cratepy.server.session.session import Session
@@ -55,7 +56,7 @@ async def _send_rows(result: Result, output: BinaryOutput | LineOutput, client: 
     while (batch := await result.receive()) is not None:
         for start in range(0, batch.num_rows, limits.ENCODE_SLICE_ROWS):
             part = batch.slice(start, limits.ENCODE_SLICE_ROWS)
-            is_small = part.num_rows <= limits.ENCODE_INLINE_ROWS
+            is_small = is_quick(part, inline_rows_by_value(part.num_columns))
             client.write(output.batch(part) if is_small else await trio.to_thread.run_sync(output.batch, part))
             count += part.num_rows
             if client.pending_bytes >= limits.RESULT_CHUNK_BYTES:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 import pyarrow as pa
 import trio
@@ -18,23 +18,16 @@ from cratepy.errors import CrateError
 from cratepy.execution.results import Result
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.plan.plans import CompiledStatement
-from cratepy.protocols.postgres.batches import encode_batch
+from cratepy.protocols.postgres.batches import encode_batch, inline_rows
 from cratepy.protocols.postgres.encoder import notice_response
 from cratepy.protocols.postgres.rows import RowEncoder
-from cratepy.server.net.slices import rows_per_slice
+from cratepy.server.net.slices import is_quick, rows_per_slice
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import Portal
 from cratepy.server.session.session import Session
 from cratepy.server.session.session_settings import SessionSettings
-from cratepy.types.arrow import JSON_KINDS, from_arrow
-from cratepy.types.data_types import TypeKind
 
 _ROWS_PER_CHUNK = 512
-#: Up to this many rows, a Python loop is faster than the dozens of Arrow kernels that encode a batch (10 rows: 0.1 ms
-#: against 1.4 ms).
-_FEW_ROWS: Final = 64
-#: The kinds whose values a batch already holds as the text that is sent.
-_PREFORMATTED_KINDS: Final = JSON_KINDS | {TypeKind.ARRAY}
 
 
 async def send_all(client: ClientSocket, result: Result, encoder: RowEncoder) -> int:
@@ -58,17 +51,7 @@ async def send_all(client: ClientSocket, result: Result, encoder: RowEncoder) ->
 
 async def _send_batch(client: ClientSocket, batch: pa.RecordBatch, encoder: RowEncoder) -> None:
     """Write a batch as DataRow messages, encoding a large one in slices on a worker thread."""
-    is_small = batch.nbytes <= limits.RESULT_CHUNK_BYTES
-    if (
-        is_small
-        and batch.num_rows <= _FEW_ROWS
-        and not any(c.type.kind in _PREFORMATTED_KINDS for c in encoder.columns)
-    ):
-        values = [from_arrow(batch.column(i), column.type) for i, column in enumerate(encoder.columns)]
-        client.write(encoder.encode(zip(*values, strict=True) if values else [()] * batch.num_rows))
-        await _flush_if_full(client)
-        return
-    if is_small and batch.num_rows <= limits.ENCODE_INLINE_ROWS:
+    if is_quick(batch, inline_rows(encoder)):
         client.write(encode_batch(encoder, batch))
         await _flush_if_full(client)
         return

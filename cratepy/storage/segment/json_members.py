@@ -17,6 +17,7 @@ import pyarrow as pa
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, view_numbers
+from cratepy.types.string_arrays import cut_strings, view_strings
 
 Path = tuple[str, ...]
 
@@ -282,19 +283,6 @@ def string_buffers(texts: pa.Array) -> tuple[bytes, np.ndarray]:
         return string_buffers(texts.fill_null(_EMPTY))
     first, last = int(edges[0]), int(edges[-1])
     return b"" if first == last else data.slice(first, last - first).to_pybytes(), edges - first
-
-
-def view_strings(data: bytes | pa.Buffer, offsets: np.ndarray) -> pa.Array:
-    """Return the strings between consecutive offsets, without copying them."""
-    buffers = [None, pa.py_buffer(np.ascontiguousarray(offsets, np.int32)), pa.py_buffer(data)]
-    return pa.Array.from_buffers(pa.string(), len(offsets) - 1, buffers)
-
-
-def cut_strings(data: bytes, starts: np.ndarray, ends: np.ndarray) -> pa.Array:
-    """Return the strings in the ascending ranges of ``data``, which must not overlap."""
-    offsets: np.ndarray = np.zeros(2 * len(starts) + 1, np.int32)
-    offsets[1::2], offsets[2::2] = starts, ends
-    return view_strings(data, offsets).take(from_numpy(np.arange(1, len(offsets), 2, dtype=np.int32), pa.int32()))
 
 
 def scatter(values: pa.Array, rows: np.ndarray, count: int) -> pa.Array:

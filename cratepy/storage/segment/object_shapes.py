@@ -28,7 +28,6 @@ from cratepy.storage.segment.json_members import (
     NULL,
     Members,
     Path,
-    cut_strings,
     find_members,
     format_json,
     scatter,
@@ -51,6 +50,7 @@ from cratepy.types.data_types import (
     array_of,
 )
 from cratepy.types.fixed_width import from_numpy, view_numbers
+from cratepy.types.string_arrays import cut_strings
 
 #: The column of an object column's shapes has that column's name with this ending.
 SHAPES_SUFFIX: Final = ".shape"

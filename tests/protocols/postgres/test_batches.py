@@ -10,6 +10,7 @@ import pytest
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.postgres.batches import encode_batch
 from cratepy.protocols.postgres.rows import RowEncoder
+from cratepy.protocols.postgres.styles import Styles
 from cratepy.types.arrow import arrow_schema, to_arrow
 from cratepy.types.data_types import (
     BIGINT,
@@ -34,7 +35,9 @@ from cratepy.types.data_types import (
     DataType,
     array_of,
     numeric,
+    with_micros,
 )
+from cratepy.types.time_zones import find_zone
 
 COLUMNS: list[tuple[DataType, list[Any]]] = [
     (INTEGER, [1, None, -5]),
@@ -81,11 +84,23 @@ def test_a_batch_encodes_as_its_rows(code: int) -> None:
     assert bytes(encode_batch(encoder, batch)) == encoder.encode(ROWS)
     assert bytes(encode_batch(encoder, batch.slice(1, 1))) == encoder.encode(ROWS[1:2])
     assert bytes(encode_batch(encoder, batch.slice(0, 0))) == b""
+    many = batch_of(OUTPUT, [values * 5 for _, values in COLUMNS]).slice(1)
+    assert bytes(encode_batch(encoder, many)) == encoder.encode((ROWS * 5)[1:])
+
+
+@pytest.mark.parametrize("is_postgres", [False, True])
+@pytest.mark.parametrize("zone", [None, "America/New_York", "Asia/Kolkata"])
+def test_a_batch_encodes_as_its_rows_in_the_styles_of_a_session(is_postgres: bool, zone: str | None) -> None:
+    columns = (*OUTPUT, OutputColumn(98, "ms", TIMESTAMPTZ), OutputColumn(99, "us", with_micros(TIMESTAMPTZ)))
+    millis = [None if n % 7 == 0 else 1_700_000_000_000 + n * 1_234_567_890 for n in range(30)]
+    values = [*(values * 10 for _, values in COLUMNS), millis, [n and n * 1000 + n % 300 for n in millis]]
+    encoder = RowEncoder(columns, (), Styles(zone=zone and find_zone(zone), is_postgres=is_postgres))
+    assert bytes(encode_batch(encoder, batch_of(columns, values))) == encoder.encode(zip(*values, strict=True))
 
 
 def test_packed_fixed_width_columns_match_row_encoding() -> None:
     columns = tuple(OutputColumn(i, "x", t) for i, t in enumerate((INTEGER, DOUBLE, BOOLEAN, TIMESTAMPTZ, DATE)))
-    rows = [(1, 1.5, True, 1577836800123, 86400000), (-1, 2e300, False, -1, -86400000)]
+    rows = [(1, 1.5, True, 1577836800123, 86400000), (-1, 2e300, False, -1, -86400000)] * 20
     encoder = RowEncoder(columns, (1,))
     assert encode_batch(encoder, batch_of(columns, [list(c) for c in zip(*rows, strict=True)])) == encoder.encode(rows)
 
