@@ -178,6 +178,33 @@ def test_objects_are_stored_and_refused_as_on_the_general_path(node: Node, seed:
         twins.ask("DROP TABLE t")
 
 
+@pytest.mark.parametrize("cast", ["::text::object", "::text", "::varchar::json", "::jsonb", "::text::jsonb::object"])
+def test_objects_that_are_cast_from_text_are_stored_as_on_the_general_path(node: Node, cast: str) -> None:
+    chance = random.Random(cast)
+    shape = _make_shape(chance)
+    odd_texts = [
+        None,
+        "null",
+        "",
+        " {}",
+        "{",
+        "[]",
+        "{}{}",
+        '{"k0": 1, "k0": null}',
+        '{"f": 0.12345678901234567890123}',
+    ]
+    with contextlib.ExitStack() as stack:
+        twins, ids = _Twins(node, stack, f"texts{chance.randrange(10**9)}"), itertools.count()
+        twins.ask(f"CREATE TABLE t (id INTEGER, o {_format_type(chance, shape)}) CLUSTERED INTO 1 SHARDS")
+        for odd in [*odd_texts, "{}", "{}"]:
+            texts = [odd, *(json.dumps(_make_value(chance, shape, 0.01)) for _ in range(3))]
+            twins.execute_many(f"INSERT INTO t VALUES (%s, %s{cast})", [[next(ids), text] for text in texts[::-1]])
+            twins.ask(f"INSERT INTO t VALUES (?, ?{cast})", bulk_args=[[next(ids), text] for text in texts])
+        twins.ask("REFRESH TABLE t")
+        assert twins.ask("SELECT id, o::TEXT FROM t ORDER BY id")["rows"]
+        twins.ask("DROP TABLE t")
+
+
 def test_keys_of_each_declared_type_are_stored_as_on_the_general_path(node: Node) -> None:
     shape = {f"k{number}": name for number, name in enumerate(FITTING)}
     with contextlib.ExitStack() as stack:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 from msgspec.structs import replace
@@ -37,7 +38,9 @@ from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import subexpressions
 from cratepy.records import dataclass
+from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow
+from cratepy.types.canonical_strings import parse_jsonb
 from cratepy.types.casts import has_time_form
 from cratepy.types.data_types import FLOAT_KINDS, INTEGER_KINDS, TIMESTAMP_KINDS, UNDEFINED, DataType, TypeKind
 
@@ -72,11 +75,13 @@ def bulk_columns(
     def read(name: str, expression: Expression) -> TargetValues:
         if name in raw:
             return bulk.raw_column(expression)
-        if name in known and (parameter := known[name].parameter_of(expression)) is not None:
-            texts = given[parameter.index]
-            if isinstance(texts, ObjectTexts) and width == 1 and known[name].column.type.kind == TypeKind.OBJECT:
-                if (encoded := objects.encode(texts, known[name])) is not None:
-                    return encoded
+        if name not in known:
+            return bulk.column(expression, layout.column(name).type)
+        is_single_object = width == 1 and known[name].column.type.kind == TypeKind.OBJECT
+        texts = _find_object_texts(expression, given, known[name]) if is_single_object else None
+        if texts is not None and (encoded := objects.encode(texts, known[name])) is not None:
+            return encoded
+        if (parameter := known[name].parameter_of(expression)) is not None:
             return bulk.object_column(expression, parameter, known[name])
         return bulk.column(expression, layout.column(name).type)
 
@@ -101,6 +106,29 @@ def bulk_columns(
         else:
             columns.append(pa.concat_arrays(pieces).take(order))
     return columns, errors
+
+
+def _find_object_texts(
+    expression: Expression, given: Sequence[ParameterColumn], known: KnownObjects
+) -> ObjectTexts | None:
+    """Return the JSON texts of the objects that an expression takes from a parameter, or None if it does more."""
+    if (parameter := known.parameter_of(expression)) is not None:
+        objects = given[parameter.index]
+        return objects if isinstance(objects, ObjectTexts) else None
+    if (found := known.text_parameter_of(expression)) is None:
+        return None
+    parameter, becomes_jsonb = found
+    try:
+        strings = pa.array(given[parameter.index], pa.string())
+        if becomes_jsonb:
+            coded = strings.dictionary_encode()
+            strings = pa.array(map(parse_jsonb, coded.dictionary.to_pylist()), pa.string()).take(coded.indices)
+    except (pa.ArrowException, ValueError, RecursionError, CrateError):
+        return None
+    if pc.starts_with(strings, "{").false_count:  # The cast refuses the text "null", for example.
+        return None
+    texts = strings.view(pa.binary()).fill_null(pa.scalar(b"null", pa.binary())).to_pylist()
+    return ObjectTexts(texts, lambda some: list(map(msgspec.json.decode, some)), rounds_fractions=True)
 
 
 def bulk_values(

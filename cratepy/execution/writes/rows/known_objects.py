@@ -26,7 +26,7 @@ from cratepy.model.catalog.inferred_types import declared_type, types_by_keys
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.model.plan.expressions import Cast, Expression, Parameter
 from cratepy.types.casts import to_json_value
-from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.data_types import JSON, JSONB, TEXT, VARCHAR, DataType, TypeKind, innermost
 from cratepy.types.input_casts import convert_raw
 from cratepy.types.parsing import parse_iso_timestamp
 from cratepy.types.values import INTEGER_RANGES, float32
@@ -40,6 +40,7 @@ _FINITE_FLOAT: Final[Any] = (
 )
 #: A float, or an integer that a float holds exactly.
 _EXACT_FLOAT: Final[Any] = Annotated[float, msgspec.Meta(gt=-EXACT_INTEGER_MAX, lt=EXACT_INTEGER_MAX)]
+_JSON_TEXT_TYPES: Final = (TEXT, VARCHAR, JSON, JSONB)
 _encode_lines: Final = msgspec.json.Encoder().encode_lines
 #: Smaller floats cannot overflow a real.
 _REAL_MAX: Final = 1e38
@@ -90,10 +91,26 @@ class KnownObjects:
         Otherwise return None.
         """
         if type(expression) is Cast and not expression.is_try:
-            types = expression.type, expression.argument.type
-            if all(one == self._declared or (holds_objects(one) and not innermost(one).fields) for one in types):
+            if self._converts_declared_keys(expression.type) and self._converts_declared_keys(expression.argument.type):
                 expression = expression.argument
         return expression if type(expression) is Parameter else None
+
+    def text_parameter_of(self, expression: Expression) -> tuple[Parameter, bool] | None:
+        """Return the parameter if the expression only parses its JSON text, as ``$1::text::object`` does.
+
+        The second value is True if the text is cast to jsonb on the way, which reorders its keys.
+        """
+        while type(expression) is Cast and not expression.is_try and self._converts_declared_keys(expression.type):
+            expression = expression.argument
+        becomes_jsonb = False
+        while type(expression) is Cast and not expression.is_try and expression.type in _JSON_TEXT_TYPES:
+            becomes_jsonb, expression = becomes_jsonb or expression.type == JSONB, expression.argument
+        is_text = expression.type in _JSON_TEXT_TYPES
+        return (expression, becomes_jsonb) if is_text and type(expression) is Parameter else None
+
+    def _converts_declared_keys(self, target: DataType) -> bool:
+        """Return True if a cast of an object to this type converts no keys, or those that the column declares."""
+        return target == self._declared or (holds_objects(target) and not innermost(target).fields)
 
     def convert_all(self, values: Sequence[Any]) -> tuple[list[Any], list[int]]:
         """Convert the values that fit. Return all values, and the indexes of those that need the general path."""
