@@ -48,6 +48,7 @@ class Capability(IntEnum):
     EXPIRY_BOUNDARIES = 8  # Keeps the boundaries between expired and live rows, and obeys the seals of tables.
     SNAPSHOT_POLICIES = 8  # Knows snapshot policies, and keeps the outcomes of backups and of retention.
     SEGMENT_FORMAT_3 = 9  # Reads sorted and compressed segments, and knows the sort keys of tables.
+    NODE_WRITES = 10  # Answers ``shard/write_batches``.
 
 
 #: The protocol level of this node.
