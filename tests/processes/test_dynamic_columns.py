@@ -291,3 +291,14 @@ def test_subscripts_of_doc_read_the_columns_of_the_row(objects: Node) -> None:
     assert rows(
         objects, "SELECT _doc['t'], _doc['d']['x']['y'], _doc, _raw FROM objs WHERE _doc['d']['x']['y'] = 7"
     ) == [["doc", 7, {"id": 70, "t": "doc", "d": {"x": {"y": 7}}}, '{"id":70,"d":{"x":{"y":7}},"t":"doc"}']]
+
+
+def test_the_definition_of_a_table_with_keys_that_have_no_type_yet_can_be_run(objects: Node) -> None:
+    objects.sql("CREATE TABLE untyped_keys (o OBJECT)")
+    objects.sql("INSERT INTO untyped_keys VALUES ({a = NULL, b = [], c = {d = [NULL]}, e = 1})")
+    [[definition]] = rows(objects, "SHOW CREATE TABLE untyped_keys")
+    objects.sql(definition.replace("untyped_keys", "untyped_copy"))
+    objects.sql("REFRESH TABLE untyped_keys")
+    objects.sql("INSERT INTO untyped_copy SELECT * FROM untyped_keys")
+    objects.sql("REFRESH TABLE untyped_copy")
+    assert rows(objects, "SELECT o FROM untyped_copy") == [[{"a": None, "b": [], "c": {"d": [None]}, "e": 1}]]

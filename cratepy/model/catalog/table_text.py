@@ -13,7 +13,7 @@ from cratepy.model.catalog.sort_keys import SORT_KEY, show_sort_key
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.catalog.subcolumns import split_path
-from cratepy.types.data_types import DataType, Field, TypeKind
+from cratepy.types.data_types import DataType, Field, TypeKind, is_undetermined
 
 
 def _quoted_key(table: TableDefinition, name: str) -> str:
@@ -170,12 +170,14 @@ def type_text(
         return f"ARRAY({type_text(kind.element, depth, path, part_indexes, rules)})"
     if kind.kind == TypeKind.OBJECT:
         text = f"OBJECT({(kind.policy or 'dynamic').upper()})"
-        if not kind.fields:
+        # SQL has no name for the type of a key that has only been NULL or empty. Its first value adds it again.
+        fields = [field for field in kind.fields if not is_undetermined(field.type)]
+        if not fields:
             return text
         pad = "   " * (depth + 1)
         parts = ",\n".join(
             f"{pad}{quoted_name(field.name)} {_subcolumn_text(field, depth + 1, path, part_indexes, rules)}"
-            for field in kind.fields
+            for field in fields
         )
         return f"{text} AS (\n{parts}\n{'   ' * depth})"
     if kind.kind == TypeKind.NUMERIC and kind.precision is not None:

@@ -9,8 +9,6 @@ import re
 from typing import Final
 from urllib.parse import parse_qsl
 
-from msgspec.structs import replace
-
 from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.execution.multi_step import collect_rows
@@ -26,7 +24,7 @@ from cratepy.protocols.http.statements import has_query_flag
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.types.data_types import DataType, Field, TypeKind, array_of, is_undetermined
+from cratepy.types.data_types import DataType, TypeKind, is_undetermined
 
 UPLOAD_PATH: Final = "/_upload/"
 _EXTENSIONS: Final = re.compile(
@@ -120,19 +118,7 @@ async def _match_columns(
 
 def _type_sql(kind: DataType) -> str:
     """Return the type as SQL text for a column definition, without the object keys that have no type."""
-    return type_text(_drop_untyped_keys(kind), 0, "", {}, {})
-
-
-def _drop_untyped_keys(kind: DataType) -> DataType:
-    """Return the type without the object keys that have only been NULL or empty so far, because SQL has no name for
-    their type.
-    """
-    if kind.element is not None:
-        return array_of(_drop_untyped_keys(kind.element))
-    fields = tuple(
-        Field(one.name, _drop_untyped_keys(one.type)) for one in kind.fields if not is_undetermined(one.type)
-    )
-    return replace(kind, fields=fields)
+    return type_text(kind, 0, "", {}, {})
 
 
 def _build_read_query(
