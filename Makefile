@@ -14,7 +14,7 @@ PYTEST := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: nightly coverage client-tools docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test test-long test-quick chaos stress check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: nightly coverage client-tools docs costs privileges packages console reference clients drivers corpus fuzz netns crash-sim crash-kill bit-flips sim help demo demo-check test test-portable test-long test-quick chaos stress check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -42,6 +42,9 @@ demo-check: $(COMPILED)  ## the same, every answer compared with DuckDB's; print
 
 test: $(COMPILED)  ## the gate for every change, in three processes because many tests wait (WORKERS=0: in one)
 	@$(PYTEST) -n $(or $(WORKERS),3) $(ARGS)
+
+test-portable: $(COMPILED)  ## the tests with real processes, whose nodes use the forms of system calls that macOS needs
+	@CRATEPY_PORTABLE=1 $(PYTEST) -n $(or $(WORKERS),3) $(or $(ARGS),tests/processes)
 
 # exec lets the runner receive the signal that ends make, so that it stops its parts.
 nightly: $(COMPILED)  ## every long suite with fresh seeds, for up to five hours; resumes (PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)

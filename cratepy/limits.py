@@ -671,6 +671,10 @@ LOAD_AFTER_QUIET_S: Final = 1.0
 LOAD_AFTER_TABLE_MAX_S: Final = 15.0
 #: Readable client sockets that are served before the event loop handles other work.
 CLIENT_EVENTS_PER_TURN: Final = 16
+#: Without epoll, a client whose next request is still unread is checked this often for having disconnected.
+CLIENT_HANGUP_CHECK_S: Final = 0.2
+#: The limits on open files that are tried if the hard limit is refused, as macOS refuses an unlimited one.
+DESCRIPTOR_LIMITS_TRIED: Final = (61_440, 24_576, 10_240)
 #: The interpreter's thread switch interval: how long the event loop waits for the GIL during a refresh or a large
 #: write. Python's default is ten times as long. Below this value the switching itself becomes expensive.
 THREAD_SWITCH_S: Final = 0.0005

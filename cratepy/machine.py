@@ -18,24 +18,20 @@ admin-guide/cgroup-v1/memory, "Hierarchy support").
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import math
 import os
 import re
 import resource
 import socket
-import struct
 import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from cratepy import limits
+from cratepy import limits, portability
 
 _ROOT: Final = Path("/")
-#: The ioctl that returns the address of an interface (netdevice(7)).
-_SIOCGIFADDR: Final = 0x8915
 #: A line of /proc/self/cgroup (cgroups(7)); version 2 names no controllers.
 _GROUP: Final = re.compile(r"\d+:(?P<controllers>[^:]*):(?P<path>/.*)")
 #: A line of /proc/self/mountinfo (proc_pid_mountinfo(5)) for a tree of groups.
@@ -60,7 +56,7 @@ def compute_threads() -> int:
 
 def processors(root: Path = _ROOT) -> int:
     """Return the number of usable processors, limited by CPU affinity and the cgroup quota, and at least 1."""
-    allowed = len(os.sched_getaffinity(0))
+    allowed = portability.allowed_processors()
     return max(1, math.ceil(min(allowed, _smallest_limit(root, "cpu", _cpu_quota))))
 
 
@@ -81,8 +77,7 @@ def private_memory_bytes() -> int:
     """Return the resident memory of this process without mapped files, which the kernel can drop; 0 if
     it is unknown.
     """
-    pages = " ".join(_read_lines(Path("/proc/self/statm"))).split()
-    return (int(pages[1]) - int(pages[2])) * os.sysconf("SC_PAGE_SIZE") if pages else 0
+    return portability.private_memory_bytes()
 
 
 def find_external_address() -> str:
@@ -90,31 +85,28 @@ def find_external_address() -> str:
 
     Prefer the interface of the default route, then any other interface, and fall back to the loopback address.
     """
-    names = [name for _, name in socket.if_nameindex()]
-    with contextlib.suppress(OSError, IndexError):
-        routes = [line.split() for line in Path("/proc/net/route").read_text().splitlines()[1:]]
-        names = [route[0] for route in routes if route[1] == "00000000"] + names
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        for name in names:
-            request = struct.pack("256s", name.encode()[:15])
-            try:
-                found = socket.inet_ntoa(fcntl.ioctl(probe, _SIOCGIFADDR, request)[20:24])
-            except OSError:
-                continue  # The interface has no IPv4 address.
-            if not found.startswith("127."):
-                return found
+    import psutil
+
+    interfaces = psutil.net_if_addrs()
+    for name in (*portability.default_route_interfaces(), *interfaces):
+        for one in interfaces.get(name, ()):
+            if one.family == socket.AF_INET and not one.address.startswith("127."):
+                return str(one.address)
     return "127.0.0.1"
 
 
 def raise_descriptor_limit() -> int:
-    """Raise the soft limit on open files to the hard limit, and return that limit.
+    """Raise the soft limit on open files as far as the system allows, and return it.
 
     The usual soft limit of 1,024 protects programs that call ``select``, which nothing here does.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    return hard
+    for wanted in (hard, *limits.DESCRIPTOR_LIMITS_TRIED):
+        if soft != hard and (wanted == hard or wanted > soft):
+            with contextlib.suppress(ValueError, OSError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+                break
+    return descriptors_max()
 
 
 def is_reserved_descriptor(descriptor: int) -> bool:

@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from cratepy import limits
+from cratepy import limits, portability
 from harness.fork_server import ForkServers
 from harness.processes import Node
 from tests import effort
@@ -95,6 +95,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         number, count = share
         _select(config, items, lambda item: _hash_for_share(item) % count == number - 1)
     _mark_and_order(items)
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if not portability.IS_LINUX and item.get_closest_marker("linux"):
+        pytest.skip("needs the calls that only Linux has")
 
 
 def _select(config: pytest.Config, items: list[pytest.Item], is_kept: Callable[[pytest.Item], bool]) -> None:

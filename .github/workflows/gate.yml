@@ -36,3 +36,19 @@ jobs:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
       - run: make --keep-going check docs
+
+  macos:
+    name: macOS
+    runs-on: macos-15
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.12"
+      - run: make setup PYTHON=python
+      - run: make demo-check
+      # Other tests read /proc or need Debian's servers.
+      - run: >-
+          make test-portable ARGS="tests/processes/test_portable_forms.py tests/processes/test_library.py
+          tests/processes/test_sessions.py tests/processes/test_failover.py tests/processes/test_agents.py"

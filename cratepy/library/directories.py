@@ -7,12 +7,12 @@ file ``cluster.json`` records their number and the name of their cluster. The po
 from __future__ import annotations
 
 import json
-import os
 import secrets
 import tempfile
 from pathlib import Path
 from typing import Final
 
+from cratepy import portability
 from cratepy.library.exceptions import StartFailed
 from cratepy.library.launcher import Cluster
 
@@ -58,5 +58,5 @@ def _create_record(path: Path, size: int) -> tuple[str, int]:
     with (path / _RECORD).open("x") as file:
         json.dump({"name": name, "nodes": size}, file)
         file.flush()
-        os.fsync(file)
+        portability.sync_file(file.fileno())
     return name, size

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import Final
 
-import psutil
 import trio
 
 from cratepy import limits, machine
@@ -27,13 +26,13 @@ async def release_memory_periodically(engine: Engine) -> None:
 
     Runs until cancelled.
     """
-    process, settled, is_due, worked_s = psutil.Process(), 0, False, 0.0
+    settled, is_due, worked_s = 0, False, 0.0
     while True:
         await trio.sleep(limits.TRIM_INTERVAL_S)
-        memory, before_s, worked_s = process.memory_info(), worked_s, machine.processor_seconds()[1]
-        has_changed = abs(memory.rss - memory.shared - settled) > limits.TRIM_CHANGE_BYTES
+        memory, before_s, worked_s = machine.private_memory_bytes(), worked_s, machine.processor_seconds()[1]
+        has_changed = abs(memory - settled) > limits.TRIM_CHANGE_BYTES
         if has_changed or (is_due and worked_s - before_s < limits.TRIM_INTERVAL_S * _IDLE_SHARE):
-            settled, is_due = memory.rss - memory.shared, has_changed
+            settled, is_due = memory, has_changed
             for _ in range(1 if has_changed else _IDLE_ROUNDS):
                 await trio.to_thread.run_sync(_trim, engine, abandon_on_cancel=True)
                 await trio.sleep(_PURGE_DELAY_S)

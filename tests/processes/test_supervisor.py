@@ -19,6 +19,8 @@ import pytest
 from harness.processes import Cluster, Node, polls, tail, wait_until_ended
 from tests.effort import choose
 
+pytestmark = pytest.mark.linux
+
 _ROWS = 200
 _ENDLESS = "SELECT sum(n) FROM generate_series(1, 9000000000000) AS g(n)"
 

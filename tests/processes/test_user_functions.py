@@ -7,7 +7,7 @@ import pytest
 
 from harness.processes import SqlError
 
-pytestmark = pytest.mark.one_node
+pytestmark = [pytest.mark.one_node, pytest.mark.linux]
 
 
 @pytest.fixture(scope="module")

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 
+from cratepy import portability
 from cratepy.cluster.state.state_log import STATE_FILE, StateDamaged, StateLog
 from cratepy.decoders import make_json_decoder
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
@@ -163,6 +164,6 @@ def sync_directory(path: Path) -> None:
     """Fsync a directory, making its entries durable."""
     directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(directory)
+        portability.sync_file(directory)
     finally:
         os.close(directory)

@@ -21,7 +21,8 @@ from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.cluster.transport.security import SecurityError, TransportSecurity, in_memory_file, tls_context
+from cratepy.cluster.transport.security import SecurityError, TransportSecurity, tls_context
+from cratepy.portability import private_file
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -138,7 +139,7 @@ def _build_tls_context(
     pem = certificate.public_bytes(serialization.Encoding.PEM) + key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    with in_memory_file(pem) as path:
+    with private_file(pem) as path:
         context = tls_context(
             side,
             certificate=path,

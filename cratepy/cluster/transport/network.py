@@ -14,6 +14,7 @@ from typing import Protocol
 
 import trio
 
+from cratepy import portability
 from cratepy.cluster.transport.acceptor import Acceptor
 
 Address = tuple[str, int]
@@ -89,7 +90,7 @@ class TcpStream:
     def detect_silence(self, timeout_s: float) -> None:
         """Enable TCP keepalive, and make the connection fail when data stays unacknowledged for ``timeout_s``."""
         if _is_tcp(self._socket):
-            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(timeout_s * 1000))
+            portability.limit_unacknowledged_time(self._socket, timeout_s)
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 
     def close(self) -> None:

@@ -10,10 +10,8 @@ Plaintext is used on loopback or on request (``transport.insecure``).
 
 from __future__ import annotations
 
-import os
 import ssl
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
@@ -76,17 +74,6 @@ def explain_tls_error(error: ssl.SSLError) -> str:
     if "WRONG_VERSION" in reason or "UNKNOWN_PROTOCOL" in reason:
         return f"{reason}: the other side does not speak TLS, a node there has no [cluster.secret]"
     return reason
-
-
-@contextmanager
-def in_memory_file(data: bytes) -> Iterator[Path]:
-    """Yield the path of an anonymous in-memory file that holds ``data``. The ssl module reads keys only from files."""
-    memory = os.memfd_create("cratepy", os.MFD_CLOEXEC)
-    try:
-        os.write(memory, data)
-        yield Path(f"/proc/self/fd/{memory}")
-    finally:
-        os.close(memory)
 
 
 def tls_context(side: int, *, certificate: Path, key: Path, trusted: str) -> ssl.SSLContext:

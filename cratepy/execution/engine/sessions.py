@@ -5,12 +5,11 @@ from __future__ import annotations
 import contextlib
 import enum
 import functools
-import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from cratepy import limits
+from cratepy import limits, portability
 from cratepy.execution.engine.optimizer_rules import LOGICAL_RULES_REMOVED, PHYSICAL_RULES_DISABLED
 from cratepy.records import dataclass
 
@@ -187,14 +186,13 @@ def _array_join_key_range(kind: SessionOptions) -> int:
 def _start_threads() -> None:
     """Start the engine's threads with a lower priority, so that small statements and writes go first.
 
-    The engine starts them on first use, and on Linux a thread inherits the nice value of its creator (setpriority(2),
-    clone(2)).
+    The engine starts them on first use, and they inherit the priority of the thread that starts them.
     """
 
     def first_use() -> None:
         from datafusion import SessionContext
 
-        os.nice(limits.ENGINE_NICENESS)
+        portability.lower_thread_priority(limits.ENGINE_NICENESS)
         SessionContext().sql("SELECT 1")
 
     with ThreadPoolExecutor(1) as own_thread:

@@ -94,7 +94,7 @@ def _nodes(view: SystemView) -> Iterator[Row]:
         },
         "process": {
             "open_file_descriptors": process.num_fds(),
-            "max_open_file_descriptors": process.rlimit(psutil.RLIMIT_NOFILE)[0],
+            "max_open_file_descriptors": machine.descriptors_max(),
             "probe_timestamp": now,
             "cpu": {"percent": round(process.cpu_percent(interval=None))},
         },

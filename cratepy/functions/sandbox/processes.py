@@ -16,8 +16,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from cratepy import limits
-from cratepy.errors import ScriptFailed, ScriptStopped
+from cratepy import limits, portability
+from cratepy.errors import ScriptFailed, ScriptStopped, UnsupportedFeature
 
 _WORKER: Final = Path(__file__).with_name("worker.py")
 #: A minimal environment, because the node's may hold secrets. It selects one thread and an allocator that reserves
@@ -104,6 +104,8 @@ class ProcessPool:
 
         Waits while all processes are busy. Raises ScriptFailed.
         """
+        if not portability.IS_LINUX:
+            raise UnsupportedFeature("User-defined functions in Python and JavaScript need Linux for their sandbox")
         while not self._slots.acquire(timeout=limits.FUNCTION_POLL_S):
             check()
         process, is_sound = self._take_idle(definition), False

@@ -13,9 +13,9 @@ from typing import Final
 
 import trio
 
-from cratepy.cluster.transport.security import in_memory_file
 from cratepy.config import NodeConfig
 from cratepy.errors import CrateError
+from cratepy.portability import private_file
 from cratepy.records import dataclass
 
 log = logging.getLogger("cratepy.node")
@@ -103,7 +103,7 @@ def _make_context(certificate: Certificate, protocol: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols([_PROTOCOLS[protocol]])
-    with in_memory_file(certificate.chain) as path:
+    with private_file(certificate.chain) as path:
         context.load_cert_chain(path)
     if certificate.authority:
         context.load_verify_locations(cadata=certificate.authority)

@@ -23,7 +23,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cratepy import CRATEDB_VERSION, __version__, limits, machine
+from cratepy import CRATEDB_VERSION, __version__, limits, machine, portability
 from cratepy.clock import SystemClock
 from cratepy.config import NodeConfig, load_config
 from cratepy.errors import CrateError
@@ -176,7 +176,7 @@ def _start(parsed: argparse.Namespace) -> int:
     try:
         config = load_config(parsed.settings, file=parsed.config, data=parsed.data)
         count = layout.choose_process_count(
-            parsed.processes,
+            "1" if parsed.processes == "auto" and not portability.IS_LINUX else parsed.processes,
             processors=machine.processors(),
             memory_bytes=machine.memory_bytes(limit=config.memory_limit),
         )
@@ -192,6 +192,10 @@ def _start(parsed: argparse.Namespace) -> int:
     surplus = [number for number in layout.find_further_processes(config.path_data) if number >= count]
     if count == 1 and not surplus:
         return _run_node(config, name, level, service_manager)
+    if not portability.IS_LINUX:
+        cause = f"--processes {count}" if count > 1 else "a data directory of several processes"
+        print(f"cratepy: {cause} needs Linux. Start several nodes instead", file=sys.stderr)
+        return 2
     from cratepy.server.processes.supervisor import Supervisor
 
     run_process = partial(_run_node, config, name, level, ServiceManager())

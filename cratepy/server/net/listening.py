@@ -20,7 +20,7 @@ from cratepy.cluster.transport.unauthenticated import UnauthenticatedConnections
 from cratepy.records import dataclass
 from cratepy.server.auth.host_based import is_local
 from cratepy.server.net.open_connections import OpenConnections
-from cratepy.server.net.sockets import ClientGone, ClientPoll, ClientSocket, open_client
+from cratepy.server.net.sockets import ClientGone, ClientSocket, make_poll, open_client
 
 
 @dataclass(slots=True)
@@ -41,7 +41,7 @@ class ClientListener(ABC):
         self._connections_max = connections_max
         self._unauthenticated = UnauthenticatedConnections()
         self.counts = ConnectionCounts()
-        self._poll = ClientPoll()
+        self._poll = make_poll()
         self._open_connections = OpenConnections()
         self._accepting = trio.CancelScope()
 

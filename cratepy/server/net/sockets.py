@@ -6,6 +6,7 @@ would block. Writes are buffered and sent once per reply.
 All sockets of a protocol are in one edge-triggered epoll set, so nothing is registered per wait, and one task waits for
 that set (:class:`ClientPoll`). It wakes the tasks whose data has arrived, or lets a connection answer inline
 (:attr:`ClientSocket.on_readable`). It also detects a client that disconnects while its statement runs (EPOLLRDHUP).
+Systems without epoll use :mod:`~cratepy.server.net.portable_poll` instead.
 """
 
 from __future__ import annotations
@@ -15,19 +16,20 @@ import logging
 import select
 import socket
 import ssl
+import sys
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
-from cratepy import limits, machine
+from cratepy import limits, machine, portability
 from cratepy.cluster.transport.security import SecureChannel
+from cratepy.server.net.portable_poll import PortablePoll
 
 _log = logging.getLogger(__name__)
 
 _RECEIVE_BYTES: Final = 64 * limits.KIB
 _BACKLOG: Final = 512
-_HANGUP: Final = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 
 
 def listen_on(host: str, ports: Iterable[int], *, is_shared: bool = False) -> socket.socket:
@@ -126,7 +128,7 @@ class ClientSocket:
         self._on_hangup: Callable[[], None] | None = None
         self._is_hung_up = False
         self._is_woken = False
-        poll.add(client.fileno(), self)
+        poll.add(client.fileno(), self.on_events)
 
     def when_hung_up(self, callback: Callable[[], None] | None) -> None:
         """Set the callback for when the client closes its side of the connection, or remove it with None.
@@ -137,11 +139,9 @@ class ClientSocket:
         if self._is_hung_up and callback is not None:
             callback()
 
-    def on_events(self, events: int) -> None:
-        """Handle the epoll events of this socket: report a disconnect, and run the read callback or wake the waiting
-        task.
-        """
-        if events & _HANGUP and not self._is_hung_up:
+    def on_events(self, is_hung_up: bool) -> None:
+        """Handle new data or a disconnect: report the latter, and run the read callback or wake the waiting task."""
+        if is_hung_up and not self._is_hung_up:
             self._is_hung_up = True
             if self._on_hangup is not None:
                 self._on_hangup()
@@ -224,6 +224,8 @@ class ClientSocket:
             if self._decrypted:
                 data, self._decrypted = self._decrypted, b""
                 return data
+            if not portability.IS_LINUX:
+                self._poll.note_read(self._socket.fileno())
             try:
                 data = self._socket.recv(_RECEIVE_BYTES)
             except BlockingIOError:
@@ -305,33 +307,56 @@ class ClientSocket:
         self._socket.close()
 
 
-class ClientPoll:
-    """The epoll set of one protocol's client sockets, and the task that dispatches their events."""
+class ClientPoll(Protocol):
+    """Watches one protocol's client sockets."""
 
-    def __init__(self) -> None:
-        self._epoll = select.epoll()
-        self._clients: dict[int, ClientSocket] = {}
+    def add(self, descriptor: int, notify: Callable[[bool], None]) -> None:
+        """Call ``notify`` when data arrives, with True if the client has hung up. Raises OSError if that fails."""
 
-    def add(self, descriptor: int, client: ClientSocket) -> None:
-        """Start watching a client's socket. Raises OSError if the kernel cannot watch any more."""
-        if self._epoll.closed:
-            return  # the server is stopping, and so are its tasks
-        self._epoll.register(descriptor, select.EPOLLIN | select.EPOLLET | _HANGUP)
-        self._clients[descriptor] = client
+    def note_read(self, descriptor: int) -> None:
+        """Tell the poll that the socket is being read."""
 
     def remove(self, descriptor: int) -> None:
         """Stop watching a socket. Must be called before the socket is closed."""
-        if self._clients.pop(descriptor, None) is not None and not self._epoll.closed:
-            self._epoll.unregister(descriptor)
 
     async def run(self) -> None:
-        """Dispatch epoll events to the client sockets until cancelled."""
-        try:
-            while True:
-                await trio.lowlevel.wait_readable(self._epoll.fileno())
-                for descriptor, events in self._epoll.poll(0, limits.CLIENT_EVENTS_PER_TURN):
-                    client = self._clients.get(descriptor)
-                    if client is not None:
-                        client.on_events(events)
-        finally:
-            self._epoll.close()
+        """Dispatch events until cancelled."""
+
+
+def make_poll() -> ClientPoll:
+    """Return the cheapest poll that this system has."""
+    return _Epoll() if sys.platform == "linux" and portability.IS_LINUX else PortablePoll()
+
+
+if sys.platform == "linux":
+    _HANGUP: Final = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
+
+    class _Epoll:
+        """A :class:`ClientPoll` that is one epoll set."""
+
+        def __init__(self) -> None:
+            self._epoll = select.epoll()
+            self._clients: dict[int, Callable[[bool], None]] = {}
+
+        def add(self, descriptor: int, notify: Callable[[bool], None]) -> None:
+            if self._epoll.closed:
+                return  # the server is stopping, and so are its tasks
+            self._epoll.register(descriptor, select.EPOLLIN | select.EPOLLET | _HANGUP)
+            self._clients[descriptor] = notify
+
+        def note_read(self, descriptor: int) -> None:
+            """Do nothing, because the kernel knows."""
+
+        def remove(self, descriptor: int) -> None:
+            if self._clients.pop(descriptor, None) is not None and not self._epoll.closed:
+                self._epoll.unregister(descriptor)
+
+        async def run(self) -> None:
+            try:
+                while True:
+                    await trio.lowlevel.wait_readable(self._epoll.fileno())
+                    for descriptor, events in self._epoll.poll(0, limits.CLIENT_EVENTS_PER_TURN):
+                        if (notify := self._clients.get(descriptor)) is not None:
+                            notify(bool(events & _HANGUP))
+            finally:
+                self._epoll.close()

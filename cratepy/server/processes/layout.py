@@ -11,7 +11,7 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from cratepy import limits
+from cratepy import limits, portability
 from cratepy.config import ConfigError
 
 _DIRECTORY: Final = "processes"
@@ -72,6 +72,6 @@ def finish_removals(data: Path) -> None:
 def _sync_directory(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        portability.sync_file(descriptor)
     finally:
         os.close(descriptor)

@@ -38,7 +38,8 @@ class ServiceManager:
         if not self._address:
             return
         try:
-            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sender:
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+                sender.setblocking(False)
                 sender.sendto(message, re.sub("^@", "\0", self._address))  # "@" marks an abstract address.
         except OSError as error:
             if not self._is_failing:

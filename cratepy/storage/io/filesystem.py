@@ -11,23 +11,21 @@ full (:func:`is_disk_full`), which leaves acknowledged data intact.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import errno
 import os
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 import pyarrow as pa
 
-from cratepy import limits
+from cratepy import limits, portability
 from cratepy.storage.io.background_files import file_work
 
 T = TypeVar("T")
 
-#: The errors with which file systems, kernels and sandboxes report that they do not support fallocate(2).
-_FALLOCATE_UNSUPPORTED: Final = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.ENODEV, errno.EPERM})
+
 #: The errors that mean the process or the system has run out of file descriptors.
 _NO_DESCRIPTOR: Final = frozenset({errno.EMFILE, errno.ENFILE})
 #: A descriptor that no file can have. Unlike -1, which some functions refuse with ValueError, it always gives EBADF.
@@ -132,28 +130,6 @@ class FileSystem(Protocol):
         """Remove a directory recursively. Do nothing if it does not exist."""
 
 
-_libc: Final = ctypes.CDLL(None, use_errno=True)
-#: Not every C library has ``fallocate64``. Those without it use 64-bit offsets anyway.
-_fallocate: Final[Any] = getattr(_libc, "fallocate64", None) or getattr(_libc, "fallocate", None)
-
-
-def _allocate(descriptor: int, size: int) -> bool:
-    """Preallocate ``size`` bytes with fallocate(2). Return False, having done nothing, if it is not supported.
-
-    ``os.posix_fallocate`` would hide the lack of support: glibc then touches every block instead, which fails with
-    EBADF unless the file is open for reading.
-    """
-    if _fallocate is None:
-        return False
-    while _fallocate(descriptor, 0, ctypes.c_int64(0), ctypes.c_int64(size)):
-        number = ctypes.get_errno()
-        if number in _FALLOCATE_UNSUPPORTED:
-            return False
-        if number != errno.EINTR:
-            raise OSError(number, os.strerror(number))
-    return True
-
-
 def _retry_without_descriptors(open_it: Callable[[], T]) -> T:
     """Call ``open_it`` and return its result, retrying with backoff for a limited time while no file descriptor is
     available.
@@ -201,7 +177,7 @@ class _RealFile:
     def sync(self) -> None:
         """Make the written data durable. Raise SyncFailed on error."""
         try:
-            os.fdatasync(self._descriptor)
+            portability.sync_data(self._descriptor)
         except OSError as error:
             raise SyncFailed(error.errno, error.strerror) from error
 
@@ -211,7 +187,7 @@ class _RealFile:
         Return False if that is not possible.
         """
         try:
-            is_reserved = _allocate(self._descriptor, size)
+            is_reserved = portability.allocate(self._descriptor, size)
             if is_written:
                 self._write_zeros(size)
         except OSError as error:
@@ -310,7 +286,7 @@ class RealFileSystem:
             # Without the sync, a rename or new file could be lost in a power cut, so it is not safe to continue.
             raise SyncFailed(error.errno, error.strerror, str(path)) from error
         try:
-            os.fsync(descriptor)
+            portability.sync_file(descriptor)
         except OSError as error:
             raise SyncFailed(error.errno, error.strerror, str(path)) from error
         finally:

@@ -16,10 +16,10 @@ import pyarrow as pa
 import pytest
 from msgspec.structs import replace
 
-from cratepy import limits
+from cratepy import limits, portability
 from cratepy.cluster.state.state_log import StateLog
 from cratepy.errors import DiskFull
-from cratepy.storage.io import background_files, filesystem
+from cratepy.storage.io import background_files
 from cratepy.storage.io.background_files import BackgroundFiles
 from cratepy.storage.io.filesystem import RealFileSystem
 from tests.storage.shards import insert, open_shard, scanned
@@ -109,7 +109,7 @@ def test_a_partial_preallocation_on_a_full_disk_is_released(tmp_path: Path, monk
         os.ftruncate(descriptor, size // 2)
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(filesystem, "_allocate", in_part)
+    monkeypatch.setattr(portability, "allocate", in_part)
     files = RealFileSystem()
     file = files.create(tmp_path / "log")
     file.write(b"record")
@@ -131,7 +131,7 @@ def plain_disk(tmp_path: Path) -> Iterator[Path]:
     mount = ["mount", "-t", "ramfs", "ramfs", str(path)]
     if os.geteuid() != 0 or subprocess.run(mount, capture_output=True, check=False).returncode:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(filesystem, "_allocate", lambda descriptor, size: False)
+            patch.setattr(portability, "allocate", lambda descriptor, size: False)
             yield path
         return
     yield path
@@ -182,7 +182,7 @@ def test_errors_that_mean_fallocate_is_unsupported_are_not_raised(
         ctypes.set_errno(number)
         return -1
 
-    monkeypatch.setattr(filesystem, "_fallocate", unknown)
+    monkeypatch.setattr(portability, "_fallocate", unknown)
     file = RealFileSystem().create(tmp_path / "log")
     assert not file.reserve(100)
     assert file.reserve(100, is_written=True)

@@ -23,7 +23,7 @@ from urllib.parse import unquote, urlsplit
 import pyarrow as pa
 import trio
 
-from cratepy import limits
+from cratepy import limits, portability
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.node_directory import sync_directory
 from cratepy.errors import BadRequest, DiskFull, OutputFailed, UnsupportedFeature
@@ -224,7 +224,7 @@ class _OutputFiles:
             try:
                 descriptor = os.open(part, os.O_RDONLY)
                 try:
-                    os.fsync(descriptor)
+                    portability.sync_file(descriptor)
                 finally:
                     os.close(descriptor)
                 os.replace(part, path)
