@@ -130,6 +130,8 @@ HTTP_INFLATE_STEP_BYTES: Final = 4 * KIB
 #: Bodies of requests up to this size are parsed on the event loop, in about half a millisecond; bigger ones on a worker
 #: thread.
 HTTP_INLINE_BODY_BYTES: Final = 64 * KIB
+#: The largest body of a request that may be started in the socket's read callback.
+HTTP_CALLBACK_BODY_BYTES: Final = 16_384
 #: From this size on, the objects of a bulk request are left as JSON texts until a statement needs their values.
 HTTP_OBJECT_TEXTS_BYTES_MIN: Final = 8 * KIB
 #: The beginning of such a request in which its first row must end; and the row shapes whose decoders are kept.

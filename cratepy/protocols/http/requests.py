@@ -6,17 +6,21 @@ the connection. Header and body sizes are checked as they arrive. Sources: RFC 9
 
 Protocol upgrades (``Upgrade: h2c`` from curl and Java's client) are ignored. httptools skips the body of such a
 request, so its head is parsed again without the header.
+
+Clients repeat the head of their last request, apart from its Content-Length. Such a head is compared, not parsed.
 """
 
 from __future__ import annotations
 
 import base64
+import re
 import zlib
 from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote
 
 import httptools
+import msgspec
 
 from cratepy import limits
 from cratepy.model.token_secrets import TOKEN_PREFIX
@@ -28,12 +32,15 @@ _INFLATE_RAW: Final = -15
 _SINGLE: Final = ("host", "authorization")
 #: The requests of InfluxDB 1, whose clients may put the user and the password into the query string.
 _INFLUX_1_TARGETS: Final = (b"/write?", b"/query?")
+_CONTENT_LENGTH: Final = re.compile(rb"\r\ncontent-length: (\d+)\r\n", re.IGNORECASE)
+_DIGITS: Final = re.compile(rb"\d{1,9}")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
+class Request(msgspec.Struct, frozen=True, kw_only=True):
     """A complete HTTP request. Header names are lower case, the last of repeated headers wins, and trailers are
     dropped.
+
+    Consecutive requests whose heads differ only in Content-Length may share ``headers``, with the length of the first.
     """
 
     method: str
@@ -82,6 +89,14 @@ class RequestParser:
         self._events: list[Event] = []
         #: Bytes received of an incomplete head, trailer section or chunk size.
         self._pending_bytes = 0
+        #: The head of an earlier request before and after the digits of its Content-Length, and that request.
+        self._known_head: tuple[bytes, bytes, Request] | None = None
+        #: The beginning of a request with that head, which httptools has not seen, and the size of the whole request.
+        self._held = bytearray()
+        self._held_request_bytes = 0
+        #: The head of the current request, if it has arrived in one piece.
+        self._head = b""
+        self._is_between_requests = True
         self._reset()
 
     def _reset(self) -> None:
@@ -98,6 +113,15 @@ class RequestParser:
         """Parse more bytes and return the events that they complete. Check :attr:`refusal` after handling them."""
         if self.refusal is not None:
             return []
+        if self._held:
+            self._held += data
+            if len(self._held) < self._held_request_bytes:
+                return []
+            data, self._held = bytes(self._held), bytearray()
+        if self._is_between_requests and data:
+            if (repeated := self._match_known_head(data)) is not None:
+                return repeated
+            self._head = data[: data.find(b"\r\n\r\n") + 4] if data.startswith(b"POST ") else b""
         self._pending_bytes = max(self._pending_bytes, 0) + len(data)
         try:
             self._parse(data)
@@ -108,6 +132,34 @@ class RequestParser:
             self.refusal = Refusal(431, "Request Header Fields Too Large")
         events, self._events = self._events, []
         return events
+
+    def _match_known_head(self, data: bytes) -> list[Event] | None:
+        """Return the request if the data is one small request with the known head, or no event if it begins one.
+
+        Return None if the data has to be parsed.
+        """
+        if self._known_head is None:
+            return None
+        before, after, known = self._known_head
+        digits = _DIGITS.match(data, len(before)) if data.startswith(before) else None
+        if digits is None or not data.startswith(after, digits.end()):
+            return None
+        start, length = digits.end() + len(after), int(digits[0])
+        if len(data) > start + length or length > min(self._body_bytes_max, limits.LOGIN_MESSAGE_BYTES_MAX):
+            return None
+        if len(data) == start + length:
+            return [msgspec.structs.replace(known, body=data[start:])]
+        self._held, self._held_request_bytes = bytearray(data), start + length
+        return []
+
+    def _remember_head(self, request: Request) -> None:
+        """Make the head of a complete request the known one, if nothing but its Content-Length frames the body."""
+        head, self._head = self._head, b""
+        if not request.is_kept_alive or "expect" in request.headers or "transfer-encoding" in request.headers:
+            return
+        found = _CONTENT_LENGTH.search(head)
+        if found is not None and head.count(b"\n") == head.count(b"\r\n"):
+            self._known_head = head[: found.start(1)], head[found.end(1) :], msgspec.structs.replace(request, body=b"")
 
     @property
     def large_request(self) -> Request | None:
@@ -148,6 +200,7 @@ class RequestParser:
     # --- callbacks of httptools; an exception in one ends the parsing -------------------------------------------------
 
     def on_message_begin(self) -> None:
+        self._is_between_requests = False
         self._reset()
 
     def on_url(self, url: bytes) -> None:
@@ -213,7 +266,11 @@ class RequestParser:
         self._pending_bytes = 0
         if self._has_upgrade:
             return
-        self._events.append(self._build_request(b"".join(self._body)))
+        request = self._build_request(b"".join(self._body))
+        self._events.append(request)
+        self._remember_head(request)
+        # After a request that closes the connection, httptools has to refuse all further bytes.
+        self._is_between_requests = request.is_kept_alive
         self._reset()
 
     def _build_request(self, body: bytes) -> Request:

@@ -29,6 +29,7 @@ from cratepy.types.data_types import (
     INTEGER,
     JSON_TEXT_KINDS,
     OBJECT,
+    TEXT,
     UNDEFINED,
     DataType,
     TypeKind,
@@ -43,11 +44,23 @@ _ARRAY_ROWS_MIN: Final = 4
 _DOUBLE_MARKER: Final = b"\xcb"
 _PACKED_DOUBLE_BYTES: Final = 9
 _OBJECT_START, _NULL_START = b"{n"
+#: The identities of the suggested types whose values are parameters as they are.
+_UNCONVERTED: Final = frozenset(map(id, (BIGINT, BOOLEAN, DOUBLE, INTEGER, TEXT)))
 
 
 def argument_types(arguments: Sequence[Any]) -> tuple[DataType | None, ...]:
     """Return the SQL type that each JSON argument suggests, or None where the compiler has to infer it."""
     return tuple(map(value_type, arguments))
+
+
+def bind_arguments(
+    compiled: CompiledStatement, arguments: Sequence[Any], suggested: Sequence[DataType | None], zone: TimeZone | None
+) -> tuple[Any, ...]:
+    """Return the parameters of a statement for the JSON arguments of a session in this time zone. Raises CrateError."""
+    if suggested == compiled.parameter_types and _UNCONVERTED.issuperset(map(id, suggested)):
+        return tuple(arguments)
+    local = attach_offsets(arguments, compiled.parameter_types, zone)
+    return convert_arguments(local, suggested, get_target_types(compiled, suggested))
 
 
 def get_target_types(compiled: CompiledStatement, suggested: Sequence[DataType | None]) -> tuple[DataType, ...]:

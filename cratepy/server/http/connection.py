@@ -49,6 +49,7 @@ from cratepy.server.http.arguments import (
     BulkArguments,
 )
 from cratepy.server.http.blobs import BLOB_PATH, handle_blob_request
+from cratepy.server.http.fast_path import HttpFastPath
 from cratepy.server.http.login import HttpLogin
 from cratepy.server.http.readiness import LEVELS, unready_reason
 from cratepy.server.http.sql_reply import SqlReply, state_header
@@ -98,7 +99,7 @@ class HttpConnection:
         open_connections: OpenConnections,
         on_login: Callable[[], None],
     ) -> None:
-        self.is_running = False
+        self._is_serving = False
         self._client = client
         self._services = services
         self._settings = settings
@@ -108,17 +109,34 @@ class HttpConnection:
         self._session: Session | None = None
         #: The state of the session as the client knows it, or None if the client does not keep it.
         self._saved_state: str | None = None
+        #: The state that the last statement's request has brought.
+        self._given_state: str | None = None
+        self._parser = RequestParser(body_bytes_max=settings.body_bytes_max)
+        self._fast_path = HttpFastPath(client, self._parser, body_bytes_max=settings.body_bytes_max, may_repeat=self._may_repeat, write_error=self._write_error)
+        client.on_readable = self._fast_path.on_readable
+
+    @property
+    def is_running(self) -> bool:
+        """True while the client is waiting for a response."""
+        return self._is_serving or self._fast_path.awaits_answer
+
+    def _may_repeat(self) -> bool:
+        """Return True if the head of the last request would lead to the same user and session again."""
+        is_resumed = self._saved_state == self._given_state
+        return is_resumed and self._login.is_current and not self._open_connections.is_stopping
 
     async def run(self) -> None:
         """Read and answer requests until the client disconnects or HTTP requires the connection to close."""
-        parser = RequestParser(body_bytes_max=self._settings.body_bytes_max)
+        parser, fast_path = self._parser, self._fast_path
         turns = 0
         try:
             while True:
-                self.is_running = False
+                self._is_serving = False
                 await self._client.flush()
-                events = parser.feed(await self._client.receive())
-                self.is_running = True
+                data = await self._client.receive()
+                self._is_serving = True
+                await fast_path.wait_for_answer()
+                events = fast_path.take_events() + parser.feed(data)
                 for event in events:
                     match event:
                         case ContinueExpected():
@@ -129,18 +147,19 @@ class HttpConnection:
                                 await trio.lowlevel.checkpoint()
                             if not await self._handle_request(event) or self._open_connections.is_stopping:
                                 await self._client.flush()
-                                self.is_running = False
+                                self._is_serving = False
                                 await self._client.linger()
                                 return
                         case _:
                             assert_never(event)
-                if not await self._check_partial_request(parser):
+                is_stopping = self._open_connections.is_stopping and not (data or events)
+                if is_stopping or not await self._check_partial_request(parser):
                     await self._client.flush()
-                    self.is_running = False
+                    self._is_serving = False
                     await self._client.linger()
                     return
         except _ResponseAborted:
-            self.is_running = False
+            self._is_serving = False
             await self._client.flush()
 
     async def aclose(self) -> None:
@@ -148,6 +167,7 @@ class HttpConnection:
 
         The socket stays open.
         """
+        self._client.on_readable = None
         self._login.close()
         if self._session is not None:
             await self._session.aclose()
@@ -162,6 +182,7 @@ class HttpConnection:
 
         Raises NotJoined or TooManyConnections.
         """
+        self._fast_path.forget_request()
         try:
             return await self._login.authenticate(request.headers)
         except Unauthorized as error:
@@ -348,7 +369,7 @@ class HttpConnection:
                 self._session = None
                 await session.aclose()
                 raise
-        self._saved_state = state
+        self._saved_state = self._given_state = state
 
     def _report_session(self) -> str:
         """Return the header with the session's state, if the client keeps that."""
@@ -414,6 +435,9 @@ class HttpConnection:
                 await reply.write_result(await upload(session, request))
                 session.finish()
                 return request.is_kept_alive
+            if self._fast_path.try_execute(request, reply):
+                await self._fast_path.wait_for_answer()
+                return request.is_kept_alive
             body = await _decompress_body(request, self._settings.body_bytes_max)
             if len(body) <= limits.HTTP_INLINE_BODY_BYTES:
                 read = _parse_request(body)
@@ -425,23 +449,23 @@ class HttpConnection:
             return False
         except (ClientGone, _ResponseAborted):
             raise
-        except CrateError as error:
-            session.fail()
-            self._write_error(error, request, reply)
-        except RecursionError:
-            session.fail()
-            self._write_error(nested_too_deeply("the statement"), request, reply)
         except Exception as error:  # a bug must end only its statement, not the server
-            job = session.running_job_id or "none"
-            _log.exception("statement failed unexpectedly, job %s", job)
-            session.fail()
-            self._write_error(
-                InternalError(f"internal error, job {job}").with_traceback(error.__traceback__), request, reply
-            )
+            self._write_error(error, request, reply)
         return request.is_kept_alive
 
-    def _write_error(self, error: CrateError, request: Request, reply: SqlReply) -> None:
-        """Write an error response, or abort the connection if streaming has already begun."""
+    def _write_error(self, raised: Exception, request: Request, reply: SqlReply) -> None:
+        """Fail the statement and write an error response, or abort the connection if streaming has already begun."""
+        error: CrateError
+        match raised:
+            case CrateError():
+                error = raised
+            case RecursionError():
+                error = nested_too_deeply("the statement")
+            case _:
+                job = reply.session.running_job_id or "none"
+                _log.error("statement failed unexpectedly, job %s", job, exc_info=raised)
+                error = InternalError(f"internal error, job {job}").with_traceback(raised.__traceback__)
+        reply.session.fail()
         if reply.is_streaming:
             reply.write_failure(error)
             raise _ResponseAborted from error

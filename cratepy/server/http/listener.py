@@ -107,6 +107,7 @@ class HttpServer(ClientListener):
             with self._open_connections.track(connection) as scope, scope:
 
                 def hang_up() -> None:
+                    client.on_readable = None  # Only the task can read to the end and close the connection.
                     if connection.is_running:
                         scope.cancel()
 

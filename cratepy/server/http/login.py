@@ -46,6 +46,14 @@ class HttpLogin:
         """The named token by which the last request was authenticated, or None."""
         return None if self._admitted is None else self._admitted[2].token
 
+    @property
+    def is_current(self) -> bool:
+        """True if a request with the credentials of the last one would be admitted without another check."""
+        admitted, services = self._admitted, self._services
+        if admitted is None or admitted[1] is not services.cluster.state.roles or not services.cluster.is_joined:
+            return False
+        return services.clock.monotonic() < admitted[3]
+
     def close(self) -> None:
         """Stop counting the connection for its user."""
         if self._counted_user is not None:

@@ -8,7 +8,7 @@ because the status has already been sent.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import pyarrow as pa
 import trio
@@ -17,6 +17,8 @@ from cratepy import limits
 from cratepy.errors import CrateError, ParsingError, UnsupportedFeature
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.commands.key_updates import refuse_bulk_key_update
+from cratepy.execution.pending_jobs import Answer
+from cratepy.model.plan.relations import OutputColumn
 from cratepy.execution.results import BulkItem, Result, run_length_encode
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.statements import SqlRequest
@@ -25,8 +27,7 @@ from cratepy.server.http import result_formats
 from cratepy.server.http.arguments import (
     BulkArguments,
     argument_types,
-    attach_offsets,
-    convert_arguments,
+    bind_arguments,
     find_cut_keys,
     get_target_types,
 )
@@ -55,7 +56,14 @@ class SqlReply:
     is_chunked: bool
     started: float
     is_streaming: bool = False
+    #: The result columns of a statement that was started without a task.
+    columns: tuple[OutputColumn, ...] | None = None
     _encoder: ResultEncoder | None = None
+
+    @property
+    def is_json(self) -> bool:
+        """True if the client gets rows in CrateDB's format."""
+        return result_formats.choose_format(self.accept) == result_formats.JSON
 
     async def execute(self, request: SqlRequest, bulk: BulkArguments | None) -> bool:
         """Execute the request and write the response. ``bulk`` holds its bulk arguments, if any.
@@ -76,15 +84,8 @@ class SqlReply:
             return True
         types = argument_types(request.arguments)
         compiled = await session.compile(pieces[0][1], types)
-        result = await session.execute(
-            compiled,
-            convert_arguments(
-                attach_offsets(request.arguments, compiled.parameter_types, session.settings.zone),
-                types,
-                get_target_types(compiled, types),
-            ),
-            is_refreshed=self.is_refreshed,
-        )
+        parameters = bind_arguments(compiled, request.arguments, types, session.settings.zone)
+        result = await session.execute(compiled, parameters, is_refreshed=self.is_refreshed)
         if compiled.key_parameters:
             result.warnings += find_cut_keys(compiled, [(value,) for value in request.arguments])
         try:
@@ -132,6 +133,21 @@ class SqlReply:
         extra = self.extra + self.report_session() + state_header(self.session.services) + extra
         self.client.write(replies.reply(200, body, content_type=content_type, extra=extra, is_head=self.is_head))
 
+    def write_answer(self, answer: Answer, warnings: Sequence[str]) -> None:
+        """Write the count or the few rows of a statement that has ended, in CrateDB's format."""
+        if isinstance(answer, int):
+            self._reply(replies.count_body(answer, self._duration_ms(), with_types=self.with_types, warnings=warnings))
+            return
+        assert self.columns is not None
+        early_warnings = warnings if self.with_early_warnings else ()
+        head = replies.rows_head(self.columns, with_types=self.with_types, early_warnings=early_warnings)
+        rows = self._make_json_rows(self.columns)
+        encoded = rows.encode(answer) if isinstance(answer, list) else rows.encode_batch(answer)
+        self._reply(b"".join((head, encoded, replies.rows_tail(len(answer), self._duration_ms(), warnings))))
+
+    def _make_json_rows(self, columns: Sequence[OutputColumn]) -> replies.JsonRows:
+        return replies.JsonRows(columns, iso_zone=(self.session.settings.zone or UTC) if self.has_iso_times else None)
+
     async def write_result(self, result: Result) -> bool:
         """Write a result, streamed if it is large. Rows have the format that the client accepts, and a count is JSON.
 
@@ -139,11 +155,13 @@ class SqlReply:
         """
         columns = result.columns
         if columns is None:
-            count, warnings = result.rowcount, _collect_warnings(result)
-            self._reply(replies.count_body(count, self._duration_ms(), with_types=self.with_types, warnings=warnings))
+            self.write_answer(result.rowcount, _collect_warnings(result))
             return True
-        zone = self.session.settings.zone
-        rows = replies.JsonRows(columns, iso_zone=(zone or UTC) if self.has_iso_times else None)
+        if result.rows is not None and self.is_json:
+            self.columns = columns
+            self.write_answer(result.rows, _collect_warnings(result))
+            return True
+        zone, rows = self.session.settings.zone, self._make_json_rows(columns)
         encoder: ResultEncoder
         match result_formats.choose_format(self.accept):
             case result_formats.ARROW:
@@ -155,11 +173,6 @@ class SqlReply:
             case _:
                 early_warnings = _collect_warnings(result) if self.with_early_warnings else ()
                 head = replies.rows_head(columns, with_types=self.with_types, early_warnings=early_warnings)
-                if result.rows is not None:
-                    encoded = rows.encode(result.rows)
-                    tail = replies.rows_tail(len(result.rows), self._duration_ms(), _collect_warnings(result))
-                    self._reply(b"".join((head, encoded, tail)))
-                    return True
                 encoder = JsonEncoder(head, rows)
         if result.rows is not None:
             batches = [await trio.to_thread.run_sync(batch_of_rows, result.rows, columns)] if result.rows else []
