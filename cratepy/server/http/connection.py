@@ -112,7 +112,13 @@ class HttpConnection:
         #: The state that the last statement's request has brought.
         self._given_state: str | None = None
         self._parser = RequestParser(body_bytes_max=settings.body_bytes_max)
-        self._fast_path = HttpFastPath(client, self._parser, body_bytes_max=settings.body_bytes_max, may_repeat=self._may_repeat, write_error=self._write_error)
+        self._fast_path = HttpFastPath(
+            client,
+            self._parser,
+            body_bytes_max=settings.body_bytes_max,
+            may_repeat=self._may_repeat,
+            write_error=self._write_error,
+        )
         client.on_readable = self._fast_path.on_readable
 
     @property

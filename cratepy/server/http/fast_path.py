@@ -90,10 +90,11 @@ class HttpFastPath:
         statement completes.
         """
         self._known = request, reply
-        if not reply.is_json or reply.is_refreshed or (statement := _read_statement(request, self._bytes_max)) is None:
-            return False
         session, outcome = reply.session, None
         try:
+            statement = _read_statement(request, self._bytes_max) if reply.is_json and not reply.is_refreshed else None
+            if statement is None:
+                return False
             types = argument_types(statement.arguments)
             if (compiled := session.compile_nowait(statement.text, types)) is None:
                 return False

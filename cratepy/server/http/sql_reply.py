@@ -18,8 +18,8 @@ from cratepy.errors import CrateError, ParsingError, UnsupportedFeature
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.commands.key_updates import refuse_bulk_key_update
 from cratepy.execution.pending_jobs import Answer
-from cratepy.model.plan.relations import OutputColumn
 from cratepy.execution.results import BulkItem, Result, run_length_encode
+from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.statements import SqlRequest
 from cratepy.records import dataclass

@@ -183,16 +183,11 @@ class Compiler:
                 f"Statement exceeds `statement_max_length` ({self.chars_max} allowed, {len(text)} provided). "
                 "Try replacing inline values with parameter placeholders (`?`)"
             )
-        state = self._cluster.state
-        counts = self._row_counts
-        self._versions = versions = (state.version, state.master_id, 0 if counts is None else counts.version)
-        may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
-        key = (text, parameter_types, view_key)
-        if may_cache and (found := self._plans.get_through(key, self._renew)) is not None:
+        if (found := self.find_cached(text, parameter_types, view_key)) is not None:
             return found
+        state, versions, key = self._cluster.state, self._versions, (text, parameter_types, view_key)
+        may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
         split = None if parameter_types else split_text(text)
-        if split is not None and (found := self._templates.find(split, view_key, state)) is not None:
-            return found if found.state_version == state.version else _for_state(found, state)
         cluster = self._describe_cluster()
         if cluster[0] != view.protocol_level:
             view = msgspec.structs.replace(view, protocol_level=cluster[0])
@@ -237,6 +232,22 @@ class Compiler:
         paths = PlanningScope(view.settings, compiled.path_notes)
         await run_path_async(AccessPath.PLAN_TEMPLATES, paths, make_template_for_later, split)
         return compiled
+
+    def find_cached(
+        self, text: str, parameter_types: tuple[DataType | None, ...], view_key: tuple[Any, ...]
+    ) -> CompiledStatement | None:
+        """Return what :meth:`compile` would if the cache or a template has the plan, and otherwise None."""
+        if not self._cluster.is_joined or len(text) > self.chars_max:
+            return None
+        state, counts = self._cluster.state, self._row_counts
+        self._versions = (state.version, state.master_id, 0 if counts is None else counts.version)
+        may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
+        if may_cache and (found := self._plans.get_through((text, parameter_types, view_key), self._renew)) is not None:
+            return found
+        split = None if parameter_types else split_text(text)
+        if split is not None and (found := self._templates.find(split, view_key, state)) is not None:
+            return found if found.state_version == state.version else _for_state(found, state)
+        return None
 
     def _renew(self, cached: _CachedPlan) -> CompiledStatement | None:
         """Return a cached statement for the current cluster state, or None if it has to be compiled again."""

@@ -458,6 +458,14 @@ class Session:
             raise
         return await describe_execute(self, compiled) if type(compiled.plan) is ExecutePlan else compiled
 
+    def compile_nowait(self, text: str, parameter_types: tuple[DataType | None, ...]) -> CompiledStatement | None:
+        """Return the cached statement for a client's text, or None if the text has to be split and compiled."""
+        self._update_view()
+        if self.settings.dump_mode != "off" or SQL_DIALECT in self._context_settings:
+            return None
+        compiled = self.services.compiler.find_cached(text, parameter_types, self._view_key)
+        return None if compiled is None or type(compiled.plan) is ExecutePlan else compiled
+
     async def _compile_as_job(self, text: str, work: Callable[[], _T]) -> _T:
         """Run a slow compilation on a worker thread, as a job that is listed in sys.jobs and can be stopped."""
         compiler = self.services.compiler
