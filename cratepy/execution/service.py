@@ -238,6 +238,8 @@ class ExecutionService:
         Result owns the job until it is drained, fails or is closed. Raises the CrateError that ended the statement.
         Cancelling the caller stops the statement on all nodes.
         """
+        if compiled.literals:
+            context = context.with_parameters(compiled.literals)
         rows = self._fast_path.answer_inline(compiled.plan, context)
         if rows is not None:
             return Result(columns=compiled.columns, rows=rows)
@@ -317,6 +319,8 @@ class ExecutionService:
         self, compiled: CompiledStatement, context: StatementContext, on_answer: OnAnswer, *, has_timeout: bool
     ) -> Answer | Unanswered:
         """Answer or start a statement inline on the event loop if possible. See `FastPath.start` for the protocol."""
+        if compiled.literals:
+            context = context.with_parameters(compiled.literals)
         return self._fast_path.start(compiled, context, on_answer, has_timeout=has_timeout)
 
     async def execute_bulk(

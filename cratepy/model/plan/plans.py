@@ -814,6 +814,8 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     notices: tuple[str, ...] = ()
     #: The access paths that the compiler took or declined. Each execution starts with a copy.
     path_notes: PathNotes = {}
+    #: If the plan is that of a template, the values of its parameters, which the text has as literals.
+    literals: tuple[Any, ...] = ()
 
 
 class StatementContext(msgspec.Struct, frozen=True, kw_only=True):

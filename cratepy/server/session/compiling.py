@@ -191,7 +191,7 @@ class Compiler:
         if may_cache and (found := self._plans.get_through(key, self._renew)) is not None:
             return found
         split = None if parameter_types else split_text(text)
-        if split is not None and (found := self._templates.find(split, view_key, state)) is not None:
+        if split is not None and (found := self._templates.find(split, view_key)) is not None:
             return found if found.state_version == state.version else _for_state(found, state)
         cluster = self._describe_cluster()
         if cluster[0] != view.protocol_level:

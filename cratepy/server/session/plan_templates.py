@@ -2,7 +2,7 @@
 
 Dashboards and clients of the simple query protocol write keys and time ranges into the SQL text, and compiling such a
 query can cost more than running it. When a second text of the same shape arrives, it is compiled once more with
-parameters in place of the literals that have varied. Later texts get that plan with their own values filled in::
+parameters in place of the literals that have varied. Later texts get that very plan, and their own values for it::
 
     SELECT v FROM t WHERE host = 'a' AND ts > 5 LIMIT 9
     SELECT v FROM t WHERE host = 'b' AND ts > 7 LIMIT 9   ─►  SELECT v FROM t WHERE host = $1 AND ts > $2 LIMIT 9
@@ -28,7 +28,7 @@ from msgspec.structs import astuple, replace
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError
-from cratepy.functions.shard_pruning import can_prune, prune_phases
+from cratepy.functions.shard_pruning import prune_phases
 from cratepy.model.catalog.cut_keys import has_finer_digits
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.compile_budget import spend
@@ -100,14 +100,12 @@ class PlanTemplate:
     """A query that was compiled with parameters in place of some literals."""
 
     compiled: CompiledStatement
-    #: For each parameter: the index of its literal, how that is converted, and the resulting type.
-    slots: tuple[tuple[int, _Converter, DataType], ...]
+    #: For each parameter: the index of its literal, and how that is converted.
+    slots: tuple[tuple[int, _Converter], ...]
     #: The index and the text of each literal that is a constant of the plan.
     fixed: tuple[tuple[int, str], ...]
-    build_plan: _Builder
-    can_prune: bool
 
-    def fill_in(self, split: SplitText, state: ClusterState) -> CompiledStatement | None:
+    def bind(self, split: SplitText) -> CompiledStatement | None:
         """Return the template's compiled statement with the literals of a text that differs only in those.
 
         Return None if the literals do not fit the template, so that the text has to be compiled.
@@ -118,16 +116,13 @@ class PlanTemplate:
                 return None
         values = []
         try:
-            for index, to_value, data_type in self.slots:
+            for index, to_value in self.slots:
                 if (value := to_value(literals[index])) is None:
                     return None
-                values.append(Literal(value, data_type))
-            plan = self.build_plan(values)
-            if self.can_prune:
-                plan = _prune_shards(plan, state)
+                values.append(value)
         except CrateError:
             return None  # The compiler words the error.
-        return replace(self.compiled, text=split.text.strip(_STATEMENT_PADDING), plan=plan)
+        return replace(self.compiled, text=split.text.strip(_STATEMENT_PADDING), literals=tuple(values))
 
 
 @dataclass(slots=True)
@@ -151,17 +146,17 @@ class PlanTemplates:
     def __init__(self, entries_max: int) -> None:
         self._shapes: Cache[tuple[Any, ...], _Shape] = Cache(CacheName.PLAN_TEMPLATES, entries_max)
 
-    def find(self, split: SplitText, view_key: tuple[Any, ...], state: ClusterState) -> CompiledStatement | None:
+    def find(self, split: SplitText, view_key: tuple[Any, ...]) -> CompiledStatement | None:
         """Return the compiled statement for the text from a cached plan template, or None if it has to be compiled.
 
         A template is the plan of an earlier text that differs only in its literals.
         """
 
-        def fill_in(shape: _Shape) -> CompiledStatement | None:
+        def bind(shape: _Shape) -> CompiledStatement | None:
             shape.is_outdated = shape.is_outdated or not shape.is_valid()
-            return None if shape.is_outdated or shape.template is None else shape.template.fill_in(split, state)
+            return None if shape.is_outdated or shape.template is None else shape.template.bind(split)
 
-        return self._shapes.get_through((split.shape, view_key), fill_in)
+        return self._shapes.get_through((split.shape, view_key), bind)
 
     def note_compiled(
         self, split: SplitText, view_key: tuple[Any, ...], is_valid: Callable[[], bool]
@@ -268,24 +263,32 @@ def make_template(
             return _NEEDS_VALUES
         slots = zip(indexes, kinds, generic.parameter_types, strict=True)
         choose = functools.partial(_choose_converter, zone=zone, may_cut_times=may_cut_times)
-        copier = _PlanCopier(generic.parameter_types)
-        build_plan = copier.make_builder(generic.plan)
-        if build_plan is None or len(copier.used) != len(indexes) or not isinstance(generic.plan, QueryPlan):
-            return _NEEDS_VALUES
         notes = compiled.path_notes | {(AccessPath.PLAN_TEMPLATES, TAKEN): None}
         template = PlanTemplate(
             replace(generic, parameter_types=(), path_notes=notes),
-            tuple((index, choose(kind, data_type), data_type) for index, kind, data_type in slots),
+            tuple((index, choose(kind, data_type)) for index, kind, data_type in slots),
             tuple((index, split.literals[index]) for index in _find_operands(split.pieces) if index not in varied),
-            build_plan,
-            _can_prune(generic.plan),
         )
-        is_equivalent = _is_equivalent(template.fill_in(split, state), replace(compiled, path_notes=notes))
+        bound = template.bind(split)
+        is_equivalent = _is_equivalent(bound and fill_in(bound, state), replace(compiled, path_notes=notes))
     except _Unsuitable as unsuitable:
         return Declined(str(unsuitable))
     except (CrateError, RecursionError):
         return _NEEDS_VALUES
     return template if is_equivalent else _NEEDS_VALUES
+
+
+def fill_in(bound: CompiledStatement, state: ClusterState) -> CompiledStatement | None:
+    """Return a template's statement with its literals in the plan, and without the shards that they rule out.
+
+    That is what compiling its text must give. Return None if the plan does not use all of the literals.
+    """
+    copier = _PlanCopier()
+    build_plan = copier.make_builder(bound.plan)
+    if build_plan is None or len(copier.types) != len(bound.literals) or not isinstance(bound.plan, QueryPlan):
+        return None
+    plan = build_plan([Literal(value, copier.types[index]) for index, value in enumerate(bound.literals)])
+    return replace(bound, plan=_prune_shards(plan, state), literals=())
 
 
 def _parameterize(split: SplitText, indexes: Sequence[int]) -> str:
@@ -340,10 +343,9 @@ def _unquote(literal: str) -> str:
 class _PlanCopier:
     """Prepares the copying of a plan with literals for its parameters. Parts without parameters are shared."""
 
-    def __init__(self, types: Sequence[DataType]) -> None:
-        self._types = types
-        #: The indexes of the parameters that were found.
-        self.used: set[int] = set()
+    def __init__(self) -> None:
+        #: The types of the parameters that were found, by index.
+        self.types: dict[int, DataType] = {}
         self._nodes_left = limits.PLAN_TEMPLATE_NODES_MAX
 
     def make_builder(self, node: Any) -> _Builder | None:
@@ -361,9 +363,8 @@ class _PlanCopier:
         if isinstance(node, Join | Apply):
             raise _Unsuitable("the query has a join or a correlated subquery, whose best plan depends on the values")
         if isinstance(node, Parameter):
-            if node.type != self._types[node.index]:
+            if node.type != self.types.setdefault(node.index, node.type):
                 raise _Unsuitable("a literal is used with several types")
-            self.used.add(node.index)
             return operator.itemgetter(node.index)
         if (bound := find_rounded_bound(node)) is not None and (time := self.make_builder(bound[0])) is not None:
             # The compiler folds the rounding of a literal.
@@ -379,11 +380,6 @@ class _PlanCopier:
             ((name, build_field),) = fields
             return lambda values: replace(node, **{name: build_field(values)})
         return (lambda values: replace(node, **{name: build(values) for name, build in fields})) if fields else None
-
-
-def _can_prune(plan: QueryPlan) -> bool:
-    """Return True if the shards that the plan or any of its subplans reads depend on the values in its filters."""
-    return any(map(can_prune, plan.phases)) or any(_can_prune(subplan.plan) for subplan in plan.subplans)
 
 
 def _prune_shards(plan: QueryPlan, state: ClusterState) -> QueryPlan:

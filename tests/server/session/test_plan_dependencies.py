@@ -35,6 +35,7 @@ from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.server.postgres.portals import PreparedStatement
 from cratepy.server.session.compiling import Compiler
+from cratepy.server.session.plan_templates import fill_in
 from cratepy.server.session.session import Session, SessionServices
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.compiler import compile_text
@@ -259,7 +260,7 @@ class Node:
 
     def reuses(self, text: str, user: str = "crate") -> bool:
         """Return True if the text is not compiled. Its statement must be that of a new compilation."""
-        before, compiled = self.compilations, trio.run(self.connect(user).compile, text)
+        before, compiled = self.compilations, trio.run(_compile_with_literals, self.connect(user), text)
         assert _describe(compiled) == _describe(self.compile_anew(text, SessionView(user=user)))
         return self.compilations == before
 
@@ -281,6 +282,11 @@ async def _outcome(compile_statement: Callable[[], Awaitable[CompiledStatement] 
         return _describe(found if isinstance(found, CompiledStatement) else await found)
     except CrateError as error:
         return error.message
+
+
+async def _compile_with_literals(session: Session, text: str) -> CompiledStatement:
+    compiled = await session.compile(text)
+    return (compiled.literals and fill_in(compiled, session.services.cluster.state)) or compiled
 
 
 def _draw_change(node: Node, chance: Random, sessions: list[Session]) -> tuple[str, Callable[[], None]]:
@@ -348,7 +354,7 @@ def test_cached_templated_and_prepared_statements_equal_new_compilations(seed: i
                 prepared[form] = PreparedStatement("", text, (INT4_OID,))
                 found = await _outcome(lambda: prepared[form].prepare(session))
         else:
-            found = await _outcome(lambda: session.compile(text))
+            found = await _outcome(lambda: _compile_with_literals(session, text))
         expected = await _outcome(lambda: node.compile_anew(text, view, (INTEGER,) if kind == "prepared" else ()))
         assert found == expected, "\n".join((*history, f"{kind} as {session.user}: {text}"))
         reused[kind] += node.compilations == before

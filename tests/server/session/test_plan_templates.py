@@ -23,7 +23,7 @@ from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy, Shard
 from cratepy.model.plan.plans import CompiledStatement, key_read
 from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_paths
 from cratepy.server.session.compiling import Compiler
-from cratepy.server.session.plan_templates import split_text
+from cratepy.server.session.plan_templates import fill_in, split_text
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.session_view import SessionView
 from tests import effort
@@ -78,7 +78,10 @@ class CountingCompiler:
     def compile(self, text: str, view: SessionView | None = None) -> CompiledStatement:
         view = view or SessionView()
         key = (view.user, view.search_path, tuple(view.settings.items()))
-        return trio.run(lambda: self._compiler.compile(text, parameter_types=(), view=view, view_key=key))
+        compiled = trio.run(lambda: self._compiler.compile(text, parameter_types=(), view=view, view_key=key))
+        filled = fill_in(compiled, self.state) if compiled.literals else compiled
+        assert filled is not None
+        return filled
 
     def reuses(self, text: str, view: SessionView | None = None) -> bool:
         """Return True if the text is not compiled. Its statement or its error must be that of a new compiler."""
