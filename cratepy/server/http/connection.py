@@ -444,6 +444,9 @@ class HttpConnection:
             if self._fast_path.try_execute(request, reply):
                 await self._fast_path.wait_for_answer()
                 return request.is_kept_alive
+            statement, compiled = self._fast_path.take_declined()
+            if statement is not None:
+                return await reply.execute(statement, None, compiled) and request.is_kept_alive
             body = await _decompress_body(request, self._settings.body_bytes_max)
             if len(body) <= limits.HTTP_INLINE_BODY_BYTES:
                 read = _parse_request(body)

@@ -14,6 +14,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.pending_jobs import Answer, Unanswered
+from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.http.requests import BodyRefused, Event, Request, RequestParser, inflate
 from cratepy.protocols.http.statements import SqlRequest, parse_body
 from cratepy.server.http.arguments import argument_types, bind_arguments, find_cut_keys
@@ -47,6 +48,8 @@ class HttpFastPath:
         #: The last request that the task has passed here, with its reply, unless the task has served another since.
         self._known: tuple[Request, SqlReply] | None = None
         self._warnings: tuple[str, ...] = ()
+        #: The last request that was left for the task, with its statement and its cached plan as far as they were found.
+        self._declined: tuple[Request, SqlRequest | None, CompiledStatement | None] | None = None
         self._events: list[Event] = []
         self._was_answered: trio.Event | None = None
 
@@ -54,6 +57,12 @@ class HttpFastPath:
         """Return the events that the read callback has parsed and left for the task."""
         events, self._events = self._events, []
         return events
+
+    def take_declined(self) -> tuple[SqlRequest | None, CompiledStatement | None]:
+        """Return the statement and the plan, if they were found, of the request that was declined last."""
+        assert self._declined is not None
+        (_, statement, compiled), self._declined = self._declined, None
+        return statement, compiled
 
     def forget_request(self) -> None:
         """Leave all requests for the task until it passes one here again. It calls this before each login."""
@@ -90,13 +99,14 @@ class HttpFastPath:
         statement completes.
         """
         self._known = request, reply
+        if self._declined is not None and self._declined[0] is request:
+            return False
         session, outcome = reply.session, None
         try:
             statement = _read_statement(request, self._bytes_max) if reply.is_json and not reply.is_refreshed else None
-            if statement is None:
-                return False
-            types = argument_types(statement.arguments)
-            if (compiled := session.compile_nowait(statement.text, types)) is None:
+            types = () if statement is None else argument_types(statement.arguments)
+            if statement is None or (compiled := session.compile_nowait(statement.text, types)) is None:
+                self._declined = request, statement, None
                 return False
             parameters = bind_arguments(compiled, statement.arguments, types, session.settings.zone)
             reply.columns, self._warnings = compiled.columns, ()
@@ -110,7 +120,9 @@ class HttpFastPath:
         finally:
             if outcome is not Unanswered.PENDING:
                 self.awaits_answer = False
-        if not isinstance(outcome, Unanswered):
+        if outcome is Unanswered.NEEDS_TASK:
+            self._declined = request, statement, compiled
+        elif not isinstance(outcome, Unanswered):
             self._write_answer(outcome)
         return outcome is not Unanswered.NEEDS_TASK
 

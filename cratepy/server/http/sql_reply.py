@@ -19,6 +19,7 @@ from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.commands.key_updates import refuse_bulk_key_update
 from cratepy.execution.pending_jobs import Answer
 from cratepy.execution.results import BulkItem, Result, run_length_encode
+from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.statements import SqlRequest
@@ -65,8 +66,10 @@ class SqlReply:
         """True if the client gets rows in CrateDB's format."""
         return result_formats.choose_format(self.accept) == result_formats.JSON
 
-    async def execute(self, request: SqlRequest, bulk: BulkArguments | None) -> bool:
-        """Execute the request and write the response. ``bulk`` holds its bulk arguments, if any.
+    async def execute(
+        self, request: SqlRequest, bulk: BulkArguments | None, compiled: CompiledStatement | None = None
+    ) -> bool:
+        """Execute the request and write the response. ``bulk`` holds its bulk arguments, and ``compiled`` its plan.
 
         Return False if the end of the response has to be signalled by closing the connection.
         """
@@ -83,7 +86,7 @@ class SqlReply:
             await self._execute_bulk(pieces[0][1], bulk)
             return True
         types = argument_types(request.arguments)
-        compiled = await session.compile(pieces[0][1], types)
+        compiled = compiled or await session.compile(pieces[0][1], types)
         parameters = bind_arguments(compiled, request.arguments, types, session.settings.zone)
         result = await session.execute(compiled, parameters, is_refreshed=self.is_refreshed)
         if compiled.key_parameters:

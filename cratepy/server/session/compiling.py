@@ -160,6 +160,8 @@ class Compiler:
         self._templates = PlanTemplates(entries_max)
         #: The versions at the start of the latest call of :meth:`compile`.
         self._versions: _Versions = (-1, None, -1)
+        #: The text that :meth:`find_cached` has missed last, which its caller may go on to compile.
+        self._missed_text: str | None = None
 
     async def compile(
         self,
@@ -183,9 +185,11 @@ class Compiler:
                 f"Statement exceeds `statement_max_length` ({self.chars_max} allowed, {len(text)} provided). "
                 "Try replacing inline values with parameter placeholders (`?`)"
             )
-        if (found := self.find_cached(text, parameter_types, view_key)) is not None:
+        is_missing = text is self._missed_text
+        if not is_missing and (found := self.find_cached(text, parameter_types, view_key)) is not None:
             return found
-        state, versions, key = self._cluster.state, self._versions, (text, parameter_types, view_key)
+        self._missed_text = None
+        state, versions, key = self._cluster.state, self._read_versions(), (text, parameter_types, view_key)
         may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
         split = None if parameter_types else split_text(text)
         cluster = self._describe_cluster()
@@ -239,15 +243,22 @@ class Compiler:
         """Return what :meth:`compile` would if the cache or a template has the plan, and otherwise None."""
         if not self._cluster.is_joined or len(text) > self.chars_max:
             return None
-        state, counts = self._cluster.state, self._row_counts
-        self._versions = (state.version, state.master_id, 0 if counts is None else counts.version)
+        state = self._cluster.state
+        self._read_versions()
         may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
         if may_cache and (found := self._plans.get_through((text, parameter_types, view_key), self._renew)) is not None:
             return found
         split = None if parameter_types else split_text(text)
         if split is not None and (found := self._templates.find(split, view_key)) is not None:
             return found if found.state_version == state.version else _for_state(found, state)
+        self._missed_text = text
         return None
+
+    def _read_versions(self) -> _Versions:
+        """Note and return the current versions of what plans are made from."""
+        state, counts = self._cluster.state, self._row_counts
+        self._versions = (state.version, state.master_id, 0 if counts is None else counts.version)
+        return self._versions
 
     def _renew(self, cached: _CachedPlan) -> CompiledStatement | None:
         """Return a cached statement for the current cluster state, or None if it has to be compiled again."""
