@@ -48,7 +48,7 @@ class HttpFastPath:
         #: The last request that the task has passed here, with its reply, unless the task has served another since.
         self._known: tuple[Request, SqlReply] | None = None
         self._warnings: tuple[str, ...] = ()
-        #: The last request that was left for the task, with its statement and its cached plan as far as they were found.
+        #: The last request that was left for the task, with its statement and its cached plan if they were found.
         self._declined: tuple[Request, SqlRequest | None, CompiledStatement | None] | None = None
         self._events: list[Event] = []
         self._was_answered: trio.Event | None = None
