@@ -226,6 +226,8 @@ TRANSPORT_STRANGERS_MAX: Final = 256
 TRANSPORT_IN_FLIGHT_MAX: Final = 4_096
 #: Requests from one peer that are handled concurrently. Further requests wait in the socket.
 TRANSPORT_HANDLERS_MAX: Final = 512
+#: How long a reply waits for the replies to the other writes that arrived with its request.
+TRANSPORT_REPLY_HOLD_S: Final = 0.005
 #: Bytes waiting to be sent to one peer, above which senders wait.
 TRANSPORT_QUEUED_BYTES_MAX: Final = 8 * MIB
 #: Streams on one connection, and streams on a node that no receiver has claimed yet.
@@ -470,6 +472,8 @@ TABLE_READERS_WAIT_S: Final = 60.0
 # --- writes ----------------------------------------------------------------------------------------------------------
 #: Rows of one write request to a shard.
 WRITE_BATCH_ROWS: Final = 10_000
+#: Bytes of rows in one message with the batches of several shards. A larger batch is sent alone.
+WRITE_MESSAGE_BYTES: Final = 16 * MIB
 #: Write requests of one statement that are in flight at the same time.
 WRITE_BATCHES_IN_FLIGHT_MAX: Final = 8
 #: INSERT … SELECT writes consecutive batches of at most this size together, up to this many.

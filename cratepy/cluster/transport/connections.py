@@ -9,6 +9,9 @@ A request handler may be a synchronous function, which needs no task. Its reply 
 or, if it returns a :class:`~cratepy.future.Future`, when that completes. A coroutine
 handler runs in a task, which is cancelled when the request's deadline passes, the requester stops waiting or the
 connection breaks. At most ``limits.TRANSPORT_HANDLERS_MAX`` handlers of both kinds may be in progress per connection.
+
+One write can cause a request for each of many shards or tables. Such *batched* requests share one system call, and so
+do their replies (:mod:`cratepy.cluster.transport.held_replies`). They stay separate frames, which every version reads.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from __future__ import annotations
 import inspect
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 from typing import Any, Final
 
 import msgspec
@@ -25,6 +28,7 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
+from cratepy.cluster.transport.held_replies import HeldReplies, ReplyGroup
 from cratepy.cluster.transport.streams import Batch, StreamReceiver, StreamRegistry, StreamSender
 from cratepy.cluster.transport.wire import Wire, WireBroken
 from cratepy.errors import (
@@ -68,6 +72,7 @@ class Action:
     name: str
     decoder: msgspec.msgpack.Decoder[Any]
     handler: Handler
+    is_batched: bool = False
 
 
 def encode_error(error: CrateError | Condition) -> bytes:
@@ -111,7 +116,14 @@ class OutgoingConnection:
     """The local end of a connection that this node opened. It sends requests and streams to the peer."""
 
     def __init__(
-        self, wire: Wire, *, peer_id: str, ephemeral_id: str, is_legacy: bool = False, messages: int = 1
+        self,
+        wire: Wire,
+        *,
+        peer_id: str,
+        ephemeral_id: str,
+        is_legacy: bool = False,
+        messages: int = 1,
+        batched_actions: Container[str] = (),
     ) -> None:
         self.peer_id = peer_id
         self.ephemeral_id = ephemeral_id
@@ -120,6 +132,9 @@ class OutgoingConnection:
         #: The protocol level that the peer supports; see :mod:`cratepy.protocols.node.capabilities`.
         self.messages = messages
         self.wire = wire
+        self._batched_actions = batched_actions
+        #: True if the last batched request was sent while others were in flight.
+        self._was_busy = False
         self._next_number = 0
         self._unanswered_pings = 0
         self._waiting: dict[int, trio.lowlevel.Task | _PendingRequest] = {}
@@ -142,7 +157,7 @@ class OutgoingConnection:
         self._next_number += 1
         number = self._next_number
         try:
-            self.wire.send(Kind.REQUEST, number, encode_request(action, timeout_s * 1000, payload))
+            self._send_request(number, action, payload, timeout_s)
         except WireBroken as error:
             raise PeerUnavailable(self.peer_id, sent=True) from error
         with trio.move_on_after(timeout_s):
@@ -162,13 +177,24 @@ class OutgoingConnection:
         self._next_number += 1
         reply: Future[Any] = Future()
         try:
-            self.wire.send(Kind.REQUEST, self._next_number, encode_request(action, timeout_s * 1000, payload))
+            self._send_request(self._next_number, action, payload, timeout_s)
         except WireBroken:
             reply.fail(PeerUnavailable(self.peer_id, sent=True))
         else:
             deadline = trio.current_time() + timeout_s
             self._waiting[self._next_number] = _PendingRequest(action, reply, decode, deadline)
         return reply
+
+    def _send_request(self, number: int, action: str, payload: bytes, timeout_s: float) -> None:
+        """Send a request's frame, and raise WireBroken if the connection is broken.
+
+        A batched request waits for the end of the turn if more are likely to follow. A lone writer does not pay for it.
+        """
+        is_deferred = False
+        if action in self._batched_actions:
+            is_deferred = self._was_busy or bool(self._waiting)
+            self._was_busy = bool(self._waiting)
+        self.wire.send(Kind.REQUEST, number, encode_request(action, timeout_s * 1000, payload), is_deferred=is_deferred)
 
     def expire(self) -> None:
         """Fail the requests sent by :meth:`request_nowait` whose deadline has passed."""
@@ -342,6 +368,7 @@ class IncomingConnection:
         # One-way requests have no number, so their running handlers are keyed by negative numbers.
         self._last_notice = 0
         self._handlers_free = trio.Event()
+        self._held_replies = HeldReplies(wire)
         self._streams: dict[int, StreamReceiver] = {}
         self._schemas: dict[int, pa.Schema] = {}
 
@@ -350,6 +377,7 @@ class IncomingConnection:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.wire.run_writer)
+                nursery.start_soon(self._held_replies.run)
                 await self._serve(nursery)
                 nursery.cancel_scope.cancel()
         finally:
@@ -362,14 +390,18 @@ class IncomingConnection:
         """Read and dispatch frames until the connection ends, pausing on congestion or too many running handlers."""
         try:
             while True:
-                for frame in await self.wire.read():
+                frames = await self.wire.read()
+                group = ReplyGroup() if len(frames) > 1 else None
+                for frame in frames:
                     if frame.kind is Kind.REQUEST or frame.kind is Kind.NOTICE:
-                        self._on_request(frame, nursery)
+                        self._on_request(frame, nursery, group)
                         if len(self._running) >= limits.TRANSPORT_HANDLERS_MAX:
                             self._handlers_free = trio.Event()
                             await self._handlers_free.wait()
                     else:
                         self._on_frame(frame)
+                if group is not None:
+                    self._held_replies.close_group(group)
                 if self.wire.is_congested:
                     await self.wire.wait_drained()
         except FrameError as error:
@@ -378,7 +410,7 @@ class IncomingConnection:
         except WireBroken:
             return
 
-    def _on_request(self, frame: Frame, nursery: trio.Nursery) -> None:
+    def _on_request(self, frame: Frame, nursery: trio.Nursery, group: ReplyGroup | None) -> None:
         """Decode a request or notice and call its handler. Reply now, or when its coroutine or future completes."""
         name, timeout_ms, payload = decode_request(frame.body)
         is_notice = frame.kind is Kind.NOTICE
@@ -397,12 +429,15 @@ class IncomingConnection:
             logger.warning("request %s of node %s cannot be read: %s", name, self.peer_id, error)
             self._reply_error(number, InternalError(f"request {name} cannot be read: {error}"))
             return
+        if group is not None and action.is_batched and not is_notice:
+            self._held_replies.add(group, number)
         try:
             answer = action.handler(self.peer_id, request)
         except Exception as error:  # any error from a handler becomes the reply
             self._reply_error(number, error, name)
             return
         if inspect.iscoroutine(answer):
+            self._held_replies.discard(number)  # A task may take long, or end without a reply.
             scope = trio.CancelScope()
             self._running[number] = scope
             nursery.start_soon(self._run_handler, number, name, answer, scope, timeout_ms / 1000)
@@ -446,7 +481,7 @@ class IncomingConnection:
     def _reply(self, number: int, answer: Any) -> None:
         """Send the reply to request ``number``. Notices have negative numbers and get no reply."""
         if number > 0:
-            self._send_quietly(Kind.REPLY, number, b"" if answer is None else _encode(answer))
+            self._held_replies.send(Kind.REPLY, number, b"" if answer is None else _encode(answer))
 
     def _reply_error(self, number: int, error: BaseException, action: str = "") -> None:
         """Send an error as the reply, unless the request was a notice. Report an unexpected exception as a bug."""
@@ -456,7 +491,7 @@ class IncomingConnection:
             assert isinstance(error, Exception)
             error = report_bug(action, error)
         if number > 0:
-            self._send_quietly(Kind.ERROR, number, encode_error(error))
+            self._held_replies.send(Kind.ERROR, number, encode_error(error))
 
     def _send_quietly(self, kind: Kind, number: int, body: bytes | pa.Buffer = b"") -> None:
         """Send a frame and ignore a broken connection, which the reader task detects."""

@@ -3,7 +3,8 @@
 It uses a non-blocking stream instead of a trio stream, so that a frame is written by the code that creates it, without
 a task switch. ``send`` writes to the socket directly and queues only what the kernel does not accept. One writer task
 flushes the queue, many frames per system call. This keeps the cost of a request to tens of microseconds; trio streams
-measured twice as much.
+measured twice as much. A deferred frame always goes through that queue, so those of one turn of the event loop leave
+together, and the peer wakes once for all of them.
 
 For back-pressure, code that sends many frames awaits :meth:`Wire.wait_drained` between them.
 """
@@ -47,6 +48,8 @@ class Wire:
         self.decoder = FrameDecoder(body_bytes_max=limits.TRANSPORT_HANDSHAKE_BYTES_MAX)
         self._queue: deque[memoryview] = deque()
         self._queued_bytes = 0
+        #: True if the last write left bytes in the queue. Only the writer task writes until it is empty.
+        self._is_blocked = False
         self._writer_wakeup = trio.Event()
         self._drained = trio.Event()
         self._channel: SecureChannel | None = None
@@ -89,9 +92,10 @@ class Wire:
         """Make the kernel break the connection if sent bytes stay unacknowledged for ``timeout_s`` seconds."""
         self._stream.detect_silence(timeout_s)
 
-    def send(self, kind: Kind, number: int, body: bytes | pa.Buffer = b"") -> None:
+    def send(self, kind: Kind, number: int, body: bytes | pa.Buffer = b"", *, is_deferred: bool = False) -> None:
         """Send a frame without blocking, queueing what cannot be written now.
 
+        A deferred frame waits for the next frame that is not deferred, or else for the next turn of the event loop.
         Raise WireBroken if the connection is broken.
         """
         if self.is_broken:
@@ -103,11 +107,16 @@ class Wire:
             buffers = [memoryview(header), memoryview(body).cast("B")]
         if self._channel is not None:
             buffers = [memoryview(self._channel.encrypt(buffers))]
-        if not self._queue:
+        if not self._queue and not is_deferred:
             buffers = self._write(buffers)
-        if buffers:
-            self._queue.extend(buffers)
-            self._queued_bytes += sum(len(buffer) for buffer in buffers)
+            if not buffers:
+                return
+            self._is_blocked = True
+        self._queue.extend(buffers)
+        self._queued_bytes += sum(len(buffer) for buffer in buffers)
+        if not is_deferred and not self._is_blocked:
+            self._flush_once()
+        if self._queue:
             self._writer_wakeup.set()
 
     @property
@@ -129,7 +138,8 @@ class Wire:
             self._writer_wakeup = trio.Event()
             while self._queue:
                 try:
-                    await self._stream.wait_writable()
+                    if self._is_blocked:
+                        await self._stream.wait_writable()
                     self._flush_once()
                 except (WireBroken, trio.ClosedResourceError, ValueError):
                     # A closed socket raises any of these three, depending on which layer notices first.
@@ -144,6 +154,7 @@ class Wire:
             self._queued_bytes -= len(self._queue.popleft())
         self._queue.extendleft(reversed(rest))
         self._queued_bytes += sum(len(buffer) for buffer in rest)
+        self._is_blocked = bool(self._queue)
         if not self.is_congested:
             self._drained.set()
             self._drained = trio.Event()

@@ -365,6 +365,7 @@ class BlockWriter:
                 dropped = list(pending)
             else:
                 dropped = [pending[row] for row, error in report.errors.items() if self._is_dropped(error, writes, row)]
+                self._id_pools.record_shard_size(writes.definition, report.earlier_operations_min or 0)
                 if wants_rows:
                     _collect_returning_rows(
                         outcome, block, writes, block_rows, pending, report.refused, report.errors, report.versions

@@ -62,8 +62,10 @@ from cratepy.shards.primary.write_requests import (
     OPTIMIZE,
     REFRESH,
     WRITE,
+    WRITE_BATCHES,
     Counted,
     LargeIntegers,
+    NodeWrite,
     OptimizeShards,
     ShardsOf,
     ShardWrite,
@@ -161,7 +163,10 @@ class WriteService:
 
         ``KeyReads.register`` does so for reads.
         """
-        self._transport.register(WRITE, ShardWrite, lambda _, request: self._remote.write(request))
+        self._transport.register(WRITE, ShardWrite, lambda _, request: self._remote.write(request), is_batched=True)
+        self._transport.register(
+            WRITE_BATCHES, NodeWrite, lambda _, request: self._remote.write_batches(request), is_batched=True
+        )
         self._transport.register(REFRESH, ShardsOf, self._on_refresh)
         self._transport.register(OPTIMIZE, OptimizeShards, self._on_optimize)
         self._transport.register(LARGE_INTEGERS, LargeIntegers, self._growth.on_large_integers)

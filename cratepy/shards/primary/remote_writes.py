@@ -6,32 +6,57 @@ answered from memory. The id is also in the translog, so a newly promoted primar
 never arrived, and is then executed, or may have been evicted from the bounded memory, and is then answered with
 ``unknown``. It is never executed twice.
 
-Small batches are written inline and answered from a callback. Anything that must wait before writing gets a task.
+Small batches are written inline and answered from a callback. Anything that must wait before writing gets a task. The
+batches of one message share that task, a trip to a worker thread and the reply, but each has its own outcome.
 """
 
 from __future__ import annotations
 
+import logging
 from collections import OrderedDict
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Sequence
 from functools import partial
-from typing import Literal, cast
+from typing import Literal, TypeVar, cast
 
+import pyarrow as pa
 import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, OutcomeUnknown, StaleRouting
+from cratepy.errors import CrateError, OutcomeUnknown, StaleRouting, error_to_wire
 from cratepy.future import Future
 from cratepy.model.cluster.partitions import full_definition
+from cratepy.records import dataclass
 from cratepy.shards.primary.local_primary import may_decide_writes, primary_nowait, wait_for_primary
-from cratepy.shards.primary.write_requests import ShardWrite, ShardWritten, decode_rows, make_done_reply
+from cratepy.shards.primary.write_requests import (
+    NodeWrite,
+    NodeWritten,
+    ShardWrite,
+    ShardWritten,
+    decode_ids,
+    decode_rows,
+    make_done_reply,
+)
 from cratepy.shards.primary.writer import PrimaryWriter, as_outcome_unknown
 from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.operations import WriteBatch, WriteResult
-from cratepy.storage.rows.tuple_rows import decode_tuple_row
+from cratepy.storage.rows.tuple_rows import TupleRow, decode_tuple_row
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
+
+logger = logging.getLogger(__name__)
+
+_Reply = TypeVar("_Reply")
+
+
+@dataclass(frozen=True, slots=True)
+class _Write:
+    """A shard write whose request id is new here, with its decoded batch and the outcome that retries wait for."""
+
+    request: ShardWrite
+    batch: WriteBatch
+    outcome: Future[ShardWritten]
 
 
 class RemoteWrites:
@@ -54,108 +79,155 @@ class RemoteWrites:
         known = self._operations.get(request.op_id)
         if known is not None:
             return known
-        outcome = self._remember(request.op_id)
-        return outcome if self._write_nowait(request, outcome) else self._write_in_task(request, outcome)
-
-    def _write_nowait(self, request: ShardWrite, outcome: Future[ShardWritten]) -> bool:
-        """Write a small first-attempt request inline, completing ``outcome`` once it is durable or has failed.
-
-        Return False, doing nothing, if the write has to wait for something first.
-        """
-        is_small = (
-            len(request.ids) <= limits.WRITE_INLINE_ROWS and len(request.rows or b"") <= limits.WRITE_INLINE_BYTES
-        )
-        if request.sent_ms_ago or not is_small:
-            return False
-        copy = primary_nowait(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
-        if copy is None or copy.definition.version < request.definition_version:
-            return False
-        if not may_decide_writes(self._cluster, copy):
-            return False
-        try:
-            result = self._primary.write_nowait(copy, self._decode_batch(request))
-        except (CrateError, StaleRouting) as error:
-            self._fail(request.op_id, outcome, error)
-            return True
-        if result is None:
-            return False
-        try:
-            self._primary.when_durable(copy, result.position, partial(self._on_durable, request.op_id, outcome, result))
-        except CrateError as error:
-            self._fail(request.op_id, outcome, as_outcome_unknown(error))
-        return True
-
-    async def _write_in_task(self, request: ShardWrite, outcome: Future[ShardWritten]) -> ShardWritten:
-        """Write a request in a task and return the reply.
-
-        The write is shielded, so it continues if the sender's connection breaks.
-        """
-        with trio.CancelScope(shield=True):
-            try:
-                outcome.complete(await self._write_once(request))
-            except (CrateError, StaleRouting) as error:
-                self._fail(request.op_id, outcome, error)
-            except BaseException:
-                outcome.fail(OutcomeUnknown("The write failed on its primary and may have been done in part"))
-                raise
-        return await outcome.wait()
-
-    def _fail(self, op_id: str, outcome: Future[ShardWritten], error: CrateError | StaleRouting) -> None:
-        """Complete a request's reply after an error: with the status ``stale`` or ``moved``, or with
-        the error itself.
-        """
-        if isinstance(error, StaleRouting):
-            # Nothing was executed, so a retry may try again.
-            self._operations.pop(op_id, None)
-            outcome.complete(ShardWritten(status="stale"))
-        elif isinstance(error, OutcomeUnknown):
-            # The write is in the local translog but another copy is now the primary. That copy knows whether it
-            # survived.
-            outcome.complete(ShardWritten(status="moved"))
-        else:
-            outcome.fail(error)
-
-    def _on_durable(
-        self, op_id: str, outcome: Future[ShardWritten], result: WriteResult, failure: BaseException | None
-    ) -> None:
-        """Complete a request's reply once its rows are durable, or the wait for durability has failed."""
-        if failure is None:
-            outcome.complete(make_done_reply(result))
-        else:
-            assert isinstance(failure, CrateError), "a failed sync or replication is reported as a CrateError"
-            self._fail(op_id, outcome, as_outcome_unknown(failure))
-
-    async def _write_once(self, request: ShardWrite) -> ShardWritten:
-        """Wait for the primary, write the batch and wait for durability.
-
-        Reply ``unknown`` to a retry whose id may have been evicted.
-        """
-        copy = await self._started_copy(request)
-        if copy.definition.version < request.definition_version:
-            await self._wait_for_definition(request)
-            copy = await self._started_copy(request)
-        since = self._clock.monotonic() - request.sent_ms_ago / 1000
-        if request.sent_ms_ago and copy.replication.may_have_forgotten(request.op_id, since=since):
-            return ShardWritten(status="unknown")
-        result = await self._primary.write(copy, self._decode_batch(request))
-        await self._primary.wait_durable([(copy, result.position)])
-        return make_done_reply(result)
-
-    def _decode_batch(self, request: ShardWrite) -> WriteBatch:
         if request.rows is None:
             rows = None
         elif request.schema is None:
             rows = decode_rows(request.rows)
         else:
             rows = decode_tuple_row(request.rows, self._schemas.decode(request.schema))
-        return WriteBatch(
-            kind=cast(Literal["insert", "index", "delete"], request.kind),
-            ids=request.ids,
-            rows=rows,
-            primary_term=request.primary_term,
-            expected=request.expected,
-            operation=request.op_id,
-        )
+        write = _Write(request, _make_batch(request, request.ids, rows), self._remember(request.op_id))
+        if _are_small([write]) and self._write_nowait(write):
+            return write.outcome
+        return self._write_in_task([write], write.outcome)
+
+    def write_batches(self, request: NodeWrite) -> Future[NodeWritten] | Awaitable[NodeWritten]:
+        """Apply the writes of one message like `write`, and reply once each has its outcome."""
+        schema = None if request.schema is None else self._schemas.decode(request.schema)
+        # Everything is decoded first, so that a malformed message leaves no request id without an outcome.
+        batches = [
+            _make_batch(
+                one,
+                one.ids if id_array is None else decode_ids(id_array),
+                None if one.rows is None else pa.ipc.read_record_batch(pa.py_buffer(one.rows), schema),
+            )
+            for one, id_array in zip(request.writes, request.id_arrays, strict=True)
+        ]
+        outcomes, writes = [], []
+        for one, batch in zip(request.writes, batches, strict=True):
+            # A retry can overtake this message on a new connection.
+            outcome = self._operations.get(one.op_id)
+            if outcome is None:
+                outcome = self._remember(one.op_id)
+                writes.append(_Write(one, batch, outcome))
+            outcomes.append(outcome)
+        if _are_small(writes):
+            writes = [write for write in writes if not self._write_nowait(write)]
+        reply = _collect_replies(outcomes)
+        return self._write_in_task(writes, reply) if writes else reply
+
+    def _find_ready_primary(self, request: ShardWrite) -> Shard | None:
+        """Return the primary for a first attempt if it can take the write without waiting for a cluster state."""
+        if request.sent_ms_ago:
+            return None
+        copy = primary_nowait(self._cluster, self._store, request.table_uuid, request.shard, request.allocation_id)
+        if copy is None or copy.definition.version < request.definition_version:
+            return None
+        return copy if may_decide_writes(self._cluster, copy) else None
+
+    def _write_nowait(self, write: _Write) -> bool:
+        """Write a small first attempt inline, completing its outcome once it is durable or has failed.
+
+        Return False, doing nothing, if the write has to wait for something first.
+        """
+        copy = self._find_ready_primary(write.request)
+        if copy is None:
+            return False
+        try:
+            result = self._primary.write_nowait(copy, write.batch)
+        except (CrateError, StaleRouting) as error:
+            self._fail(write, error)
+            return True
+        if result is None:
+            return False
+        self._complete_when_durable(write, copy, result)
+        return True
+
+    def _complete_when_durable(self, write: _Write, copy: Shard, result: WriteResult) -> None:
+        """Complete the outcome of a logged write once it is durable, or once the wait for that has failed."""
+
+        def on_durable(failure: BaseException | None) -> None:
+            if failure is None:
+                write.outcome.complete(make_done_reply(result))
+            else:
+                assert isinstance(failure, CrateError), "a failed sync or replication is reported as a CrateError"
+                self._fail(write, as_outcome_unknown(failure))
+
+        try:
+            self._primary.when_durable(copy, result.position, on_durable)
+        except CrateError as error:
+            on_durable(error)
+
+    async def _write_in_task(self, writes: Sequence[_Write], reply: Future[_Reply]) -> _Reply:
+        """Apply writes in a task, and return the reply that their outcomes complete.
+
+        The writes are shielded, so they continue if the sender's connection breaks. One that has to wait for its
+        primary does not hold back the others.
+        """
+        copies = [(self._find_ready_primary(write.request), write) for write in writes]
+        ready = [(copy, write) for copy, write in copies if copy is not None]
+        late = [write for copy, write in copies if copy is None]
+        with trio.CancelScope(shield=True):
+            if late:
+                async with trio.open_nursery() as nursery:
+                    for write in late:
+                        nursery.start_soon(self._write_when_ready, write)
+                    await self._write_together(ready)
+            else:
+                await self._write_together(ready)
+        return await reply.wait()
+
+    async def _write_together(self, writes: Sequence[tuple[Shard, _Write]]) -> None:
+        """Write batches to their primaries on one thread. Each outcome completes once its batch is durable."""
+        if not writes:
+            return
+        results: Sequence[WriteResult | CrateError | StaleRouting]
+        try:
+            results = await self._primary.write_all([(copy, write.batch) for copy, write in writes])
+        except (CrateError, StaleRouting) as error:
+            results = [error] * len(writes)
+        except Exception:  # A bug must not leave the retries of these writes waiting for an outcome.
+            logger.exception("a write from another node failed")
+            for _, write in writes:
+                write.outcome.fail(OutcomeUnknown("The write failed on its primary and may have been done in part"))
+            return
+        for (copy, write), result in zip(writes, results, strict=True):
+            if isinstance(result, WriteResult):
+                self._complete_when_durable(write, copy, result)
+            else:
+                self._fail(write, result)
+
+    async def _write_when_ready(self, write: _Write) -> None:
+        """Wait for a write's primary and its table definition, and then apply the write.
+
+        Reply ``unknown`` to a retry whose id may have been evicted.
+        """
+        request = write.request
+        try:
+            copy = await self._started_copy(request)
+            if copy.definition.version < request.definition_version:
+                await self._wait_for_definition(request)
+                copy = await self._started_copy(request)
+        except (CrateError, StaleRouting) as error:
+            self._fail(write, error)
+            return
+        since = self._clock.monotonic() - request.sent_ms_ago / 1000
+        if request.sent_ms_ago and copy.replication.may_have_forgotten(request.op_id, since=since):
+            write.outcome.complete(ShardWritten(status="unknown"))
+        else:
+            await self._write_together([(copy, write)])
+
+    def _fail(self, write: _Write, error: CrateError | StaleRouting) -> None:
+        """Complete a write's outcome after an error: with the status ``stale`` or ``moved``, or with the error."""
+        if isinstance(error, StaleRouting):
+            # Nothing was executed, so a retry may try again.
+            self._operations.pop(write.request.op_id, None)
+            write.outcome.complete(ShardWritten(status="stale"))
+        elif isinstance(error, OutcomeUnknown):
+            # The write is in the local translog but another copy is now the primary. That copy knows whether it
+            # survived.
+            write.outcome.complete(ShardWritten(status="moved"))
+        else:
+            write.outcome.fail(error)
 
     async def _started_copy(self, request: ShardWrite) -> Shard:
         """Return the local primary that the write is addressed to, waiting briefly if it is about to start.
@@ -195,3 +267,39 @@ class RemoteWrites:
                 break
             self._operations.popitem(last=False)
         return outcome
+
+
+def _make_batch(request: ShardWrite, ids: Sequence[str], rows: pa.RecordBatch | TupleRow | None) -> WriteBatch:
+    return WriteBatch(
+        kind=cast(Literal["insert", "index", "delete"], request.kind),
+        ids=ids,
+        rows=rows,
+        primary_term=request.primary_term,
+        expected=request.expected,
+        operation=request.op_id,
+    )
+
+
+def _are_small(writes: Sequence[_Write]) -> bool:
+    """Return True if the writes together have so few rows and bytes that the event loop may apply them."""
+    rows = size = 0
+    for write in writes:
+        rows += len(write.batch.ids)
+        size += len(write.request.rows or b"")
+    return rows <= limits.WRITE_INLINE_ROWS and size <= limits.WRITE_INLINE_BYTES
+
+
+def _collect_replies(outcomes: Sequence[Future[ShardWritten]]) -> Future[NodeWritten]:
+    """Return a future for the reply that lists these outcomes, of which there is at least one."""
+    reply: Future[NodeWritten] = Future()
+    replies: dict[int, ShardWritten | tuple[str, str]] = {}
+
+    def record(index: int, written: ShardWritten, error: BaseException | None) -> None:
+        assert error is None or isinstance(error, CrateError)
+        replies[index] = written if error is None else error_to_wire(error)
+        if len(replies) == len(outcomes):
+            reply.complete(NodeWritten([replies[index] for index in range(len(outcomes))]))
+
+    for index, outcome in enumerate(outcomes):
+        outcome.when_complete(partial(record, index))
+    return reply

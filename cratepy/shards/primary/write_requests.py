@@ -1,9 +1,10 @@
 """Defines the messages between nodes for shard writes, reads by id, counts and refreshes.
 
-The rows of a write travel as one Arrow IPC stream in a bytes field, so that they are copied only once. A single tuple
-row travels as its values, which takes a tenth of the time. The SQL values of reads travel as msgpack. A reply's
-``status`` says what the sender should do next, so that conditions such as stale routing need no error class on the
-wire:
+The first attempt of a write sends a node the batches of all its shards in one ``shard/write_batches``. A single row, a
+retry, and a batch for a node of an earlier version travel alone in ``shard/write``. Rows are Arrow IPC in a bytes
+field, so that they are copied only once. A single tuple row travels as its values, which takes a tenth of the time.
+The SQL values of reads travel as msgpack. A reply's ``status`` says what the sender should do next, so that conditions
+such as stale routing need no error class on the wire:
 
   done      the shard processed every row; ``failures`` are the rows that it rejected
   stale     this node does not hold the primary (yet, or any more): wait for a newer state and route again
@@ -19,13 +20,16 @@ import msgspec
 import pyarrow as pa
 
 from cratepy.storage.operations import WriteResult
+from cratepy.storage.rows.ids import IdArray
 
 WRITE: Final = "shard/write"
+WRITE_BATCHES: Final = "shard/write_batches"
 GET: Final = "shard/get"
 COUNT: Final = "shard/count"
 REFRESH: Final = "shard/refresh"
 OPTIMIZE: Final = "shard/optimize"
 LARGE_INTEGERS: Final = "shard/large_integers"
+_IDS_SCHEMA: Final = pa.schema([pa.field("_id", pa.string())])
 
 
 class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
@@ -58,6 +62,24 @@ class ShardWritten(msgspec.Struct, frozen=True, kw_only=True):
     first_seq_no: int = 0
     primary_term: int = 0
     versions: list[int] = []
+
+
+class NodeWrite(msgspec.Struct, frozen=True, kw_only=True):
+    """The first attempts of several shard writes to the primaries of one node. Each keeps its own request id.
+
+    The ``rows`` of each write are an Arrow IPC message without its schema, which is ``schema`` for all of them. If the
+    item of ``id_arrays`` for a write is not None, it holds the write's ids (see `encode_ids`) in place of ``ids``.
+    """
+
+    writes: list[ShardWrite]
+    schema: bytes | None
+    id_arrays: list[bytes | None]
+
+
+class NodeWritten(msgspec.Struct, frozen=True):
+    """The reply to `NodeWrite`: for each write its reply, or the class name and the message of its error."""
+
+    replies: list[ShardWritten | tuple[str, str]]
 
 
 def make_done_reply(result: WriteResult) -> ShardWritten:
@@ -141,3 +163,14 @@ def decode_rows(data: bytes) -> pa.RecordBatch:
     """Deserialize a batch from `encode_rows` without copying. Its arrays point into ``data``."""
     with pa.ipc.open_stream(pa.py_buffer(data)) as reader:
         return reader.read_next_batch()
+
+
+def encode_ids(ids: IdArray) -> bytes:
+    """Serialize ids as an Arrow IPC message, which spares both nodes a Python string for each."""
+    encoded: bytes = pa.RecordBatch.from_arrays([ids.array], schema=_IDS_SCHEMA).serialize().to_pybytes()
+    return encoded
+
+
+def decode_ids(data: bytes) -> IdArray:
+    """Deserialize the ids from `encode_ids` without copying."""
+    return IdArray(pa.ipc.read_record_batch(pa.py_buffer(data), _IDS_SCHEMA).column(0))

@@ -177,10 +177,13 @@ class FakeTransport:
         self.requests: list[tuple[str, str, Any]] = []
         network[node_id] = self
 
-    def register(self, action: str, request_type: type, handler: Handler) -> None:
+    def register(self, action: str, request_type: type, handler: Handler, **_: bool) -> None:
         self.handlers[action] = (request_type, handler)
 
     def is_reachable(self, node_id: str) -> bool:
+        return True
+
+    def is_connected(self, node_id: str) -> bool:
         return True
 
     def message_version(self, node_id: str) -> int:

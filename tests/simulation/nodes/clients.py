@@ -17,8 +17,11 @@ from tests.simulation.nodes.world import World
 SHARED_ROWS: Final = 6
 #: The possible statement rates per client, assuming immediate replies.
 _STATEMENTS_PER_S: Final = (5, 5, 30)
+#: The possible numbers of rows of an insert with several. The largest is written on a worker thread.
+_BATCH_ROWS: Final = (2, 3, 5, 40)
 _CREATE: Final = (
-    "CREATE TABLE t (id INTEGER PRIMARY KEY, words TEXT) CLUSTERED INTO 2 SHARDS WITH (number_of_replicas = {replicas})"
+    "CREATE TABLE t (id INTEGER PRIMARY KEY, words TEXT) CLUSTERED INTO {shards} SHARDS "
+    "WITH (number_of_replicas = {replicas})"
 )
 _INSERT: Final = "INSERT INTO t (id, words) VALUES (?, ?)"
 _APPEND: Final = "UPDATE t SET words = words || ? WHERE id = ?"
@@ -35,6 +38,7 @@ class Client:
         self._ledger = ledger
         self._number = number
         self._inserted = 0
+        self._batch_rows = 0
         self._chance = world.chance.stream(f"client {number}")
 
     async def run(self, end: float) -> None:
@@ -46,7 +50,7 @@ class Client:
             await trio.sleep(self._chance.expovariate(rate))
 
     async def _act(self, node: Process) -> None:
-        row = self._chance.choice(self._ledger.rows)
+        row = self._chance.choice([row for row in self._ledger.rows if row >= 0])
         kind = self._chance.random()
         try:
             if kind < 0.35:
@@ -56,6 +60,8 @@ class Client:
             elif kind < 0.6:
                 self._inserted += 1
                 await self.insert(node, 1000 * (self._number + 1) + self._inserted)
+            elif kind < 0.66:
+                await self._insert_batch(node, self._chance.choice(_BATCH_ROWS))
             else:
                 await self.read(node, row)
         except ConnectionLost:
@@ -76,6 +82,21 @@ class Client:
             raise Violation(f"an insert of row {row} counted {count}")
         self._ledger.acknowledge(row, word)
         self._record_event(f"{node.name} inserted {row} {word}")
+
+    async def _insert_batch(self, node: Process, count: int) -> None:
+        """Insert several rows with one statement. Their keys are negative, and only the final check reads them."""
+        first, self._batch_rows = 1_000_000 * self._number + self._batch_rows, self._batch_rows + count
+        words = {-row: self._ledger.begin_write(-row) for row in range(first, first + count)}
+        values = ", ".join(f"({row}, '{word} ')" for row, word in words.items())
+        try:
+            written = await node.sql(f"INSERT INTO t (id, words) VALUES {values}")
+        except DuplicateKey as error:
+            raise Violation(f"a row from {-first} on was inserted once and is said to be there already") from error
+        if written != count:
+            raise Violation(f"an insert of {count} rows from {-first} on counted {written}")
+        for row, word in words.items():
+            self._ledger.acknowledge(row, word)
+        self._record_event(f"{node.name} inserted {count} rows from {-first} on")
 
     async def append(self, node: Process, row: int) -> None:
         must_be_there = bool(self._ledger.begin_read(row).acknowledged)
@@ -116,7 +137,7 @@ class Client:
 async def create_table(world: World, chance: Random, ledger: Ledger) -> None:
     """Create the table and its shared rows. On a slow network the cluster may lose its master meanwhile."""
     node = world.living[0]
-    text = _CREATE.format(replicas=chance.choice((1, 1, 2)))
+    text = _CREATE.format(replicas=chance.choice((1, 1, 2)), shards=chance.choice((2, 4)))
     while not node.cluster.state.tables:
         try:
             await node.sql(text)

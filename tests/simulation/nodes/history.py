@@ -136,7 +136,7 @@ def _is_complete(world: World) -> bool:
 async def _require_progress(world: World, ledger: Ledger) -> None:
     client = Client(world, ledger, _CLIENTS + 1)
     for process in world.living:
-        for row in ledger.rows:
+        for row in (row for row in ledger.rows if row >= 0):
             with trio.move_on_after(_ANSWERED_S) as scope:
                 await client.read(process, row)
             if scope.cancelled_caught:

@@ -8,6 +8,8 @@ from typing import Any, Final
 from unittest import mock
 
 from cratepy.cluster.service import ClusterService
+from cratepy.execution.writes.routing import node_writes
+from cratepy.execution.writes.routing.attempts import FailedAttempt
 from cratepy.future import Future
 from cratepy.shards.primary.remote_writes import RemoteWrites
 from cratepy.shards.replication.replica_messages import ReplicaId
@@ -42,6 +44,10 @@ def _forgets(self: RemoteWrites, op_id: str) -> Future[Any]:
     return Future()
 
 
+def _retries_under_a_new_id(**fields: Any) -> FailedAttempt:
+    return FailedAttempt(**fields | {"op_id": f"{fields['op_id']} again"})
+
+
 #: An (object, attribute, replacement) patch. All patches of a mutant apply together.
 _Patch = tuple[Any, str, Any]
 CODE_MUTANTS: Final[dict[str, tuple[_Patch, ...]]] = {
@@ -55,6 +61,9 @@ CODE_MUTANTS: Final[dict[str, tuple[_Patch, ...]]] = {
         (RequestDeduplicator, "may_have_forgotten", lambda self, operation, since: False),
         (RequestDeduplicator, "has", lambda self, operation: False),
         (RemoteWrites, "_remember", _forgets),
+    ),
+    "a batch that shared a message is retried under a new id": (
+        (node_writes, "FailedAttempt", _retries_under_a_new_id),
     ),
     "the lease never ends": ((ClusterService, "has_lease", True),),
     "logs are not compared when a copy meets another primary": ((TermHistory, "has", lambda self, seq_no, term: True),),

@@ -44,6 +44,8 @@ from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.rows.tuple_rows import TupleRow
 
 WAIT_FOR_ACTIVE: Final = "write.wait_for_active_shards"
+#: The errors with which one attempt can end.
+ATTEMPT_ERRORS: Final = (StaleRouting, PeerUnavailable, RequestTimeout, CrateError)
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +55,17 @@ class PrimaryTarget:
     node_id: str
     allocation_id: str
     primary_term: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FailedAttempt:
+    """The first attempt of a shard write, which was sent with those of other shards and ended with ``error``."""
+
+    op_id: str
+    #: The cluster state by which it was routed.
+    state: ClusterState
+    sent_at: float
+    error: Exception
 
 
 class WriteRequestBuilder:
@@ -85,20 +98,37 @@ class WriteRequestBuilder:
                 encoded = encode_rows(rows.batch())
         elif rows is not None and encoded is None:
             encoded = encode_rows(rows)
-        return ShardWrite(
-            table_uuid=writes.definition.uuid,
-            shard=shard_batch.shard,
-            allocation_id=target.allocation_id,
-            primary_term=target.primary_term,
-            definition_version=writes.definition.version,
-            op_id=op_id,
-            kind=writes.kind,
-            ids=list(writes.ids),
-            rows=encoded,
-            expected=None if writes.expected is None else list(writes.expected),
-            sent_ms_ago=sent_ms_ago,
-            schema=schema,
+        return make_shard_write(
+            shard_batch, target, op_id, ids=list(writes.ids), rows=encoded, schema=schema, sent_ms_ago=sent_ms_ago
         )
+
+
+def make_shard_write(
+    shard_batch: ShardBatch,
+    target: PrimaryTarget,
+    op_id: str,
+    *,
+    ids: list[str],
+    rows: bytes | None,
+    schema: bytes | None = None,
+    sent_ms_ago: int = 0,
+) -> ShardWrite:
+    """Build the request for a shard batch whose ids and rows have been encoded."""
+    writes = shard_batch.writes
+    return ShardWrite(
+        table_uuid=writes.definition.uuid,
+        shard=shard_batch.shard,
+        allocation_id=target.allocation_id,
+        primary_term=target.primary_term,
+        definition_version=writes.definition.version,
+        op_id=op_id,
+        kind=writes.kind,
+        ids=ids,
+        rows=rows,
+        expected=None if writes.expected is None else list(writes.expected),
+        sent_ms_ago=sent_ms_ago,
+        schema=schema,
+    )
 
 
 class RetryingWrite:
@@ -137,12 +167,15 @@ class RetryingWrite:
         if sent_at is not None:
             self._mark_sent(sent_at)
 
-    async def run(self) -> ShardWritten:
+    async def run(self, failed: FailedAttempt | None = None) -> ShardWritten:
         """Send the batch to the current primary until it replies, and return the reply.
 
-        Raises OutcomeUnknown if the write may have been applied but cannot be confirmed, and another CrateError if it
-        was not.
+        ``failed`` is the first attempt, if the caller has made it. Raises OutcomeUnknown if the write may have been
+        applied but cannot be confirmed, and another CrateError if it was not.
         """
+        if failed is not None:
+            self._record_failure(failed.error, failed.sent_at)
+            await self._wait_before_retry(failed.state)
         while True:
             state = self._cluster.state
             routing = self._routing(state)
@@ -159,25 +192,26 @@ class RetryingWrite:
                 sent_at = self._clock.monotonic()
                 try:
                     return await self._attempt(target)
-                except StaleRouting:
-                    pass
-                except PeerUnavailable as lost:
-                    if lost.sent:
-                        self._mark_sent(sent_at)
-                except RequestTimeout:
-                    self._mark_sent(sent_at)
-                except ShardFailed:
-                    # The failed copy may have applied the write. Another copy is about to be promoted.
-                    if self._first_sent is None:
-                        raise
-                except CrateError as error:
-                    # A block, a full disk or an overload refuses a retry without looking up the earlier attempt.
-                    if self._first_sent is None or isinstance(error, OutcomeUnknown):
-                        raise
-                    raise OutcomeUnknown(
-                        f"{self._unknown_outcome_error().message}. Its retry was refused: {error.message}"
-                    ) from error
+                except ATTEMPT_ERRORS as error:
+                    self._record_failure(error, sent_at)
             await self._wait_before_retry(state)
+
+    def _record_failure(self, error: Exception, sent_at: float) -> None:
+        """Note whether a failed attempt may have been applied, and raise if the write must not be tried again."""
+        match error:
+            case PeerUnavailable(sent=True) | RequestTimeout():
+                self._mark_sent(sent_at)
+            case StaleRouting() | PeerUnavailable():
+                pass
+            case ShardFailed() if self._first_sent is not None:
+                pass  # The failed copy may have applied the write. Another copy is about to be promoted.
+            case CrateError() if self._first_sent is not None and not isinstance(error, OutcomeUnknown):
+                # A block, a full disk or an overload refuses a retry without looking up the earlier attempt.
+                raise OutcomeUnknown(
+                    f"{self._unknown_outcome_error().message}. Its retry was refused: {error.message}"
+                ) from error
+            case _:
+                raise error
 
     def _routing(self, state: ClusterState) -> ShardRouting:
         """Return the shard's routing. Raise if its table is gone: OutcomeUnknown if the write was already sent."""
@@ -307,6 +341,16 @@ def has_enough_copies(routing: ShardRouting, definition: TableDefinition) -> boo
     """
     wanted = definition.settings.get(WAIT_FOR_ACTIVE) if definition.settings else None
     return wanted is None or wanted == "1" or has_active_copies(routing, wanted)
+
+
+def find_remote_primary(cluster: ClusterService, definition: TableDefinition, shard: int) -> PrimaryTarget | None:
+    """Return the location of a shard's primary if it is on another node and a first attempt may be sent to it now."""
+    state = cluster.state
+    table = state.tables.get(definition.uuid)
+    if table is None or not has_enough_copies(table.routing[shard], definition):
+        return None
+    target = find_primary_target(state, table.routing[shard])
+    return None if target is None or target.node_id == cluster.node_id else target
 
 
 def find_primary_target(state: ClusterState, routing: ShardRouting) -> PrimaryTarget | None:

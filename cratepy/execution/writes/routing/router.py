@@ -3,14 +3,16 @@
 The result is a `WriteReport`: each row was written, rejected by its shard (duplicate, conflict, missing), or failed
 with its shard. Inserts, updates, deletes and COPY share this module so that they handle stale routing in the same way.
 
-A local primary is written directly, without encoding or another task. Other nodes get ``shard/write`` requests, with
-retries (:mod:`cratepy.execution.writes.routing.attempts`). A single row needs no task at all, wherever its shard is;
-see `WriteRouter.write_row_nowait`.
+A local primary is written directly, without encoding or another task. Each other node gets one message
+(:mod:`cratepy.execution.writes.routing.node_writes`), and a shard that does not confirm its rows is retried alone
+(:mod:`cratepy.execution.writes.routing.attempts`). A single row needs no task at all, wherever its shard is; see
+`WriteRouter.write_row_nowait`.
 """
 
 from __future__ import annotations
 
 from dataclasses import field
+from functools import partial
 
 import trio
 
@@ -19,11 +21,13 @@ from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, PartitionUnknown, RelationUnknown, StaleRouting
 from cratepy.execution.writes.routing.attempts import (
+    FailedAttempt,
     RetryingWrite,
     WriteRequestBuilder,
-    find_primary_target,
+    find_remote_primary,
     has_enough_copies,
 )
+from cratepy.execution.writes.routing.node_writes import NodeWriter
 from cratepy.execution.writes.routing.pending import (
     OutcomeOf,
     PendingWrite,
@@ -61,6 +65,8 @@ class WriteReport:
     refused: dict[int, str] = field(default_factory=dict)
     errors: dict[int, CrateError] = field(default_factory=dict)
     versions: list[tuple[int, int, int] | None] = field(default_factory=list)
+    #: The fewest operations that one of the written shards had before, or None if no shard has confirmed its rows.
+    earlier_operations_min: int | None = None
 
     @property
     def failed(self) -> int:
@@ -103,6 +109,7 @@ class WriteRouter:
         self._primary = primary
         self._clock = clock
         self._requests = WriteRequestBuilder(cluster)
+        self._nodes = NodeWriter(cluster=cluster, clock=clock)
 
     def start_local_write(
         self, writes: RowWrites, *, only_if_new: bool = False, has_new_ids: bool = False
@@ -160,13 +167,19 @@ class WriteRouter:
                         remote.append(one.shard_batch)
                     case CrateError():
                         _record_error(report, one.shard_batch, result)
-        if remote:
-            in_flight = trio.Semaphore(limits.WRITE_BATCHES_IN_FLIGHT_MAX)
-            async with trio.open_nursery() as nursery:
-                for shard_batch in remote:
-                    nursery.start_soon(self._write_shard_batch, shard_batch, report, in_flight)
-                await self._finish_local(logged, report)
-        else:
+        if not remote:
+            await self._finish_local(logged, report)
+            return report
+        messages, alone = self._nodes.group(remote)
+        in_flight = trio.Semaphore(limits.WRITE_BATCHES_IN_FLIGHT_MAX)
+        if len(messages) == 1 and not alone and not logged:
+            await self._write_node_batches(*messages[0], report, in_flight)
+            return report
+        async with trio.open_nursery() as nursery:
+            for node_id, shard_batches in messages:
+                nursery.start_soon(self._write_node_batches, node_id, shard_batches, report, in_flight)
+            for shard_batch in alone:
+                nursery.start_soon(self._write_shard_batch, shard_batch, report, in_flight)
             await self._finish_local(logged, report)
         return report
 
@@ -192,11 +205,8 @@ class WriteRouter:
         copy, term = self.local_primary(state, definition, shard)
         if copy is not None:
             return self.write_local_row_nowait(definition, copy, kind, id, row, outcome_of, primary_term=term)
-        table = state.tables.get(definition.uuid)
-        target = None if table is None else find_primary_target(state, table.routing[shard])
-        if table is None or target is None or target.node_id == self._cluster.node_id:
-            return None
-        if not has_enough_copies(table.routing[shard], definition):
+        target = find_remote_primary(self._cluster, definition, shard)
+        if target is None:
             return None
         shard_batch = _single_row_batch(definition, shard, kind, id, row, None)
         op_id, sent_at = self._clock.new_id(), self._clock.monotonic()
@@ -347,6 +357,23 @@ class WriteRouter:
             return None, 0
         return (copy, routing.primary_term) if may_decide_writes(self._cluster, copy) else (None, 0)
 
+    async def _write_node_batches(
+        self, node_id: str, shard_batches: list[ShardBatch], report: WriteReport, in_flight: trio.Semaphore
+    ) -> None:
+        """Send batches to a node in one message, retry those that it does not confirm, and record all outcomes."""
+        async with in_flight:
+            outcomes = await self._nodes.send(node_id, shard_batches)
+        rest = []
+        for shard_batch, outcome in outcomes:
+            if isinstance(outcome, ShardWritten):
+                _record_reply(report, shard_batch, outcome)
+            else:
+                rest.append(partial(self._write_shard_batch, shard_batch, report, in_flight, failed=outcome))
+        if rest:
+            async with trio.open_nursery() as nursery:
+                for write in rest:
+                    nursery.start_soon(write)
+
     async def _write_shard_batch(
         self,
         shard_batch: ShardBatch,
@@ -355,11 +382,16 @@ class WriteRouter:
         *,
         op_id: str = "",
         sent_at: float | None = None,
+        failed: FailedAttempt | None = None,
     ) -> None:
-        """Write one shard batch with retries, following a resize if necessary, and record the outcome in the report."""
+        """Write one shard batch with retries, following a resize if necessary, and record the outcome in the report.
+
+        Pass ``op_id`` and ``sent_at`` if it may have been applied here, or ``failed`` if it was sent to another node.
+        """
         try:
             async with in_flight or trio.Semaphore(1):
-                done = await self._make_retrying_write(shard_batch, op_id, sent_at).run()
+                write = self._make_retrying_write(shard_batch, op_id if failed is None else failed.op_id, sent_at)
+                done = await write.run(failed)
         except (RelationUnknown, PartitionUnknown) as error:
             resized = find_resize_successor(self._cluster.state, shard_batch.writes.definition.uuid)
             if resized is None:
@@ -417,6 +449,8 @@ def _record_error(report: WriteReport, shard_batch: ShardBatch, error: CrateErro
 def _record_reply(report: WriteReport, shard_batch: ShardBatch, done: ShardWritten) -> None:
     """Copy the rejected rows and the versions from a primary's reply into the report."""
     positions = shard_batch.positions
+    if report.earlier_operations_min is None or done.first_seq_no < report.earlier_operations_min:
+        report.earlier_operations_min = done.first_seq_no
     for row, reason in done.failures:
         report.refused[row if positions is None else positions[row]] = reason
     if not report.versions:

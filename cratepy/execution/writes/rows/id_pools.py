@@ -31,7 +31,7 @@ class _TablePool:
     """The unused ids of one table, by the shard that they route to."""
 
     def __init__(self) -> None:
-        #: The rows of the table that have asked for ids.
+        #: The rows that the table is known to have received, through this node or others.
         self.rows = 0
         self.by_shard: dict[int, RoutedIds] = {}
 
@@ -91,6 +91,16 @@ class IdPools:
             sizes = ((count + part) // parts for part in range(parts))
             # The copy keeps the write buffer from holding on to the rest of the pool.
             return _concatenate(*(pool.take(size, definition, self._generator) for size in sizes))
+
+    def record_shard_size(self, definition: TableDefinition, operations: int) -> None:
+        """Record the number of operations that a shard of the table has received from all nodes together.
+
+        Otherwise each of many nodes would spread its batches until it alone had filled all shards.
+        """
+        pool = self._pools.peek((definition.uuid, definition.shards, definition.routing_shards))
+        if pool is not None:
+            # A refill can hold the lock for milliseconds, and an update that is lost without it does no harm.
+            pool.rows = max(pool.rows, operations * definition.shards)
 
 
 class RowTurns:

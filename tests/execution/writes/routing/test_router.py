@@ -68,7 +68,7 @@ def test_rows_go_to_the_nodes_of_their_shards_and_are_read_back(tmp_path: Path) 
     async def main() -> None:
         async with open_cluster(tmp_path, nodes=3, owners=("n1", "n2", "n3")) as cluster:
             await fill(cluster, 60)
-            assert {node for node, action, _ in cluster.first.transport.requests if action == WRITE} == {"n2", "n3"}
+            assert sorted(node for node, _, _ in cluster.first.transport.requests) == ["n2", "n3"]
             for node in cluster.nodes:
                 rows = await node.key_reads.read(rows_by_key(*range(60)), context())
                 assert rows == [(i, f"v{i}", i) for i in range(60)]

@@ -76,3 +76,11 @@ def test_single_rows_take_turns_and_the_shards_stay_even(shards: int) -> None:
     for end in range(2_000, len(found), 250):
         rows = Counter(found[:end])
         assert max(rows.values()) < 1.5 * min(rows.values())
+
+
+def test_batches_stay_together_once_other_nodes_have_filled_the_shards() -> None:
+    definition, pools = table(key=(), shards=24), IdPools(IdGenerator(FakeClock()))
+    assert pools.take(1000, definition) is None
+    pools.record_shard_size(definition, limits.ID_POOL_SPREAD_BATCHES * 1000)
+    ids, _ = pools.take(1000, definition)
+    assert len(set(map(shard_router(definition), ids))) == 1

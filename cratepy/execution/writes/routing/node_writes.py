@@ -1,0 +1,122 @@
+"""Sends the first attempts of a write's shard batches in one message to each node.
+
+Every batch keeps its own request id and its own outcome. This module never retries: a batch that is not confirmed goes
+on alone with that id (:mod:`cratepy.execution.writes.routing.attempts`), as if its first attempt had travelled alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import pyarrow as pa
+
+from cratepy import limits
+from cratepy.clock import Clock
+from cratepy.cluster.service import ClusterService
+from cratepy.errors import CrateError, PeerUnavailable, error_from_wire
+from cratepy.execution.writes.routing.attempts import (
+    ATTEMPT_ERRORS,
+    FailedAttempt,
+    check_write_reply,
+    find_remote_primary,
+    make_shard_write,
+)
+from cratepy.execution.writes.routing.shard_batches import ShardBatch
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.shards.primary.write_requests import WRITE_BATCHES, NodeWrite, NodeWritten, ShardWritten, encode_ids
+from cratepy.storage.rows.ids import IdArray
+
+
+class NodeWriter:
+    """Groups shard batches by the nodes of their primaries, and sends each group as one message."""
+
+    def __init__(self, *, cluster: ClusterService, clock: Clock) -> None:
+        self._cluster = cluster
+        self._clock = clock
+
+    def group(self, batches: Sequence[ShardBatch]) -> tuple[list[tuple[str, list[ShardBatch]]], list[ShardBatch]]:
+        """Return the node and the batches of each message, and the batches that have to be sent alone.
+
+        Those are single rows, and batches whose primary is not ready or is on a node of an earlier version. A message
+        has no more rows than the largest batch may have.
+        """
+        messages: list[tuple[str, list[ShardBatch]]] = []
+        alone: list[ShardBatch] = []
+        open_messages: dict[str, tuple[list[ShardBatch], int]] = {}
+        for batch in batches:
+            writes = batch.writes
+            is_single_row = batch.positions is None and len(writes.ids) == 1
+            target = None if is_single_row else find_remote_primary(self._cluster, writes.definition, batch.shard)
+            if target is None or self._cluster.transport.message_version(target.node_id) < Capability.NODE_WRITES:
+                alone.append(batch)
+                continue
+            members, rows = open_messages.get(target.node_id, ([], limits.WRITE_BATCH_ROWS))
+            if rows + len(writes.ids) > limits.WRITE_BATCH_ROWS:
+                members, rows = [], 0
+                messages.append((target.node_id, members))
+            members.append(batch)
+            open_messages[target.node_id] = members, rows + len(writes.ids)
+        return messages, alone
+
+    async def send(
+        self, node_id: str, batches: Sequence[ShardBatch]
+    ) -> list[tuple[ShardBatch, ShardWritten | FailedAttempt | None]]:
+        """Make the first attempt of the batches, and return each with its ``done`` reply or its failed attempt.
+
+        A batch has None if it was not sent, because its primary has moved since `group` or the message was full.
+        """
+        state, sent_at = self._cluster.state, self._clock.monotonic()
+        request, sent, unsent = self._build_request(node_id, batches)
+        outcomes: list[tuple[ShardBatch, ShardWritten | FailedAttempt | None]] = [(batch, None) for batch in unsent]
+        if not sent:
+            return outcomes
+        for batch, write, reply in zip(sent, request.writes, await self._request(node_id, request), strict=True):
+            try:
+                if isinstance(reply, Exception):
+                    raise reply
+                outcomes.append((batch, check_write_reply(reply, batch, node_id)))
+            except ATTEMPT_ERRORS as error:
+                outcomes.append((batch, FailedAttempt(op_id=write.op_id, state=state, sent_at=sent_at, error=error)))
+        return outcomes
+
+    def _build_request(
+        self, node_id: str, batches: Sequence[ShardBatch]
+    ) -> tuple[NodeWrite, list[ShardBatch], list[ShardBatch]]:
+        """Return a message for the node, the batches that are in it, and those that are not."""
+        sent, unsent, shard_writes, id_arrays = [], [], [], []
+        schema, size = None, 0
+        for batch in batches:
+            ids, rows = batch.writes.ids, batch.writes.rows
+            target = find_remote_primary(self._cluster, batch.writes.definition, batch.shard)
+            if target is None or target.node_id != node_id or size >= limits.WRITE_MESSAGE_BYTES:
+                unsent.append(batch)
+                continue
+            encoded = None
+            if rows is not None:
+                assert isinstance(rows, pa.RecordBatch), "a tuple row is sent alone"
+                # The batches of one write are parts of one record batch.
+                schema = schema or rows.schema.serialize().to_pybytes()
+                encoded = rows.serialize().to_pybytes()
+                if sent and size + len(encoded) > limits.WRITE_MESSAGE_BYTES:
+                    unsent.append(batch)
+                    continue
+                size += len(encoded)
+            is_array = isinstance(ids, IdArray) and len(ids) >= limits.WRITE_ARRAY_IDS_ROWS
+            id_arrays.append(encode_ids(IdArray.of(ids)) if is_array else None)
+            op_id = self._clock.new_id()
+            shard_writes.append(make_shard_write(batch, target, op_id, ids=[] if is_array else list(ids), rows=encoded))
+            sent.append(batch)
+        return NodeWrite(writes=shard_writes, schema=schema, id_arrays=id_arrays), sent, unsent
+
+    async def _request(self, node_id: str, request: NodeWrite) -> list[ShardWritten | Exception]:
+        """Send a message, and return the reply or the error of each write in it."""
+        try:
+            written: NodeWritten = await self._cluster.transport.request(
+                node_id, WRITE_BATCHES, request, reply_type=NodeWritten, timeout_s=limits.REQUEST_TIMEOUT_S
+            )
+        except CrateError:
+            # The node failed on the message as a whole. A retry of each write finds out whether it was applied.
+            return [PeerUnavailable(node_id, sent=True)] * len(request.writes)
+        except ATTEMPT_ERRORS as error:
+            return [error] * len(request.writes)
+        return [reply if isinstance(reply, ShardWritten) else error_from_wire(*reply) for reply in written.replies]
