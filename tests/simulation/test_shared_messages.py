@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 import trio
 
+from cratepy import limits
 from cratepy.errors import DuplicateKey
 from tests import effort
 from tests.simulation.nodes.mutants import broken
@@ -19,6 +20,8 @@ async def _lose_a_node_during_inserts(world: World, *, rows: int) -> None:
     handler = find_master(world)
     await handler.sql("CREATE TABLE t (id INTEGER PRIMARY KEY) CLUSTERED INTO 6 SHARDS WITH (number_of_replicas = 1)")
     await wait_all_started(world)
+    # A replica that was just made from files cannot tell whether it has a write of about that age.
+    await trio.sleep(2 * limits.WRITE_REPEAT_MARGIN_S)
     keys: list[int] = []
 
     async def insert() -> None:

@@ -21,6 +21,7 @@ from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
 from cratepy.execution.pending_jobs import Answer, Unanswered
+from cratepy.execution.rows.executor import rows_of_batch
 from cratepy.model.plan.plans import DeletePlan, InsertPlan, UpdatePlan
 from cratepy.server.session.session import Session
 from cratepy.server.statement_services import StatementServices
@@ -182,4 +183,9 @@ class Process:
                     raise told[0]
                 return told[0]
         result = await session.execute(compiled, parameters)
-        return result.rowcount if result.columns is None else result.rows
+        if result.columns is None or result.rows is not None:
+            return result.rowcount if result.columns is None else result.rows
+        rows = []
+        while (batch := await result.receive()) is not None:
+            rows += rows_of_batch(batch, result.columns)
+        return rows
